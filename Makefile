@@ -41,7 +41,7 @@ test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
 # Compile the kernels once, so that parallel test processes do not each compile them.
 kernels: $(READY)
 	@$(BIN)/python -m compileall -q src tests
-	@$(BIN)/python -c 'from veilgrid.analytics.market.workload import warm_up_rounds as warm; warm()'
+	@$(BIN)/python -c 'from veilgrid.analytics.market.warm_up import warm_up_rounds as warm; warm()'
 	@$(BIN)/veilgrid run --json > /dev/null 2>&1
 
 check: $(READY)  ## check formatting, lint, types and import rules

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 import veilgrid
 from veilgrid import errors
-from veilgrid.cli import _VERBS, cli
+from veilgrid.cli import _COMMANDS, cli
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
@@ -81,7 +81,7 @@ def test_the_readme_links_to_every_page() -> None:
 def _commands() -> Iterator[tuple[str, click.Command]]:
     """Every verb that can be called, with the verbs below it."""
     context = click.Context(cli)
-    for verb in _VERBS:
+    for verb in _COMMANDS:
         command = cli.get_command(context, verb)
         assert command is not None
         if isinstance(command, click.Group):

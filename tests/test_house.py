@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import pytest
 
-from veilgrid.cli import _ABOUT, _VERBS, cli
+from veilgrid.cli import _COMMANDS, _SUMMARIES, cli
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
@@ -213,7 +213,7 @@ def _leaves(command: click.Command, name: str) -> Iterator[tuple[str, click.Comm
         yield name, command
 
 
-@pytest.mark.parametrize("verb", list(_VERBS))
+@pytest.mark.parametrize("verb", list(_COMMANDS))
 def test_every_verb_takes_json_and_seed(verb: str) -> None:
     """Scripts call every verb in the same way."""
     command = cli.get_command(click.Context(cli), verb)
@@ -255,7 +255,7 @@ def test_every_dependency_says_what_it_is_for() -> None:
 
 def test_the_list_of_verbs_is_complete_and_imports_none_of_them() -> None:
     """Help that loads every verb takes seconds."""
-    assert list(_ABOUT) == list(_VERBS)
+    assert list(_SUMMARIES) == list(_COMMANDS)
     program = (
         "import sys\nfrom veilgrid.cli import cli\ncli(['--help'], standalone_mode=False)\n"
         "assert not {'numpy', 'numba', 'pandas'} & set(sys.modules), 'help loads a library'"

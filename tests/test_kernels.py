@@ -43,7 +43,7 @@ def test_both_paths_return_the_same_bits(name: str, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(Kernel, "__call__", run_both)
     assert plan_day(open_scenario(name)).is_as_wanted
     assert {"_solve_storage", "_backward_forward_sweep"} <= set(counts)
-    assert name == "street" or "_box_dual" in counts
+    assert name == "street" or "_solve_box_qp" in counts
 
 
 def reciprocal(values: Any) -> Any:

@@ -22,7 +22,7 @@ from typing import Final
 import numpy as np
 from misreport import POWER_GROUPS, Study, TrueCosts, add_workers, print_each, tighten
 
-from veilgrid.coordination.baselines import alone, central
+from veilgrid.coordination.baselines import plan_central, plan_standalone
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.optimality_gap import certify
 from veilgrid.coordination.outcome import RunStatus
@@ -192,7 +192,7 @@ class BidSearch:
     evaluations: dict[frozenset[tuple[str, float]], Evaluation] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.truthful = central(self.study.day, self.study.limits)
+        self.truthful = plan_central(self.study.day, self.study.limits)
         self.site = self.study.day.sites[self.bus]
         self.improvement_min = IMPROVEMENT_MIN * abs(self.study.truth.cost)
         prices = (self.truthful.price_p, self.truthful.price_q)
@@ -205,7 +205,7 @@ class BidSearch:
         """Return the site's contribution to the make-whole payments, given the reported day."""
         if not self.is_made_whole:
             return 0.0
-        settlement = settle(reported, setpoints, alone(reported).setpoints, *prices, 0.0)
+        settlement = settle(reported, setpoints, plan_standalone(reported).setpoints, *prices, 0.0)
         return settlement.accounts[self.bus].made_whole / MICRO
 
     def congested_intervals(self) -> list[int]:
@@ -235,7 +235,7 @@ class BidSearch:
     def _evaluate_day(self, reported: Day) -> Evaluation:
         no_plan = Evaluation((), dict.fromkeys(RULES, -np.inf), np.inf, np.inf)
         try:
-            outcome = central(reported, self.study.limits)
+            outcome = plan_central(reported, self.study.limits)
         except InputError:
             return no_plan  # The bid makes a device's own constraints infeasible.
         if outcome.status is not RunStatus.CONVERGED:

@@ -16,7 +16,7 @@ import numpy as np
 from veilgrid.grid.devices import Battery, Device, Generator, Photovoltaic, Wind
 from veilgrid.grid.network import Branch, Bus
 from veilgrid.scenario.folders import save_files, save_scenario
-from veilgrid.scenario.importers.pandapower import ImportChoices
+from veilgrid.scenario.importers.pandapower import ImportOptions
 from veilgrid.scenario.importers.simbench import SimbenchGrid, from_simbench, open_simbench
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import csv_text
@@ -99,7 +99,7 @@ def cut(grid: SimbenchGrid, day: date) -> Scenario:
     """Build the scenario of one day, rounded to the precision of the source data."""
     buy, sell = tariff(day)
     season = "summer" if day.month == 7 else "winter"
-    choices = ImportChoices(
+    choices = ImportOptions(
         name=f"simbench-rural-{day}",
         description=f"Rural 20 kV grid, {season} day, cut from SimBench {CODE}; ODbL 1.0",
         currency="CAD",
@@ -108,7 +108,7 @@ def cut(grid: SimbenchGrid, day: date) -> Scenario:
         generator_cost=BIOMASS_COST,
         state_of_charge=STATE_OF_CHARGE,
     )
-    imported = from_simbench(grid, day.isoformat(), choices=choices)
+    imported = from_simbench(grid, day.isoformat(), options=choices)
     network = dataclasses.replace(
         imported.network,
         buses=tuple(Bus(name=bus.name, kind=bus.kind) for bus in imported.network.buses),
@@ -180,8 +180,8 @@ def cut_street(grid: SimbenchGrid) -> dict[str, bytes]:
     is_loaded = grid.net.bus.index.isin(grid.net.load.bus)
     grid.net.bus["name"] = np.where(is_loaded, "home-" + grid.net.bus["name"], "busbar")
     grid.net.bus.loc[grid.net.ext_grid.bus, "name"] = "substation"
-    choices = ImportChoices(name="street", buy=0.0, sell=0.0)
-    imported = from_simbench(grid, STREET_START, day_count=STREET_DAYS, choices=choices)
+    choices = ImportOptions(name="street", buy=0.0, sell=0.0)
+    imported = from_simbench(grid, STREET_START, day_count=STREET_DAYS, options=choices)
     times = [f"{time:%Y-%m-%d %H:%M}" for time in imported.horizon.local_times()]
 
     def table(columns: dict[str, np.ndarray]) -> str:

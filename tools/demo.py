@@ -19,7 +19,7 @@ from plotly.offline import get_plotlyjs
 import veilgrid
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.report import backtest_page, page
-from veilgrid.report.plots.style import View
+from veilgrid.report.plots.style import PlotData
 from veilgrid.report.results import RunRecord, read_run, write_page
 from veilgrid.report.statements import period_text, statement_html
 
@@ -135,8 +135,8 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
     environment = Environment(
         loader=ChoiceLoader(loaders), autoescape=True, undefined=StrictUndefined, trim_blocks=True
     )
-    plan_chart = page.run_pictures(View.of(run.scenario.day(), run.tables, "sealed"))[0]
-    charts = [plan_chart, backtest_page.cumulative_saving(result)]
+    plan_chart = page.run_charts(PlotData.of(run.scenario.day(), run.tables, "sealed"))[0]
+    charts = [plan_chart, backtest_page.plot_cumulative_saving(result)]
     statement = next(entry for entry in closed.bill.statements if entry.member == MEMBER)
     return environment.get_template("demo.html.j2").render(
         title="veilgrid demo",
@@ -152,10 +152,10 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
         statement=statement_html(statement, closed.bill.terms),
         accounts=(closed.folder.resolve() / "accounts.html").relative_to(out.resolve()).as_posix(),
         charts=charts,
-        figures=page.embedded({chart.name: chart.figure for chart in charts}),
+        figures=page.script_safe_json({chart.name: chart.figure for chart in charts}),
         plotly=get_plotlyjs(),
-        style=page.asset("page.css"),
-        script=page.asset("page.js"),
+        style=page.read_asset("page.css"),
+        script=page.read_asset("page.js"),
     )
 
 

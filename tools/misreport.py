@@ -22,17 +22,17 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.optimality_gap import certify
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.coordination.public.public_day import SETTINGS
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.site import Site
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
@@ -137,7 +137,9 @@ class Study:
             sites[bus] = misreport(sites[bus], self.tariff)
         return replace(self.day, sites=tuple(sites))
 
-    def _true_costs(self, outcome: Coordination, price_p: object, price_q: object) -> TrueCosts:
+    def _true_costs(
+        self, outcome: CoordinationResult, price_p: object, price_q: object
+    ) -> TrueCosts:
         invariant(outcome.status is RunStatus.CONVERGED, "a misreported day can be planned")
         demand_p, demand_q = self.day.demands(outcome.setpoints)
         paid = (price_p * demand_p).sum(axis=1) + (price_q * demand_q).sum(axis=1)  # type: ignore[operator]
@@ -148,7 +150,7 @@ class Study:
 
     def exact(self, reported: Day) -> TrueCosts:
         """Settle at the marginal prices of the central optimum of the reported day."""
-        outcome = central(reported, self.limits)
+        outcome = plan_central(reported, self.limits)
         return self._true_costs(outcome, outcome.price_p, outcome.price_q)
 
     def sealed(self, reported: Day, settings: ExchangeSettings = SETTINGS) -> TrueCosts:
@@ -323,9 +325,9 @@ def print_each(
     workers = Workers(jobs=arguments.jobs, cluster=arguments.cluster, modules=modules)
     check_workers(workers)
     is_complete = True
-    for job in each(function, [(str(task[0]), task) for task in tasks], workers):
+    for job in map_unordered(function, [(str(task[0]), task) for task in tasks], workers):
         is_complete = is_complete and job.result is not None
-        print(job.result or f"{job.name} failed: {job.fault}\n", end="", flush=True)
+        print(job.result or f"{job.name} failed: {job.error}\n", end="", flush=True)
     if not is_complete:
         sys.exit(1)
 

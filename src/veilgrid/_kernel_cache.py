@@ -15,7 +15,7 @@ def choose() -> None:
         return
     user_cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # noqa: PTH111
     if not (is_writable(Path(__file__).parent / "__pycache__") or is_writable(Path(user_cache))):
-        os.environ["NUMBA_CACHE_DIR"] = str(own_folder())
+        os.environ["NUMBA_CACHE_DIR"] = str(private_temporary_folder())
 
 
 def is_writable(folder: Path) -> bool:
@@ -25,7 +25,7 @@ def is_writable(folder: Path) -> bool:
     return os.access(folder, os.W_OK)
 
 
-def own_folder() -> Path:
+def private_temporary_folder() -> Path:
     """Return a temporary folder that only this user can write.
 
     Cached kernels are executable code, so a folder that another user could have prepared is not

@@ -93,7 +93,7 @@ class HandshakeFailed(TransportError):
     """A peer could not be authenticated."""
 
 
-class OtherRun(HandshakeFailed):
+class RunMismatch(HandshakeFailed):
     """An authenticated peer takes part in another day or run, or has different files for it."""
 
 
@@ -137,10 +137,10 @@ class InvariantError(AssertionError):
     """A bug in veilgrid: an internal invariant was violated."""
 
 
-def invariant(condition: bool, claim: str) -> None:
+def invariant(condition: bool, description: str) -> None:
     """Raise :class:`InvariantError` unless ``condition``; survives ``python -O``.
 
     ``description`` states positively what must hold.
     """
     if not condition:
-        raise InvariantError(f"violated: {claim}")
+        raise InvariantError(f"violated: {description}")

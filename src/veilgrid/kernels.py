@@ -75,7 +75,7 @@ class Kernel(Generic[P, R]):
 
 
 @contextmanager
-def compiling() -> Iterator[None]:
+def force_compilation() -> Iterator[None]:
     """Compile every kernel that is called, however small the call, to warm up a benchmark."""
     Kernel.may_interpret = False
     try:

@@ -58,13 +58,13 @@ class Persist:
 
     Attributes
     ----------
-    instead_of
+    replaces
         Types of earlier records to erase at the same time, such as secrets that are no longer
         needed.
     """
 
     record: Any
-    instead_of: tuple[type, ...] = ()
+    replaces: tuple[type, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,7 +89,7 @@ class Credentials:
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         )
 
-    def open_context(self) -> ssl.SSLContext:
+    def anonymous_server_context(self) -> ssl.SSLContext:
         """Return a server's TLS 1.3 context for clients without a certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -139,7 +139,7 @@ def _load_pair(context: ssl.SSLContext, certificate: Path, key: Path, password: 
     return None
 
 
-def trusting(authority: str | None) -> ssl.SSLContext:
+def anonymous_client_context(authority: str | None) -> ssl.SSLContext:
     """Return a TLS context for a client that has no certificate of its own.
 
     Parameters
@@ -310,7 +310,7 @@ class Authority:
         verify_key: bytes,
         valid_days: float = VALID_DAYS,
     ) -> bytes:
-        """Return a certificate in PEM for a request from :func:`request_for`.
+        """Return a certificate in PEM for a request from :func:`create_signing_request`.
 
         Raises
         ------
@@ -356,7 +356,7 @@ class Authority:
         for extension, is_critical in (
             (x509.BasicConstraints(ca=False, path_length=None), True),
             (_key_usage(signs_certificates=False), True),
-            (x509.ExtendedKeyUsage(_both_usages()), False),
+            (x509.ExtendedKeyUsage(_server_and_client_usages()), False),
             (x509.SubjectAlternativeName(names), False),
             (x509.SubjectKeyIdentifier.from_public_key(public_key), False),
             (
@@ -368,7 +368,7 @@ class Authority:
         return _sign(builder, authority_key).public_bytes(serialization.Encoding.PEM)
 
 
-def request_for(folder: Path, node: str) -> bytes:
+def create_signing_request(folder: Path, node: str) -> bytes:
     """Generate a TLS key for ``node`` in ``folder`` and return the request to sign it, in PEM.
 
     The key never leaves the folder; the authority gets only the request.
@@ -384,7 +384,7 @@ def request_for(folder: Path, node: str) -> bytes:
     return request.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def is_pair(certificate: bytes, key: Path) -> bool:
+def matches_key_file(certificate: bytes, key: Path) -> bool:
     """Return whether a certificate in PEM was made for the key in a file without a password."""
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
@@ -479,7 +479,7 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _both_usages() -> list[x509.ObjectIdentifier]:
+def _server_and_client_usages() -> list[x509.ObjectIdentifier]:
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
     return [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -57,7 +57,7 @@ class Randomness(Protocol):
 
     is_deterministic: bool
 
-    def octets(self, count: int) -> bytes:
+    def random_bytes(self, count: int) -> bytes:
         """Return ``count`` random bytes."""
         ...
 
@@ -67,7 +67,7 @@ class SystemRandomness:
 
     is_deterministic = False
 
-    def octets(self, count: int) -> bytes:
+    def random_bytes(self, count: int) -> bytes:
         """Return ``count`` unpredictable bytes."""
         return secrets.token_bytes(count)
 
@@ -82,7 +82,7 @@ class SeededRandomness:
 
         self._generator = np.random.Generator(np.random.PCG64(seed))
 
-    def octets(self, count: int) -> bytes:
+    def random_bytes(self, count: int) -> bytes:
         """Return the next ``count`` bytes of the seed's stream."""
         return self._generator.bytes(count)
 

@@ -24,7 +24,7 @@ _verified: set[bytes] = set()
 """Cache of key and signed bytes for the signatures that this process made or verified."""
 
 
-class Signs(Protocol):
+class SupportsSigning(Protocol):
     """The capability to sign, handed to machines like :class:`~veilgrid.secret.Randomness`."""
 
     verify_key: bytes

@@ -12,32 +12,32 @@ from hypothesis import strategies as st
 from tests.support.reduction_table import kept, row_of
 from veilgrid.analytics.market.auction import (
     RADIX,
-    REDUCTION,
-    UNIFORM,
-    Cleared,
+    TRADE_REDUCTION,
+    UNIFORM_PRICE,
+    Clearing,
     allocate,
     apportion,
     clear,
-    encode,
-    layout_of,
-    payments,
-    rule_for,
+    compute_payments,
+    default_rule,
+    encode_orders,
+    order_layout,
 )
-from veilgrid.analytics.market.auction import best_welfare as optimum
+from veilgrid.analytics.market.auction import max_welfare as optimum
 from veilgrid.bench.market_workload import (
     MarketWorkload,
-    answer,
-    expected,
-    inputs_of,
-    mailbox_of,
-    orders_of,
-    program_of,
+    build_mailbox,
+    build_program,
+    compute_cleartext,
+    compute_result,
+    generate_inputs,
+    generate_orders,
 )
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
 from veilgrid.mpc.field.fields import encode as encode_field
-from veilgrid.mpc.inputs.batch import BulkMailbox, plain_batch
+from veilgrid.mpc.inputs.batch import BulkMailbox, cleartext_batch
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep
 
@@ -61,12 +61,12 @@ def best_welfare(orders: list[Order]) -> int:
 
 def played(
     orders: list[Order], rule: str, weights: list[int] | None = None, digits: int = 2
-) -> tuple[Cleared, np.ndarray]:
+) -> tuple[Clearing, np.ndarray]:
     ticks, sizes = (np.array([order[k] for order in orders], np.int64) for k in (0, 1))
     is_buy = np.array([order[2] for order in orders], bool)
     factors = np.array(weights or [1] * len(orders), np.int64)
-    layout, mpc = layout_of(np.maximum(sizes, 1), digits), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
+    layout, mpc = order_layout(np.maximum(sizes, 1), digits), CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, sizes))
     assert batch.is_counted.all()
     cleared = mpc.run(clear(mpc, batch, is_buy, factors, rule))
     return cleared, allocate(cleared, ticks, sizes * factors, is_buy)
@@ -87,7 +87,7 @@ ORDERS = st.lists(
 @settings(max_examples=300, deadline=None)
 def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Order]) -> None:
     """Generated books include one bidder, no crossing, ties, zero quantities and wide gaps."""
-    cleared, traded = played(orders, UNIFORM)
+    cleared, traded = played(orders, UNIFORM_PRICE)
     is_buy = np.array([order[2] for order in orders])
     ticks = np.array([order[0] for order in orders])
     assert int((traded * np.where(is_buy, ticks, -ticks)).sum()) == best_welfare(orders)
@@ -99,20 +99,20 @@ def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Orde
 def test_trade_reduction_harms_nobody_and_takes_its_price_from_an_order_that_does_not_trade(
     orders: list[Order],
 ) -> None:
-    cleared, traded = played(orders, REDUCTION)
+    cleared, traded = played(orders, TRADE_REDUCTION)
     _check_trades(cleared, traded, orders)
     for tick, amount in zip((order[0] for order in orders), traded, strict=True):
         assert amount == 0 or tick != cleared.price
 
 
-def _check_trades(cleared: Cleared, traded: np.ndarray, orders: list[Order]) -> None:
+def _check_trades(cleared: Clearing, traded: np.ndarray, orders: list[Order]) -> None:
     is_buy = np.array([order[2] for order in orders])
     assert traded[is_buy].sum() == traded[~is_buy].sum() == cleared.volume
     for amount, (tick, size, buys) in zip(traded, orders, strict=True):
         assert 0 <= amount <= size
         if amount:
             assert tick >= cleared.price if buys else tick <= cleared.price
-    money = payments(traded, is_buy, cleared.price * Fraction(7, 3))
+    money = compute_payments(traded, is_buy, cleared.price * Fraction(7, 3))
     assert sum(money) == 0
 
 
@@ -127,7 +127,9 @@ def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_
     true, _, buys = units[place]
 
     def gain(asked: int) -> Fraction:
-        cleared, traded = played([*units[:place], (asked, 1, buys), *units[place + 1 :]], REDUCTION)
+        cleared, traded = played(
+            [*units[:place], (asked, 1, buys), *units[place + 1 :]], TRADE_REDUCTION
+        )
         profit = true - cleared.price if buys else cleared.price - true
         return profit * int(traded[place])
 
@@ -137,31 +139,31 @@ def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_
 def test_two_buyers_and_two_sellers_by_hand() -> None:
     """With the prices 2, 4, 8 and 10, all trade between 4 and 8; at 8 only better orders do."""
     orders = [(10, 1, True), (8, 1, True), (2, 1, False), (4, 1, False)]
-    cleared, traded = played(orders, UNIFORM)
+    cleared, traded = played(orders, UNIFORM_PRICE)
     assert (cleared.low, cleared.high, cleared.price) == (4, 8, 6)
     assert traded.tolist() == [1, 1, 1, 1]
-    cleared, traded = played(orders, REDUCTION)
+    cleared, traded = played(orders, TRADE_REDUCTION)
     assert cleared.price == 8
     assert traded.tolist() == [1, 0, 1, 0]
 
 
 def test_only_the_marginal_tick_is_rationed_and_in_proportion() -> None:
     orders = [(9, 4, True), (5, 2, True), (5, 6, True), (1, 8, False)]
-    cleared, traded = played(orders, UNIFORM)
+    cleared, traded = played(orders, UNIFORM_PRICE)
     assert cleared.price == 5
     assert traded.tolist() == [4, 1, 3, 8]
 
 
 def test_weights_scale_quantities_and_never_prices() -> None:
     orders = [(9, 4, True), (9, 4, True), (1, 10, False)]
-    cleared, traded = played(orders, UNIFORM, weights=[10, 1, 10])
+    cleared, traded = played(orders, UNIFORM_PRICE, weights=[10, 1, 10])
     assert traded.tolist() == [40, 4, 44]
     assert cleared.price <= 9
 
 
 def test_small_markets_get_the_rule_for_small_markets() -> None:
-    assert rule_for(29, 100) == rule_for(100, 29) == REDUCTION
-    assert rule_for(30, 30) == UNIFORM
+    assert default_rule(29, 100) == default_rule(100, 29) == TRADE_REDUCTION
+    assert default_rule(30, 30) == UNIFORM_PRICE
 
 
 @given(sizes=st.lists(st.integers(0, 50), min_size=1, max_size=9), share=st.fractions(0, 1))
@@ -178,14 +180,14 @@ def test_a_split_is_exact_and_nobody_gets_more_than_asked(
 def test_three_parties_compute_the_cleartext_result(kind: str) -> None:
     """Input agreement, validation and all communication rounds run on shares."""
     work = MarketWorkload(kind, 200)
-    assert opened(work) == [expected(work)] * 3
+    assert opened(work) == [compute_cleartext(work)] * 3
 
 
 def test_an_order_that_is_not_valid_is_left_out_on_shares() -> None:
     """A quantity above its cap in the first digit's vector would otherwise move the price."""
     work = MarketWorkload("market", 40)
-    layout, inputs = inputs_of(work)
-    best = RADIX - 1 if orders_of(work.count)[2][3] else 0
+    layout, inputs = generate_inputs(work)
+    best = RADIX - 1 if generate_orders(work.count)[2][3] else 0
     place, extra = layout.start("digit 0") + best, 2**38
     inputs[3, place] += extra
 
@@ -193,24 +195,26 @@ def test_an_order_that_is_not_valid_is_left_out_on_shares() -> None:
         share = mailbox.received.shares[3, place : place + 1]
         mailbox.received.shares[3, place] = PRIME_FIELD.add(share, encode_field([extra]))[0]
 
-    mpc = Plain()
-    without = mpc.run(answer(mpc, work, plain_batch(mpc, layout, inputs), None))
+    mpc = CleartextEngine()
+    without = mpc.run(compute_result(mpc, work, cleartext_batch(mpc, layout, inputs), None))
     assert opened(work, spoofed) == [without] * 3
-    honest = plain_batch(mpc, layout, inputs_of(work)[1])
+    honest = cleartext_batch(mpc, layout, generate_inputs(work)[1])
     unchecked = replace(honest, data=encode_words(inputs.reshape(-1)).reshape(*inputs.shape, 2))
-    assert mpc.run(answer(mpc, work, unchecked, None)) != without
+    assert mpc.run(compute_result(mpc, work, unchecked, None)) != without
 
 
 def opened(
     work: MarketWorkload, change: Callable[[BulkMailbox], None] | None = None
 ) -> list[object]:
     keys = derive_keys(3, 1, b"test")
-    mailboxes = [mailbox_of(work, party, 3) for party in (1, 2, 3)]
+    mailboxes = [build_mailbox(work, party, 3) for party in (1, 2, 3)]
     for mailbox in mailboxes:
         if change is not None:
             change(mailbox)
     engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
-    steps = [program_of(work, box)(engine) for box, engine in zip(mailboxes, engines, strict=True)]
+    steps = [
+        build_program(work, box)(engine) for box, engine in zip(mailboxes, engines, strict=True)
+    ]
     return lockstep(steps)
 
 
@@ -229,4 +233,4 @@ def test_trade_reduction_loses_the_documented_share_of_welfare() -> None:
     assert 0.92 < rows[10][0] < 0.97
     assert 0.97 < rows[29][0] < 0.995
     assert all(mean < 0.999 for mean, _ in rows.values())
-    assert [kept(10, seed, UNIFORM) for seed in range(5)] == [pytest.approx(1)] * 5
+    assert [kept(10, seed, UNIFORM_PRICE) for seed in range(5)] == [pytest.approx(1)] * 5

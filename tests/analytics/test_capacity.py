@@ -11,22 +11,22 @@ from hypothesis import strategies as st
 from scipy.stats import chi2
 
 from veilgrid.analytics.capacity.program import (
-    FILL_STEPS,
+    OFFSET_SCALE,
     Bins,
     Capacity,
     FailureModel,
-    Tally,
-    bins_of,
+    FleetSums,
     exact_capacity,
+    make_bins,
     saddlepoint_capacity,
-    tally,
+    sum_inputs,
 )
 from veilgrid.analytics.capacity.run import public_bins
 from veilgrid.analytics.capacity.tail_bounds import normal_quantile
 from veilgrid.errors import InputError
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc.inputs.batch import cleartext_batch
 
 
 def exact_masses(units: np.ndarray, failure: np.ndarray) -> np.ndarray:
@@ -56,10 +56,10 @@ def exact(units: np.ndarray, history: FailureModel, miss: float) -> tuple[int, f
 def found(
     capacities: np.ndarray, history: FailureModel, confidence: float, step: float = 0.0
 ) -> Capacity:
-    bins = bins_of(float(capacities[capacities > 0].min()), float(capacities.max()), step)
-    mpc, classes = Plain(), history.classes()
-    batch = plain_batch(mpc, bins.layout(), bins.encode(capacities))
-    sums = tally(batch, classes, np.arange(len(capacities)), len(capacities))
+    bins = make_bins(float(capacities[capacities > 0].min()), float(capacities.max()), step)
+    mpc, classes = CleartextEngine(), history.classes()
+    batch = cleartext_batch(mpc, bins.layout(), bins.encode(capacities))
+    sums = sum_inputs(batch, classes, np.arange(len(capacities)), len(capacities))
     return mpc.run(saddlepoint_capacity(mpc, sums, bins, history, classes, confidence))
 
 
@@ -119,7 +119,7 @@ def test_certified_stays_below_when_failure_probabilities_are_all_different() ->
     rng = np.random.default_rng(5)
     units = rng.integers(1, 9, 200)
     history = FailureModel(np.ones(1), rng.uniform(0, 0.2, (1, 200)))
-    assert history.classes()[0].above_weight.any()
+    assert history.classes()[0].upper_weight.any()
     place, _ = exact(units, history, 0.01)
     ours = found(units / 1.0, history, 0.99)
     assert place * 0.95 < ours.certified_kw <= place
@@ -186,36 +186,38 @@ def test_changed_devices_replace_their_old_inputs_only() -> None:
     after[changed] = [3.5, 11.0, 7.25]
     bins = Bins(np.linspace(0, 12, 20))
     history = shocked(rng, 60)
-    mpc, classes = Plain(), history.classes()
+    mpc, classes = CleartextEngine(), history.classes()
 
-    def sums_of(values: np.ndarray, rows: np.ndarray) -> Tally:
-        batch = plain_batch(mpc, bins.layout(), bins.encode(values[rows]))
-        return tally(batch, classes, rows, 60)
+    def sums_of(values: np.ndarray, rows: np.ndarray) -> FleetSums:
+        batch = cleartext_batch(mpc, bins.layout(), bins.encode(values[rows]))
+        return sum_inputs(batch, classes, rows, 60)
 
     every = np.arange(60)
     sums = sums_of(before, every)
     refreshed = sums.plus(sums_of(before, changed), -1).plus(sums_of(after, changed))
     fresh = sums_of(after, every)
-    for a, b in zip(refreshed.counts + refreshed.fills, fresh.counts + fresh.fills, strict=True):
+    for a, b in zip(
+        refreshed.counts + refreshed.offset_sums, fresh.counts + fresh.offset_sums, strict=True
+    ):
         assert decode(a.data) == decode(b.data)
 
 
 def test_a_device_cannot_send_moments_that_contradict_each_other() -> None:
     """Two bins at once, an offset beyond its bin and an offset in another bin are rejected."""
-    bins = bins_of(1.0, 10.0)
+    bins = make_bins(1.0, 10.0)
     layout = bins.layout()
     honest = bins.encode(np.array([4.0, 4.0, 4.0, 4.0]))
     hot, fill = layout.start("bin"), layout.start("fill")
     honest[1, hot] = 1
     honest[2, hot + int(np.argmax(honest[2, hot:fill]))] = 2
-    honest[3, fill] = FILL_STEPS
-    batch = plain_batch(Plain(), layout, honest)
+    honest[3, fill] = OFFSET_SCALE
+    batch = cleartext_batch(CleartextEngine(), layout, honest)
     assert batch.is_counted.tolist() == [True, False, False, False]
 
 
 def test_a_capacity_that_does_not_fit_is_rejected() -> None:
     with pytest.raises(InputError, match="device 1"):
-        bins_of(1.0, 10.0).encode(np.array([4.0, 11.0, np.nan]))
+        make_bins(1.0, 10.0).encode(np.array([4.0, 11.0, np.nan]))
 
 
 @given(
@@ -233,9 +235,9 @@ def test_small_fleets_are_counted_and_exact(
     history = FailureModel(np.array([0.9, 0.1]), np.stack([base, np.maximum(base, 0.25)]))
     place, worst = exact(sizes, history, 1 - confidence)
     bins = public_bins(sizes / 1.0, None)
-    mpc, classes = Plain(), history.classes()
-    batch = plain_batch(mpc, bins.layout(), bins.encode(sizes / 1.0))
-    sums = tally(batch, classes, np.arange(len(sizes)), len(sizes))
+    mpc, classes = CleartextEngine(), history.classes()
+    batch = cleartext_batch(mpc, bins.layout(), bins.encode(sizes / 1.0))
+    sums = sum_inputs(batch, classes, np.arange(len(sizes)), len(sizes))
     ours = mpc.run(exact_capacity(mpc, sums, bins, history, classes, confidence))
     assert ours.capacity_kw == pytest.approx(place, abs=1e-6)
     assert ours.cvar_kw == pytest.approx(worst, abs=1e-6)
@@ -246,16 +248,16 @@ def test_small_fleets_are_counted_and_exact(
 TABLES = """
 import hashlib
 import numpy as np
-from veilgrid.analytics.capacity.program import FailureModel, bins_of, log_moments
-from veilgrid.analytics.capacity.tail_bounds import Moments, bound_points_of, points_of
+from veilgrid.analytics.capacity.program import FailureModel, make_bins, cgf_tables
+from veilgrid.analytics.capacity.tail_bounds import Moments, choose_bound_points, choose_cgf_points
 
 random, found = np.random.default_rng(1), hashlib.sha256()
 for k in range(20):
-    bins, weights = bins_of(2.0 + k / 7, 12.0 + k), np.array([0.8, 0.1, 0.1])
+    bins, weights = make_bins(2.0 + k / 7, 12.0 + k), np.array([0.8, 0.1, 0.1])
     levels = FailureModel(np.ones(1), random.uniform(0, 0.2, (1, 200))).classes()[0].levels
     moments = Moments(random.uniform(1, 90, 3), random.uniform(0.1, 9, 3))
-    for points in (points_of(moments)[0], -bound_points_of(moments, weights, 0.01)):
-        for table in log_moments(levels, bins.edges_kw / bins.top_kw, points):
+    for points in (choose_cgf_points(moments)[0], -choose_bound_points(moments, weights, 0.01)):
+        for table in cgf_tables(levels, bins.edges_kw / bins.top_kw, points):
             found.update(np.rint(table * 2.0**36).tobytes())
 print(found.hexdigest())
 """

@@ -15,16 +15,16 @@ from hypothesis import strategies as st
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market import order_shares, run
-from veilgrid.analytics.market.orders import quantise_orders
-from veilgrid.analytics.market.run import clear_orders, report_of
-from veilgrid.analytics.market.surveillance_cleartext import (
+from veilgrid.analytics.market.flag_orders_cleartext import (
     OrderBook,
     cap_quantities,
     find_flags,
+    flag_payment_cycles,
     next_weight,
-    payment_cycles,
 )
-from veilgrid.analytics.market.zones import zones_of
+from veilgrid.analytics.market.orders import quantise_orders
+from veilgrid.analytics.market.run import build_market_report, clear_orders
+from veilgrid.analytics.market.zones import assign_zones
 from veilgrid.cli.analytics import market as _market
 from veilgrid.cli.analytics.capacity import capacity
 from veilgrid.cli.analytics.market import market
@@ -79,8 +79,8 @@ def plainly(
     orders, _, _ = read_orders(open_table(written(folder, lines, header)))
     grid = quantise_orders(orders)
     rule = "uniform-price"
-    done = clear_orders(grid, orders.book.is_buy, orders.weights, rule, None, plain=True)
-    return report_of(orders, grid, done, rule)
+    done = clear_orders(grid, orders.book.is_buy, orders.weights, rule, None, in_cleartext=True)
+    return build_market_report(orders, grid, done, rule)
 
 
 def best_welfare(lines: Sequence[Line]) -> float:
@@ -277,7 +277,7 @@ def test_shares_that_are_recomputed_block_by_block_give_the_same_round(
     lines += [("washer", "sell", 19.0, 2.0, ""), ("boaster", "sell", 14.0, 1.0, 2.0)]
     path = written(tmp_path, lines, HEADER + ",capability")
     stored = called(path)
-    monkeypatch.setattr(gateways, "KEPT_MAX", 0)
+    monkeypatch.setattr(gateways, "STORED_SHARES_MAX", 0)
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 1000)
     for module in (order_shares, run):
         monkeypatch.setattr(module, "CHUNK", count)
@@ -324,7 +324,7 @@ def test_caps_bind_only_on_outliers_without_a_verified_capability() -> None:
 
 def test_payment_cycles_are_flagged() -> None:
     rounds = [("a", "b", 10.0), ("b", "a", 9.8), ("c", "d", 10.0), ("d", "c", 1.0)]
-    assert {flag.participant for flag in payment_cycles(rounds)} == {"a", "b"}
+    assert {flag.participant for flag in flag_payment_cycles(rounds)} == {"a", "b"}
 
 
 def test_flags_lower_the_next_weight_and_good_rounds_restore_it() -> None:
@@ -396,7 +396,7 @@ def test_an_unknown_value_is_quoted_as_it_was_written(tmp_path: Path) -> None:
 def test_zones_are_subtrees() -> None:
     network = open_scenario("six-bus").network
     names = [str(bus.name) for bus in network.buses]
-    zones = zones_of(network.tree, [names.index("mill"), names.index("farm")])
+    zones = assign_zones(network.tree, [names.index("mill"), names.index("farm")])
     assert zones[names.index("grid")] == 0
     assert zones[names.index("mill")] == 1
     assert zones[names.index("farm")] == 2

@@ -13,25 +13,29 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
-from veilgrid.analytics.market.allocation import UNIT, award, steps_of
+from veilgrid.analytics.market.allocation import (
+    ALLOCATION_SCALE,
+    clear_and_allocate,
+    unscale_allocation,
+)
 from veilgrid.analytics.market.auction import (
     RADIX,
-    REDUCTION,
-    UNIFORM,
+    TRADE_REDUCTION,
+    UNIFORM_PRICE,
     allocate,
     clear,
-    encode,
-    layout_of,
-    payments,
-    rations_of,
+    compute_clearing,
+    compute_payments,
+    encode_orders,
+    order_layout,
 )
 from veilgrid.analytics.market.orders import quantise_orders
 from veilgrid.analytics.market.run import clear_orders
 from veilgrid.cli.analytics.market import market
 from veilgrid.errors import InputError
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.inputs.private_output import open_padded, read_each, read_padded
 from veilgrid.mpc.session.run_local_batch import bulk_round
 from veilgrid.secret import Secret
@@ -55,29 +59,31 @@ def columns(orders: list[Order]) -> tuple[Any, Any, Any, Any]:
 
 
 @settings(max_examples=150, deadline=None)
-@given(orders=ORDERS, rule=st.sampled_from([UNIFORM, REDUCTION]), digits=st.integers(2, 3))
+@given(
+    orders=ORDERS, rule=st.sampled_from([UNIFORM_PRICE, TRADE_REDUCTION]), digits=st.integers(2, 3)
+)
 def test_allocations_equal_the_cleartext_allocation(
     orders: list[Order], rule: str, digits: int
 ) -> None:
     """No order exceeds its exact allocation by more than a unit, and no side exceeds the volume."""
     ticks, sizes, is_buy, weights = columns(orders)
-    layout, mpc = layout_of(np.maximum(sizes, 1), digits), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
+    layout, mpc = order_layout(np.maximum(sizes, 1), digits), CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, sizes))
     cleared: Any = mpc.run(clear(mpc, batch, is_buy, weights, rule))
-    price, awards = mpc.run(award(mpc, batch, is_buy, weights, rule))  # type: ignore[misc]
-    assert rations_of(price, ticks, sizes * weights, is_buy) == cleared
+    price, awards = mpc.run(clear_and_allocate(mpc, batch, is_buy, weights, rule))  # type: ignore[misc]
+    assert compute_clearing(price, ticks, sizes * weights, is_buy) == cleared
     parts: Any = mpc.run(mpc.open(awards))
     right = allocate(cleared, ticks, sizes * weights, is_buy)
     for awarded, weighted, size in zip(parts, right, sizes * weights, strict=True):
-        assert 0 <= awarded <= size * UNIT
-        assert abs(awarded / UNIT - weighted) <= 1 + size / UNIT
+        assert 0 <= awarded <= size * ALLOCATION_SCALE
+        assert abs(awarded / ALLOCATION_SCALE - weighted) <= 1 + size / ALLOCATION_SCALE
     for side in (is_buy, ~is_buy):
         total = sum(part for part, mine in zip(parts, side, strict=True) if mine)
-        assert total <= price.volume * UNIT
-        assert price.volume * UNIT - total <= (sizes * weights).sum()
+        assert total <= price.volume * ALLOCATION_SCALE
+        assert price.volume * ALLOCATION_SCALE - total <= (sizes * weights).sum()
 
 
-@pytest.mark.parametrize("rule", [UNIFORM, REDUCTION])
+@pytest.mark.parametrize("rule", [UNIFORM_PRICE, TRADE_REDUCTION])
 def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) -> None:
     """The quantities above and at the price would reveal orders, so they are not opened."""
     orders = [
@@ -88,7 +94,7 @@ def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) 
         (7, 1, False, 1),
     ]
     ticks, sizes, is_buy, weights = columns(orders)
-    layout = layout_of(np.full(5, 50), 2)
+    layout = order_layout(np.full(5, 50), 2)
     names = [f"h{k}" for k in range(5)]
     openings: list[int] = []
 
@@ -101,21 +107,21 @@ def test_a_committee_opens_price_and_volume_and_each_owner_its_award(rule: str) 
             return values
 
         mpc.open = listened  # type: ignore[method-assign]
-        price, awards = yield from award(mpc, batch, is_buy, weights, rule)
+        price, awards = yield from clear_and_allocate(mpc, batch, is_buy, weights, rule)
         nothing = mpc.constant([0])
         _, padded = yield from open_padded(mpc, batch, awards, nothing)
         return price, padded
 
-    inputs = encode(layout, ticks, sizes)
+    inputs = encode_orders(layout, ticks, sizes)
     done = bulk_round(b"t", layout, names, inputs, program, seed=3)
     price = done.result[0]
     digits, volume = openings[: 4 * 3], openings[4 * 3 :]
     assert all(0 <= digit <= RADIX for digit in digits)
     assert volume == [price.volume] * 3
-    cleared = rations_of(price, ticks, sizes, is_buy)
+    cleared = compute_clearing(price, ticks, sizes, is_buy)
     right = allocate(cleared, ticks, sizes, is_buy)
-    padded = [output[1] for output in done.told]
-    own = np.array([steps_of(value) for value in read_each(padded, done.pads, 1)])
+    padded = [output[1] for output in done.party_results]
+    own = np.array([unscale_allocation(value) for value in read_each(padded, done.pads, 1)])
     assert (np.abs(own - right) <= 1).all()
     assert own.sum() > 0
 
@@ -124,24 +130,24 @@ def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> No
     """The published value is the allocation plus the pad; one malicious party is outvoted."""
     orders = [(9, 7, True, 1), (3, 7, False, 1), (2, 5, True, 1)]
     ticks, sizes, is_buy, weights = columns(orders)
-    layout, names = layout_of(7, 1), ["a", "b", "c"]
+    layout, names = order_layout(7, 1), ["a", "b", "c"]
 
     def program(mpc: Engine, batch: Any) -> Any:
-        price, awards = yield from award(mpc, batch, is_buy, weights, UNIFORM)
+        price, awards = yield from clear_and_allocate(mpc, batch, is_buy, weights, UNIFORM_PRICE)
         _, padded = yield from open_padded(mpc, batch, awards, mpc.constant([0]))
         return price, padded
 
-    inputs = encode(layout, ticks, sizes)
+    inputs = encode_orders(layout, ticks, sizes)
     runs = [bulk_round(b"t", layout, names, inputs, program, seed=seed) for seed in (1, 2)]
     published = [run.result[1] for run in runs]
     assert len(set(published)) == 2, "other pads, other numbers, the same awards"
     for run in runs:
-        told = [output[1] for output in run.told]
-        own = [steps_of(read_padded(told, row, run.pad(row), 1)) for row in range(3)]
+        told = [output[1] for output in run.party_results]
+        own = [unscale_allocation(read_padded(told, row, run.pad(row), 1)) for row in range(3)]
         assert own == [7, 7, 0]
         wrong = bytes(16) + told[2][16:]
-        assert steps_of(read_padded([told[0], told[1], wrong], 0, run.pad(0), 1)) == 7
-        assert steps_of(read_padded(told, 0, run.pad(1), 1)) != 7, "another one's pad"
+        assert unscale_allocation(read_padded([told[0], told[1], wrong], 0, run.pad(0), 1)) == 7
+        assert unscale_allocation(read_padded(told, 0, run.pad(1), 1)) != 7, "another one's pad"
         with pytest.raises(InputError, match="different things"):
             read_padded([told[0], wrong, b""], 0, run.pad(0), 1)
 
@@ -149,8 +155,8 @@ def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> No
 def test_a_client_without_a_readable_input_has_no_pad_and_no_output() -> None:
     """Without a pad the allocation would be public, so zero is opened instead."""
     ticks, sizes, _, _ = columns([(1, 3, True, 1), (1, 3, True, 1)])
-    layout, mpc = layout_of(7, 1), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
+    layout, mpc = order_layout(7, 1), CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, sizes))
     secret = mpc.constant([41, 42])
     for why, seen in (("missing", 0), ("unreadable", 0), ("invalid", 42)):
         flagged = replace(batch, flags={"1": why})
@@ -173,12 +179,12 @@ def test_the_command_reports_the_quantity_that_each_bidder_opened(tmp_path: Any)
     path.write_text("\n".join(rows) + "\n")
     orders, _, _ = read_orders(open_table(path))
     grid = quantise_orders(orders)
-    done = clear_orders(grid, orders.book.is_buy, orders.weights, UNIFORM, 1)
+    done = clear_orders(grid, orders.book.is_buy, orders.weights, UNIFORM_PRICE, 1)
     assert done.opened is not None
-    assert done.cleared.low == done.cleared.high, "somebody is rationed"
+    assert done.clearing.low == done.clearing.high, "somebody is rationed"
     assert (np.abs(done.opened - done.traded) <= 1).all()
-    assert sum(payments(done.traded, orders.book.is_buy, done.cleared.price)) == 0
-    assert re.fullmatch("uniform-price", done.cleared.rule)
+    assert sum(compute_payments(done.traded, orders.book.is_buy, done.clearing.price)) == 0
+    assert re.fullmatch("uniform-price", done.clearing.rule)
 
 
 def test_payment_cycles_are_flagged_and_bad_rows_are_listed(tmp_path: Any) -> None:

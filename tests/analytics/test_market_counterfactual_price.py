@@ -7,10 +7,16 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.analytics.market.auction import REDUCTION, UNIFORM, clear, encode, layout_of
-from veilgrid.analytics.market.counterfactual_price import Curves
-from veilgrid.mpc.cleartext import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.analytics.market.auction import (
+    TRADE_REDUCTION,
+    UNIFORM_PRICE,
+    clear,
+    encode_orders,
+    order_layout,
+)
+from veilgrid.analytics.market.counterfactual_price import SupplyDemandCurves
+from veilgrid.mpc.cleartext import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 
 ORDER = st.tuples(st.integers(0, 30), st.integers(0, 9), st.booleans())
 
@@ -20,7 +26,7 @@ ORDER = st.tuples(st.integers(0, 30), st.integers(0, 9), st.booleans())
     orders=st.lists(ORDER, min_size=1, max_size=12),
     own=st.lists(ORDER, min_size=1, max_size=3),
     asked=st.integers(0, 31),
-    rule=st.sampled_from([UNIFORM, REDUCTION]),
+    rule=st.sampled_from([UNIFORM_PRICE, TRADE_REDUCTION]),
 )
 def test_the_counterfactual_price_equals_that_of_clearing_the_round_again(
     orders: list[Any], own: list[Any], asked: int, rule: str
@@ -28,11 +34,13 @@ def test_the_counterfactual_price_equals_that_of_clearing_the_round_again(
     everybody = [*orders, *((tick, size, False) for tick, size, _ in own)]
     ticks, sizes, buys = (np.array([order[k] for order in everybody]) for k in range(3))
     rows = np.arange(len(orders), len(everybody))
-    counterfactual = Curves(ticks, sizes, buys, rule).price_if(rows, Fraction(asked))
+    counterfactual = SupplyDemandCurves(ticks, sizes, buys, rule).counterfactual_price(
+        rows, Fraction(asked)
+    )
 
     ticks = ticks.copy()
     ticks[rows] = asked
-    layout, mpc = layout_of(15, 2), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
+    layout, mpc = order_layout(15, 2), CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, sizes))
     anew: Any = mpc.run(clear(mpc, batch, buys, np.ones(len(ticks), np.int64), rule))
     assert counterfactual == (anew.price if anew.volume else None)

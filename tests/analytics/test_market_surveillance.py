@@ -7,35 +7,35 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.analytics.market.allocation import UNIT, steps_of
+from veilgrid.analytics.market.allocation import ALLOCATION_SCALE, unscale_allocation
 from veilgrid.analytics.market.auction import (
-    REDUCTION,
-    UNIFORM,
+    TRADE_REDUCTION,
+    UNIFORM_PRICE,
     allocate,
+    compute_clearing,
     digit_count,
-    encode,
-    layout_of,
-    rations_of,
+    encode_orders,
+    order_layout,
 )
-from veilgrid.analytics.market.orders import Orders, quantise_orders
-from veilgrid.analytics.market.outliers import (
-    SAMPLE,
-    cap_of,
-    compute_profile,
-    influence_max,
-    sample_participants,
-)
-from veilgrid.analytics.market.program import RoundOutput, trade
-from veilgrid.analytics.market.surveillance import CAPS_FROM, screen_orders
-from veilgrid.analytics.market.surveillance_cleartext import (
-    ON_SHARES,
+from veilgrid.analytics.market.flag_orders_cleartext import (
+    MPC_KINDS,
     OrderBook,
     cap_fixed_point,
     find_flags,
 )
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.analytics.market.flag_orders_mpc import CAP_BIDDERS_MIN, screen_orders
+from veilgrid.analytics.market.orders import Orders, quantise_orders
+from veilgrid.analytics.market.program import RoundOutput, screen_and_clear
+from veilgrid.analytics.market.size_threshold_tables import (
+    SAMPLE_SIZE,
+    compute_cap,
+    compute_profile,
+    market_share_limit,
+    sample_participants,
+)
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.session.run_local_batch import bulk_round
 
 STEP = 1e-6
@@ -59,18 +59,18 @@ def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
 
 
 def on_shares(mpc: Any, book: OrderBook, rule: str, weights: Any, batch: Any) -> Any:
-    return trade(mpc, batch, book.groups, weights, rule)
+    return screen_and_clear(mpc, batch, book.groups, weights, rule)
 
 
 def clear_kinds(
     book: OrderBook, price: float | None, volume: float, rule: str, draw: int = 0
 ) -> Any:
-    flags = find_flags(book, price, volume, {}, draw=draw, is_strict=rule == REDUCTION)
-    return {(flag.participant, flag.kind) for flag in flags if flag.kind in ON_SHARES}
+    flags = find_flags(book, price, volume, {}, sample_seed=draw, is_strict=rule == TRADE_REDUCTION)
+    return {(flag.participant, flag.kind) for flag in flags if flag.kind in MPC_KINDS}
 
 
 def told_kinds(book: OrderBook, done: RoundOutput) -> Any:
-    return {(book.names[owner], kind) for owner, kinds in done.kinds.items() for kind in kinds}
+    return {(book.names[owner], kind) for owner, kinds in done.flags.items() for kind in kinds}
 
 
 ORDERS = st.lists(
@@ -86,28 +86,28 @@ ORDERS = st.lists(
 )
 
 
-@given(orders=ORDERS, rule=st.sampled_from([UNIFORM, REDUCTION]))
+@given(orders=ORDERS, rule=st.sampled_from([UNIFORM_PRICE, TRADE_REDUCTION]))
 @settings(max_examples=120, deadline=None)
 def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     orders: list[tuple[int, bool, int, int, int]], rule: str
 ) -> None:
     """Books include bid curves, no orders, ties, zeros, and verified and unknown capabilities."""
-    book, mpc = book_of(orders), Plain()
+    book, mpc = book_of(orders), CleartextEngine()
     ticks, weights = book.prices.astype(np.int64), np.ones(len(orders), np.int64)
-    layout = layout_of(2**17 - 1, 2)
-    batch = plain_batch(mpc, layout, encode(layout, ticks, book.sizes))
+    layout = order_layout(2**17 - 1, 2)
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, book.fixed_point_quantities))
     before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
     counted: Any = mpc.run(mpc.open(before.batch.rows("digit 0").sum(16)))
     assert counted == cap_fixed_point(book).tolist()
     done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
     effective = cap_fixed_point(book)
-    cleared = rations_of(done.price, ticks, effective, book.is_buy)
+    cleared = compute_clearing(done.price, ticks, effective, book.is_buy)
     price = float(cleared.price) if cleared.volume else None
     assert told_kinds(book, done) == clear_kinds(book, price, cleared.volume * STEP, rule)
     awards = [int.from_bytes(done.padded[16 * k :][:16], "little") for k in range(len(orders))]
     right = allocate(cleared, ticks, effective, book.is_buy)
     for award, weighted, size in zip(awards, right, effective, strict=True):
-        assert abs(steps_of(award) - weighted) <= 1 + size // UNIT
+        assert abs(unscale_allocation(award) - weighted) <= 1 + size // ALLOCATION_SCALE
 
 
 @given(
@@ -124,16 +124,18 @@ def test_borderline_outliers_are_the_same_on_shares(
     book = book_of(
         [(k, True, 5, size, proof if k == len(steps) else -1) for k, size in enumerate(sizes)]
     )
-    layout, mpc = layout_of(2**24 - 1, 1), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, np.full(len(sizes), 5), book.sizes))
+    layout, mpc = order_layout(2**24 - 1, 1), CleartextEngine()
+    batch = cleartext_batch(
+        mpc, layout, encode_orders(layout, np.full(len(sizes), 5), book.fixed_point_quantities)
+    )
     before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
     common = compute_profile(sizes, 0, 1)
-    right = {k for k, size in enumerate(sizes) if common.stands_out(size)}
+    right = {k for k, size in enumerate(sizes) if common.is_outlier(size)}
     flagged = {k for k, kinds in before.kinds.items() if "spoof" in kinds}
     assert flagged == right - ({len(steps)} if proof > 0 else set())
 
 
-@pytest.mark.parametrize("rule", [UNIFORM, REDUCTION])
+@pytest.mark.parametrize("rule", [UNIFORM_PRICE, TRADE_REDUCTION])
 @pytest.mark.parametrize(("offered", "limit", "kinds"), [(20, 3, {"withholding"}), (21, 3, set())])
 def test_withholding_is_less_than_half_of_what_a_seller_can_supply(
     offered: int, limit: int, kinds: set[str], rule: str
@@ -144,8 +146,10 @@ def test_withholding_is_less_than_half_of_what_a_seller_can_supply(
         orders += [(10 + k, False, 10 + k, 50, -1) for k in range(6)]
         book = book_of([*orders, (99, False, asked, offered, 42)])
         ticks, weights = book.prices.astype(np.int64), np.ones(13, np.int64)
-        layout, mpc = layout_of(255, 2), Plain()
-        batch = plain_batch(mpc, layout, encode(layout, ticks, book.sizes))
+        layout, mpc = order_layout(255, 2), CleartextEngine()
+        batch = cleartext_batch(
+            mpc, layout, encode_orders(layout, ticks, book.fixed_point_quantities)
+        )
         done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
         assert {kind for name, kind in told_kinds(book, done) if name == "p99"} == expected
         price = float(done.price.price)
@@ -176,7 +180,7 @@ def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: 
     book = book_of([*neighbours(count, 3), *(order[:5] for order in LABELLED)])
     ticks = book.prices.astype(np.int64)
     weights = np.ones(len(ticks), np.int64)
-    layout = layout_of(2**16 - 1, digit_count(256))
+    layout = order_layout(2**16 - 1, digit_count(256))
     openings: list[list[int]] = []
 
     def program(mpc: Engine, batch: Any) -> Any:
@@ -188,10 +192,10 @@ def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: 
             return values
 
         mpc.open = listened  # type: ignore[method-assign]
-        return (yield from trade(mpc, batch, book.groups, weights, UNIFORM))
+        return (yield from screen_and_clear(mpc, batch, book.groups, weights, UNIFORM_PRICE))
 
     names = [str(k) for k in range(len(ticks))]
-    inputs = encode(layout, ticks, book.sizes)
+    inputs = encode_orders(layout, ticks, book.fixed_point_quantities)
     done = bulk_round(b"t", layout, names, inputs, program, seed=4)
     output: RoundOutput = done.result
     assert set(openings[0]) == {0, 1}, "flags before clearing"
@@ -200,24 +204,26 @@ def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: 
     )
     flags = {(name, kind) for name, kind in told_kinds(book, output) if kind != "pivotal"}
     assert flags == {(f"p{order[0]}", order[5]) for order in LABELLED}
-    effective = cap_fixed_point(book, output.draw)
-    assert effective[count] < book.sizes[count] / 10, "the spoof is bound in the same round"
-    cleared = rations_of(output.price, ticks, effective, book.is_buy)
+    effective = cap_fixed_point(book, output.sample_seed)
+    assert effective[count] < book.fixed_point_quantities[count] / 10, (
+        "the spoof is bound in the same round"
+    )
+    cleared = compute_clearing(output.price, ticks, effective, book.is_buy)
     price = float(cleared.price)
-    right = clear_kinds(book, price, cleared.volume * STEP, UNIFORM, output.draw)
+    right = clear_kinds(book, price, cleared.volume * STEP, UNIFORM_PRICE, output.sample_seed)
     assert told_kinds(book, output) == right
 
 
 def test_the_sample_does_not_depend_on_quantities() -> None:
     chosen = sample_participants(1000, 77, 1)
-    assert len(set(chosen.tolist())) == SAMPLE
+    assert len(set(chosen.tolist())) == SAMPLE_SIZE
     assert chosen.tolist() == sorted(chosen.tolist())
     assert sample_participants(1000, 78, 1).tolist() != chosen.tolist()
     assert sample_participants(1000, 77, 0).tolist() != chosen.tolist()
-    assert sample_participants(SAMPLE, 77, 1).tolist() == list(range(SAMPLE))
+    assert sample_participants(SAMPLE_SIZE, 77, 1).tolist() == list(range(SAMPLE_SIZE))
 
 
-@given(sizes=st.lists(st.integers(0, 10**6), min_size=4, max_size=SAMPLE))
+@given(sizes=st.lists(st.integers(0, 10**6), min_size=4, max_size=SAMPLE_SIZE))
 @settings(max_examples=200, deadline=None)
 def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
@@ -230,15 +236,15 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     logs = np.log2(np.array(sizes) / mean) * 4
     half = (len(sizes) + 1) // 2
     middle = np.sort(logs)[half - 1]
-    assert middle - 0.3 <= profile.middle - 48 <= middle + 1.3
+    assert middle - 0.3 <= profile.median_class - 48 <= middle + 1.3
     away = np.sort(np.abs(logs - middle))[half - 1]
     assert min(away, 12) - 1.6 <= profile.deviation <= away + 1.6
     limit = max(3.5 * max(1.4826 * away / 4 * np.log(2), 0.25), 0)
     for size in sizes:
         distance = np.log(size / mean) - middle / 4 * np.log(2)
-        is_large = size / sum(sizes) > influence_max(len(sizes))
-        if profile.stands_out(size):
-            assert size / sum(sizes) >= influence_max(len(sizes)) * (1 - 1e-3)
+        is_large = size / sum(sizes) > market_share_limit(len(sizes))
+        if profile.is_outlier(size):
+            assert size / sum(sizes) >= market_share_limit(len(sizes)) * (1 - 1e-3)
             assert distance > limit - 3.5 * 1.4826 * 1.6 * np.log(2) / 4 - 0.5
         elif is_large and size > sum(sizes) * 0.02 * (1 + 1e-3):
             assert distance < limit + 3.5 * 1.4826 * 1.6 * np.log(2) / 4 + 0.5
@@ -247,11 +253,11 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
 def test_the_cap_is_twice_the_median_participant_within_one_class() -> None:
     sizes = [1_000_000] * 59 + [40_000_000]
     profile = compute_profile(sizes, 0, 0)
-    assert profile.stands_out(40_000_000)
-    assert not profile.stands_out(1_000_000)
+    assert profile.is_outlier(40_000_000)
+    assert not profile.is_outlier(1_000_000)
     assert 2e6 / 2**0.13 <= profile.cap <= 2e6 * 2**0.13
-    assert profile.cap == cap_of(sum(sizes), profile.middle, len(sizes))
-    assert len(sizes) >= CAPS_FROM
+    assert profile.cap == compute_cap(sum(sizes), profile.median_class, len(sizes))
+    assert len(sizes) >= CAP_BIDDERS_MIN
 
 
 def test_a_spoof_does_not_coarsen_the_resolution() -> None:
@@ -263,5 +269,5 @@ def test_a_spoof_does_not_coarsen_the_resolution() -> None:
     book = OrderBook(names, sides, np.full(count + 1, 20.0), sizes, np.full(count + 1, np.nan))
     orders = Orders(book, np.full(count + 1, 1000), [20] * (count + 1), [""] * (count + 1))  # type: ignore[list-item]
     grid = quantise_orders(orders)
-    assert float(grid.step) == 1e-6
+    assert float(grid.quantity_unit) == 1e-6
     assert grid.quantities[0] == 2_000_000

@@ -11,11 +11,11 @@ from scipy import stats
 
 from veilgrid.analytics.dp.accountant import (
     Charge,
+    calibrate_sigma,
     compose,
     compose_charges,
     gaussian_loss,
     normal_delta,
-    sigma_for,
     skellam_loss,
     zcdp_delta,
     zcdp_rho,
@@ -111,14 +111,14 @@ def test_composition_is_the_convolution() -> None:
 def test_the_least_noise_meets_the_guarantee_and_a_little_less_breaks_it(
     kind: str, epsilon: float, delta: float, count: int
 ) -> None:
-    sigma = sigma_for(kind, epsilon, delta, 10, count)
+    sigma = calibrate_sigma(kind, epsilon, delta, 10, count)
     assert compose_charges([Charge(kind, sigma, 10, count)]).delta(epsilon) <= delta
     assert compose_charges([Charge(kind, 0.995 * sigma, 10, count)]).delta(epsilon) > delta
 
 
 def test_the_least_noise_is_that_of_the_continuous_gaussian() -> None:
     """At a scale of 100 units, the effect of discretisation is negligible."""
-    ratio = sigma_for("gaussian", 1.0, 1e-6, 100) / 100
+    ratio = calibrate_sigma("gaussian", 1.0, 1e-6, 100) / 100
     assert normal_delta(ratio, 1.0) == pytest.approx(1e-6, rel=0.01)
 
 
@@ -137,10 +137,10 @@ def test_slack_counts_as_unlimited_loss() -> None:
 
 def test_invalid_guarantees_are_rejected_together() -> None:
     with pytest.raises(InputError) as found:
-        sigma_for("gaussian", 0.0, 0.7, 1)
+        calibrate_sigma("gaussian", 0.0, 0.7, 1)
     assert [finding.where for finding in found.value.findings] == ["--epsilon", "--delta"]
     with pytest.raises(InputError):
-        sigma_for("gaussian", math.nan, 1e-6, 1)
+        calibrate_sigma("gaussian", math.nan, 1e-6, 1)
 
 
 # -- neighbours --------------------------------------------------------------------------------
@@ -180,7 +180,7 @@ def _cells(outcomes: Outcomes) -> npt.NDArray[np.int64]:
 
 
 def gaussian_release(sigma: float, value: int, seed: int) -> Outcomes:
-    lowest, limits = noise.gaussian_steps(sigma)
+    lowest, limits = noise.gaussian_thresholds(sigma)
     scaled = [limit << 2 for limit in limits] + [2**64]
     return value + sample_from_table(SeededRandomness(seed), lowest, scaled, 64, SAMPLES)
 
@@ -198,7 +198,7 @@ def test_neighbours_are_not_distinguishable_beyond_epsilon(
     kind: str,
 ) -> None:
     """Half a million releases of each of two neighbours, and the best event found on them."""
-    sigma = sigma_for(kind, EPSILON, DELTA, SENSITIVITY)
+    sigma = calibrate_sigma(kind, EPSILON, DELTA, SENSITIVITY)
     samples = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 1), (SENSITIVITY, 2))]
     assert not told_apart(samples[0], samples[1], EPSILON, DELTA)
 
@@ -206,7 +206,7 @@ def test_neighbours_are_not_distinguishable_beyond_epsilon(
 @pytest.mark.parametrize("kind", ["gaussian", "skellam"])
 def test_half_of_the_noise_is_detected(kind: str) -> None:
     """The same test must see what a wrong calibration would give away."""
-    sigma = sigma_for(kind, EPSILON, DELTA, SENSITIVITY) / 2
+    sigma = calibrate_sigma(kind, EPSILON, DELTA, SENSITIVITY) / 2
     samples = [RELEASES[kind](sigma, value, seed) for value, seed in ((0, 3), (SENSITIVITY, 4))]
     assert told_apart(samples[0], samples[1], EPSILON, DELTA)
 

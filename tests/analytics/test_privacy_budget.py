@@ -37,7 +37,7 @@ def ask(path: Path, question: str, answer: Callable[[], bytes], day: str = DAY) 
 
 def spent(path: Path, day: str = DAY) -> int:
     with open_budget(path, *LIMITS) as ledger:
-        return ledger.budget.count(day)
+        return ledger.budget.count_releases(day)
 
 
 def test_a_repeated_query_gets_the_same_answer_at_no_cost(tmp_path: Path) -> None:
@@ -139,7 +139,7 @@ def _check_after_crash(
     ledger: BudgetFile, length: int, computed: list[int], answers: list[tuple[int, bytes]]
 ) -> None:
     begun = sum(size <= length for size in computed)
-    counted = ledger.budget.count(DAY)
+    counted = ledger.budget.count_releases(DAY)
     assert counted >= begun, f"{length=}"
     assert counted <= begun + 1
     known = [k for k, (size, _) in enumerate(answers) if size <= length]
@@ -221,7 +221,7 @@ def test_a_locked_budget_file_is_awaited_and_then_reported(tmp_path: Path) -> No
     path = tmp_path / "budget"
     with open_budget(path, *LIMITS):
         begun = time.monotonic()
-        with pytest.raises(SetupError, match="in use"), open_budget(path, *LIMITS, wait_s=0.1):
+        with pytest.raises(SetupError, match="in use"), open_budget(path, *LIMITS, timeout_s=0.1):
             pass
         assert time.monotonic() - begun >= 0.1
 
@@ -232,7 +232,7 @@ def test_terms_are_kept_and_other_files_rejected(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="allows epsilon 1 a day"), open_budget(path, 2.0, 1e-6):
         pass
     with open_budget(path, None, 1e-3) as ledger:
-        assert (ledger.budget.terms.epsilon, ledger.budget.terms.delta) == LIMITS
+        assert (ledger.budget.allowance.epsilon, ledger.budget.allowance.delta) == LIMITS
     shutil.copy(__file__, tmp_path / "other")
     with pytest.raises(SetupError), open_budget(tmp_path / "other", *LIMITS):
         pass

@@ -12,10 +12,10 @@ from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.api.aggregate import aggregate
 from veilgrid.analytics.dp.accountant import Charge
-from veilgrid.analytics.dp.mechanisms import Budget, BudgetTerms
+from veilgrid.analytics.dp.mechanisms import Budget, DailyAllowance
 from veilgrid.analytics.dp.run import PrivacySettings, private_aggregate
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.reputation.weights import TrustSettings
+from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.cli import main
 from veilgrid.errors import InputError
 
@@ -38,7 +38,9 @@ def released(
     notices: list[str] = []
     question = AggregateSpec(function=function, **changed)
     read = readings(count)
-    report, _ = private_aggregate(read, question, privacy, HERE, TrustSettings(), notices.append)
+    report, _ = private_aggregate(
+        read, question, privacy, HERE, ReputationSettings(), notices.append
+    )
     return report, notices
 
 
@@ -168,13 +170,13 @@ def test_the_command_prints_the_error_before_and_the_guarantee_with_the_result(
 
 def test_the_budget_chart_ends_at_the_spent_epsilon() -> None:
     """The spending curve has a dozen increasing points and ends at the total."""
-    from veilgrid.report.dp_page import _spent
+    from veilgrid.report.dp_page import _plot_budget
 
-    budget = Budget(BudgetTerms(10.0, 1e-6, bytes(16)))
+    budget = Budget(DailyAllowance(10.0, 1e-6, bytes(16)))
     for number in range(30):
         charge = Charge("gaussian", 200.0, 10)
         budget.apply(budget.reserve("today", b"%d" % number, [charge]))
-    course = budget.course("today")
+    course = budget.spending_curve("today")
     assert len(course) <= 12
     assert course[-1] == (30, budget.loss("today").epsilon(1e-6))
     assert all(a[1] < b[1] for a, b in itertools.pairwise(course))
@@ -184,7 +186,7 @@ def test_the_budget_chart_ends_at_the_spent_epsilon() -> None:
         "allowed_delta": 1e-6,
         "course": course,
     }
-    line = _spent(budget_state | {"spent_epsilon": course[-1][1]}).figure["data"][0]
+    line = _plot_budget(budget_state | {"spent_epsilon": course[-1][1]}).figure["data"][0]
     assert line["x"][0] == line["y"][0] == 0
     assert line["x"][-1] == 30
 

@@ -9,16 +9,16 @@ import pytest
 from veilgrid.analytics.dp.accountant import zcdp_delta
 from veilgrid.analytics.dp.continual import (
     FACTOR_BITS,
-    WAYS,
-    column_norm,
+    MECHANISMS,
+    l2_sensitivity,
     plan_feed,
     publish,
     running_totals,
-    square_root,
+    square_root_column,
 )
 from veilgrid.analytics.dp.mechanisms import Guarantee
 from veilgrid.errors import InputError
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 
 PROMISE = Guarantee(1.0, 1e-6)
 
@@ -29,7 +29,7 @@ def toeplitz(column: Any) -> Any:
 
 
 def test_the_root_squared_is_the_matrix_of_running_totals() -> None:
-    root = toeplitz(square_root(50))
+    root = toeplitz(square_root_column(50))
     assert np.abs(root @ root - np.tril(np.ones((50, 50)))).max() < 1e-12
 
 
@@ -37,8 +37,8 @@ def test_the_root_squared_is_the_matrix_of_running_totals() -> None:
 def test_the_norm_is_that_of_the_worst_day(block: int) -> None:
     """For every start of the day, random changes stay within the stated sensitivity."""
     generator = np.random.default_rng(1)
-    root = toeplitz(square_root(40))
-    limit = column_norm(square_root(40), block)
+    root = toeplitz(square_root_column(40))
+    limit = l2_sensitivity(square_root_column(40), block)
     worst = 0.0
     for start in range(40 - block + 1):
         change = np.zeros(40)
@@ -61,15 +61,15 @@ def test_the_factorisation_is_chosen_only_where_it_has_the_least_error() -> None
         assert plan.error <= 1.1 * plan.errors[plan.way]
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", MECHANISMS)
 def test_published_totals_have_the_error_that_was_printed(way: str) -> None:
     intervals = 8
     generator = np.random.default_rng(2)
     readings = generator.integers(0, 50_000, intervals)
-    plan = plan_feed(PROMISE, intervals, 700, block=4, way=way)
+    plan = plan_feed(PROMISE, intervals, 700, block=4, mechanism=way)
     truth, errors = np.cumsum(readings), []
     for seed in range(15):
-        plain = Plain(seed)
+        plain = CleartextEngine(seed)
         opened = []
         for k in range(intervals):
             steps = publish(plain, plan, plain.constant(readings[: k + 1]))
@@ -87,7 +87,7 @@ def test_the_change_by_one_day_is_within_the_calibrated_sensitivity(
 ) -> None:
     """The check uses the actual rounding on shares, not real numbers."""
     generator = np.random.default_rng(3)
-    plan = plan_feed(PROMISE, intervals, 900, block=block, way="factor")
+    plan = plan_feed(PROMISE, intervals, 900, block=block, mechanism="factor")
     matrix = toeplitz(plan.column).astype(object)
     covered = zcdp_delta(0.5 / plan.sigma**2 * _worst(plan, matrix, generator, block), 1.0)
     assert covered <= PROMISE.delta
@@ -111,4 +111,4 @@ def test_unbounded_feeds_are_rejected() -> None:
     with pytest.raises(InputError, match="each month"):
         plan_feed(PROMISE, 100_000, 10)
     with pytest.raises(InputError, match="factor, interval, prefix"):
-        plan_feed(PROMISE, 10, 10, way="magic")
+        plan_feed(PROMISE, 10, 10, mechanism="magic")

@@ -12,13 +12,13 @@ import pytest
 from veilgrid.analytics.dp import run_continual
 from veilgrid.analytics.dp.accountant import compose_charges
 from veilgrid.analytics.dp.budget import open_budget
-from veilgrid.analytics.dp.continual import WAYS, plan_feed
+from veilgrid.analytics.dp.continual import MECHANISMS, plan_feed
 from veilgrid.analytics.dp.continual_program import Feed, release_interval
 from veilgrid.analytics.dp.mechanisms import Guarantee
 from veilgrid.cli import main
 from veilgrid.errors import RunAborted
-from veilgrid.mpc import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.session.run_local import SecureResult
 
 DAY = "2026-06-15"
@@ -26,7 +26,7 @@ PROMISE = Guarantee(1.0, 1e-6)
 
 
 def feed_of(way: str, intervals: int, per_day: int, sensitivity: int = 900) -> Feed:
-    plan = plan_feed(PROMISE, intervals, sensitivity, block=per_day, way=way)
+    plan = plan_feed(PROMISE, intervals, sensitivity, block=per_day, mechanism=way)
     return Feed(plan=plan, guarantee=PROMISE, per_day=per_day, sensitivity=sensitivity, scale=100.0)
 
 
@@ -38,7 +38,7 @@ def coarse(feed: Feed, readings: Any) -> Any:
     return np.array([row * feed.plan.factor >> feed.plan.shift for row in rows], float)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", MECHANISMS)
 @pytest.mark.parametrize(("intervals", "per_day"), [(24, 24), (40, 12)])
 def test_the_charge_of_a_feed_covers_a_device_and_a_day(
     way: str, intervals: int, per_day: int
@@ -56,7 +56,7 @@ def test_the_charge_of_a_feed_covers_a_device_and_a_day(
             change = coarse(feed, other) - coarse(feed, readings)
             assert np.linalg.norm(change) <= charge.sensitivity
             for interval in range(intervals):
-                again = feed.charge_again(interval)
+                again = feed.retry_charge(interval)
                 assert abs(change[interval]) <= again.sensitivity
                 assert again.sensitivity <= charge.sensitivity + 1
 
@@ -66,10 +66,10 @@ def in_the_clear(
 ) -> SecureResult:
     """Run the round with its noise in cleartext, which is faster."""
     del processes
-    mpc = Plain(int.from_bytes(committee.randomness.octets(4), "little"))
+    mpc = CleartextEngine(int.from_bytes(committee.randomness.octets(4), "little"))
     names = list(inputs)
     rows = np.array([line or [7] * round_.layout.size for line in inputs.values()])
-    batch = plain_batch(mpc, round_.layout, rows, names)
+    batch = cleartext_batch(mpc, round_.layout, rows, names)
     numbers = mpc.run(release_interval(mpc, round_, batch))
     flags = {name: "invalid" if inputs[name] else "missing" for name in batch.flags}
     result = {
@@ -222,7 +222,7 @@ def test_a_process_killed_between_reserving_and_releasing_is_counted(
     assert child.stdout == b""
     with open_budget(tmp_path / "budget", None, 1e-6) as ledger:
         before = ledger.budget.loss(DAY).epsilon(1e-6)
-        assert ledger.budget.count(DAY) == 2
+        assert ledger.budget.count_releases(DAY) == 2
     assert before > 0.8
     code, out, _ = called(capsys, str(path), *more)
     assert code == 0

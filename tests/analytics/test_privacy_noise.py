@@ -10,15 +10,15 @@ from scipy import stats
 
 from veilgrid.analytics.dp.mechanisms import tail_bound
 from veilgrid.analytics.dp.sampler import (
-    Bits,
+    RandomBits,
     discrete_gaussian,
-    poisson_limits,
+    poisson_cdf_table,
     sample_from_table,
     skellam,
 )
 from veilgrid.errors import InputError
 from veilgrid.mpc import noise
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import SeededRandomness
 
@@ -55,7 +55,7 @@ def p_value(draws: Draws, pmf: Callable[[Draws], npt.NDArray[np.float64]]) -> fl
 @pytest.mark.parametrize("sigma", [0.7, 4.2, 90.0])
 def test_a_million_table_draws_are_discrete_gaussian(sigma: float) -> None:
     """A wrong threshold in the committee's 62-bit table would show in one of the cells."""
-    lowest, limits = noise.gaussian_steps(sigma)
+    lowest, limits = noise.gaussian_thresholds(sigma)
     scaled = [limit << 2 for limit in limits] + [2**64]
     draws = sample_from_table(SeededRandomness(1), lowest, scaled, 64, MILLION)
     assert p_value(draws, lambda values: gaussian_pmf(sigma, values)) > 1e-4
@@ -87,7 +87,7 @@ def test_the_chi_square_finds_a_slightly_wrong_scale() -> None:
 
 def test_poisson_limits_agree_with_scipy_to_its_full_precision() -> None:
     for mean in (Fraction(1, 7), Fraction(3), Fraction(4001, 2)):
-        lowest, limits = poisson_limits(mean)
+        lowest, limits = poisson_cdf_table(mean)
         values = lowest + np.arange(len(limits))
         ours = np.array([limit / 2**128 for limit in limits])
         assert np.abs(ours - stats.poisson.cdf(values, float(mean))).max() < 1e-12
@@ -104,7 +104,7 @@ def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
         def __init__(self, *parts: bytes) -> None:
             self.parts = list(parts)
 
-        def octets(self, count: int) -> bytes:
+        def random_bytes(self, count: int) -> bytes:
             part = self.parts.pop(0)
             assert len(part) == count
             return part
@@ -117,8 +117,8 @@ def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
 
 
 def test_whole_numbers_are_uniform() -> None:
-    bits = Bits(SeededRandomness(5))
-    observed = np.bincount([bits.below(6) for _ in range(30_000)], minlength=6)
+    bits = RandomBits(SeededRandomness(5))
+    observed = np.bincount([bits.uniform_below(6) for _ in range(30_000)], minlength=6)
     assert stats.chisquare(observed).pvalue > 1e-4
 
 
@@ -154,7 +154,7 @@ def test_noise_beyond_its_bound_is_practically_never_drawn() -> None:
 
 def test_rounding_on_shares_keeps_the_bound_of_the_change() -> None:
     """Two values 700 apart stay within the coarse sensitivity, whatever their last digits."""
-    plain = Plain(1)
+    plain = CleartextEngine(1)
     for low in range(0, 5000, 7):
         both = [low, low + 700]
         steps = noise.coarsen(plain, plain.constant(both), 5, 6)
@@ -167,7 +167,7 @@ def test_rounding_on_shares_keeps_the_bound_of_the_change() -> None:
         assert numbers[1] - numbers[0] <= -(-5 * 700 // 64)
 
 
-def _opened(plain: Plain, x: Shares) -> list[int]:
+def _opened(plain: CleartextEngine, x: Shares) -> list[int]:
     steps = plain.open(x)
     try:
         next(steps)
@@ -178,6 +178,6 @@ def _opened(plain: Plain, x: Shares) -> list[int]:
 
 def test_variances_that_no_table_holds_are_rejected() -> None:
     with pytest.raises(InputError, match="coarser unit"):
-        poisson_limits(Fraction(10**9))
+        poisson_cdf_table(Fraction(10**9))
     with pytest.raises(InputError, match="variance"):
         discrete_gaussian(SeededRandomness(1), Fraction(0), 1)

@@ -11,22 +11,22 @@ from veilgrid.analytics.dp.mechanisms import (
     MODES,
     Guarantee,
     Participants,
-    delta_default,
+    default_delta,
     plan_noise,
-    warnings_of,
+    release_warnings,
 )
 from veilgrid.analytics.dp.query import (
     CalibratedQuery,
     PrivateSource,
     calibrate,
-    decode_answer,
+    decode_statistic,
     histogram_statistic,
     predict_error,
 )
 from veilgrid.analytics.local_committee import run_round
 from veilgrid.errors import InputError, RunAborted
-from veilgrid.mpc.cleartext import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc.cleartext import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.session.run_local import Committee
 from veilgrid.secret import SeededRandomness
 
@@ -42,13 +42,13 @@ def fleet(count: int, upper: int = 10_000) -> tuple[list[PrivateSource], dict[st
 
 def round_of(question: CalibratedQuery, values: dict[str, int], **changed: Any) -> dict[str, Any]:
     """Let the parties compute in this process; ``changed`` replaces inputs by name."""
-    participants = question.who
-    names = program.clients_of(question)
-    inputs: dict[str, Any] = dict(program.inputs_of(question, values, SeededRandomness(9)))
+    participants = question.participants
+    names = program.list_clients(question)
+    inputs: dict[str, Any] = dict(program.encode_inputs(question, values, SeededRandomness(9)))
     inputs.update(changed)
     committee = Committee.fresh(participants.parties, participants.degree, b"private", 11)
     ordered = {name: inputs.get(name) for name in names}
-    return run_round(program.PrivateRound(question, 2), committee, ordered).result
+    return run_round(program.NoisyRound(question, 2), committee, ordered).result
 
 
 def numbers_of(result: dict[str, Any]) -> list[int]:
@@ -57,9 +57,12 @@ def numbers_of(result: dict[str, Any]) -> list[int]:
 
 def in_the_clear(question: CalibratedQuery, values: dict[str, int], seed: int) -> list[int]:
     """Compute the same function in cleartext, on the inputs that the devices would send."""
-    plain, inputs = Plain(seed), program.inputs_of(question, values, SeededRandomness(seed))
+    plain, inputs = (
+        CleartextEngine(seed),
+        program.encode_inputs(question, values, SeededRandomness(seed)),
+    )
     rows = np.array(list(inputs.values()))
-    batch = plain_batch(plain, program.layout_of(question), rows, list(inputs))
+    batch = cleartext_batch(plain, program.input_layout(question), rows, list(inputs))
     return plain.run(program.release_statistic(plain, question, batch))
 
 
@@ -75,7 +78,7 @@ def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, functi
     errors = []
     for seed in range(60):
         numbers = in_the_clear(question, values, seed)
-        errors.append(decode_answer(question, numbers, list(values)) - truth / scale)
+        errors.append(decode_statistic(question, numbers, list(values)) - truth / scale)
     spread = question.plan.noise_sd / scale
     assert abs(np.mean(errors)) < 4.5 * spread / math.sqrt(60)
     assert 0.7 < np.std(errors) / spread < 1.35
@@ -96,7 +99,7 @@ def test_only_readings_within_their_bounds_count(mode: str) -> None:
     weights = question.weights
     mass = sum(weights[k] for k in clipped)
     truth = sum(weights[k] * v for k, v in clipped.items()) / mass
-    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_statistic(question, numbers_of(result), result["clients"])
     assert abs(estimate - truth) < 6 * question.plan.noise_sd / mass
 
 
@@ -107,7 +110,7 @@ def test_bins_at_both_ends_count() -> None:
     question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60))
     result = round_of(question, values)
     assert list(result["flags"]) == ["s2"]
-    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_statistic(question, numbers_of(result), result["clients"])
     del values["s2"]
     assert abs(estimate - np.median(list(values.values()))) < 2500
 
@@ -122,7 +125,7 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
     rejected = [] if mode == "local" else ["s3"]
     assert list(result["flags"]) == rejected
     truth = sum(min(v, 10_000) for name, v in values.items() if name not in rejected)
-    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_statistic(question, numbers_of(result), result["clients"])
     assert abs(estimate - truth) < 6 * question.plan.noise_sd
     assert estimate != truth
 
@@ -135,7 +138,7 @@ def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
     result = round_of(question, values, **{"noise of party 2": None})
     assert result["silent"] == ["2"]
     truth = sum(values.values())
-    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_statistic(question, numbers_of(result), result["clients"])
     assert abs(estimate - truth) < 6 * question.plan.noise_sd
 
 
@@ -152,7 +155,7 @@ def test_noise_beyond_its_bound_is_rejected_on_shares() -> None:
     sources, values = fleet(10)
     question = calibrate("median", sources, PROMISE, Participants(10), mode="parties")
     name = "noise of party 1, bin 7"
-    beyond = program.inputs_of(question, values, SeededRandomness(1))[name]
+    beyond = program.encode_inputs(question, values, SeededRandomness(1))[name]
     result = round_of(question, values, **{name: [*beyond[:-1], 1_000_000]})
     assert result["silent"] == ["1"]
 
@@ -165,7 +168,7 @@ def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
     """Otherwise a party could shift the result as a device, and a device as a party."""
     sources, values = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
-    layout, names = program.layout_of(question), program.clients_of(question)
+    layout, names = program.input_layout(question), program.list_clients(question)
     row = np.array([names.index(who)])
     too_much = {"value": np.array([3]), "noise": np.array([3])}
     if who.startswith("noise"):
@@ -183,7 +186,7 @@ def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
 
 def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
     question = calibrate("sum", fleet(4)[0], PROMISE, Participants(4), mode="devices")
-    layout, bound = program.layout_of(question), question.plan.share_bound
+    layout, bound = program.input_layout(question), question.plan.share_bound
     inputs = layout.encode({"value": [3] * 4, "noise": [-bound, bound, -bound - 1, bound + 1]})
     assert layout.is_valid(inputs).tolist() == [True, True, False, False]
 
@@ -191,9 +194,9 @@ def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
 def test_each_bin_gets_its_own_noise_of_every_party_and_no_count_of_theirs() -> None:
     sources, values = fleet(20)
     question = calibrate("median", sources, PROMISE, Participants(20), mode="parties")
-    layout, exact = program.layout_of(question), []
+    layout, exact = program.input_layout(question), []
     for seed in (1, 2):
-        sent = program.inputs_of(question, values, SeededRandomness(seed))
+        sent = program.encode_inputs(question, values, SeededRandomness(seed))
         noise = layout.numbers(np.array(list(sent.values())), "noise")[20:].reshape(3, 64)
         assert noise.std(axis=1).all()
         exact.append(in_the_clear(question, values, seed) - noise.sum(axis=0))
@@ -212,7 +215,7 @@ def test_a_noisy_histogram_gives_the_median(mode: str) -> None:
     assert question.plan.charge.count == 2
     result = round_of(question, values)
     assert len(result["numbers"]) == 64
-    estimate = decode_answer(question, numbers_of(result), result["clients"])
+    estimate = decode_statistic(question, numbers_of(result), result["clients"])
     assert abs(estimate - np.median(list(values.values()))) < 2500
 
 
@@ -241,9 +244,9 @@ def test_reading_off_a_histogram_agrees_with_numpy() -> None:
 def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, high: int) -> None:
     sources = [PrivateSource("a", 0, 10_000), PrivateSource("b", low, high)]
     question = calibrate("median", sources, PROMISE, Participants(2))
-    layout = program.layout_of(question)
+    layout = program.input_layout(question)
     for value, is_valid in ((low, True), (high, True), (low - 1, False), (high + 1, False)):
-        sent = program.inputs_of(question, {"a": 0, "b": value}, SeededRandomness(1))
+        sent = program.encode_inputs(question, {"a": 0, "b": value}, SeededRandomness(1))
         assert layout.is_valid(np.array(list(sent.values()))).tolist() == [True, is_valid]
 
 
@@ -257,16 +260,16 @@ def test_the_sensitivity_to_one_device_is_covered_by_the_charge() -> None:
         low = base * plan.factor >> plan.shift
         high = (base + sensitivity) * plan.factor >> plan.shift
         assert high - low <= plan.charge.sensitivity
-        assert plan.charge.sigma * plan.quantum < 1.1 * 4.3 * sensitivity
+        assert plan.charge.sigma * plan.coarse_unit < 1.1 * 4.3 * sensitivity
 
 
 def test_the_default_feed_has_the_error_of_the_design() -> None:
     """10,000 devices, epsilon 1 a day of 96 quarter hours: 0.83 % each."""
     sources = [PrivateSource(f"s{k}", 0, 5_000_000) for k in range(10_000)]
-    promise = Guarantee(1.0, delta_default(10_000), 96)
+    promise = Guarantee(1.0, default_delta(10_000), 96)
     question = calibrate("sum", sources, promise, Participants(10_000))
     assert predict_error(question) == pytest.approx(0.0083, rel=0.05)
-    assert warnings_of(question.plan, question.who, predict_error(question)) == []
+    assert release_warnings(question.plan, question.participants, predict_error(question)) == []
 
 
 def test_local_noise_costs_the_square_root_of_the_fleet() -> None:
@@ -297,6 +300,8 @@ def test_unsupported_requests_are_rejected_with_advice() -> None:
 def test_small_fleets_and_large_errors_are_warned_about() -> None:
     sources, _ = fleet(10)
     question = calibrate("sum", sources, PROMISE, Participants(10))
-    warnings = " ".join(warnings_of(question.plan, question.who, predict_error(question)))
+    warnings = " ".join(
+        release_warnings(question.plan, question.participants, predict_error(question))
+    )
     assert "10 devices" in warnings
     assert "%" in warnings

@@ -12,14 +12,19 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.aggregate import hierarchy
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import AggregateSpec, Source, answer_steps, decode_answer
+from veilgrid.analytics.aggregate.query import (
+    AggregateSpec,
+    Source,
+    compute_aggregate,
+    decode_estimate,
+)
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.cli import main
 from veilgrid.errors import InputError
-from veilgrid.mpc import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 
 COUNT = 24
 VALUES = np.random.default_rng(2).uniform(-3, 9, COUNT).round(4)
@@ -45,21 +50,21 @@ def readings() -> Readings:
 
 def opened(parameters: hierarchy.CrossRegionalRound, handed: Any) -> Any:
     """Run the cross-regional round in cleartext."""
-    mpc, plan = Plain(), parameters.plan()
-    batch = plain_batch(
-        mpc, hierarchy.layout_of(parameters), hierarchy.inputs_of(parameters, handed)
+    mpc, plan = CleartextEngine(), parameters.plan()
+    batch = cleartext_batch(
+        mpc, hierarchy.region_layout(parameters), hierarchy.encode_region_inputs(parameters, handed)
     )
-    return mpc.run(hierarchy.answer_steps(mpc, batch, parameters, plan))
+    return mpc.run(hierarchy.compute_cross_regional(mpc, batch, parameters, plan))
 
 
 def handed_by(parameters: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str, int]]:
     plan = parameters.plan()
-    if not hierarchy.is_summed(plan):
+    if not hierarchy.uses_sums(plan):
         return [
             hierarchy.summarise_histogram(parameters, rows, steps) for rows in parameters.members
         ]
     return [
-        hierarchy.summarise_sums(parameters, *hierarchy.sums_of(plan, rows, steps))
+        hierarchy.summarise_sums(parameters, *hierarchy.weighted_sums(plan, rows, steps))
         for rows in parameters.members
     ]
 
@@ -78,22 +83,24 @@ def test_results_by_region_are_the_flat_ones(
     """Only a few low bits of the variance may be lost if the sums of squares are large."""
     values = np.random.default_rng(seed).uniform(-5, 10, count).round(3)
     round_ = AggregateRound(
-        question=AggregateSpec(function=function, method="histogram"),
+        spec=AggregateSpec(function=function, method="histogram"),
         sources=sources_of(count, baselines),
     )
-    plan, mpc = round_.plan(), Plain()
+    plan, mpc = round_.plan(), CleartextEngine()
     flat: Any = mpc.run(
-        answer_steps(mpc, plain_batch(mpc, plan.layout, plan.encode(values.tolist())), plan)
+        compute_aggregate(
+            mpc, cleartext_batch(mpc, plan.layout, plan.encode(values.tolist())), plan
+        )
     )
     members = tuple(tuple(range(first, count, split)) for first in range(split))
     parameters = hierarchy.CrossRegionalRound(
         round_=round_, regions=tuple(f"r{k}" for k in range(split)), members=members
     )
-    usual = 1.0 if plan.usual is None else plan.usual
+    usual = 1.0 if plan.typical_readings is None else plan.typical_readings
     steps = np.rint(values / usual * plan.scale).astype(np.int64)
     regional = opened(parameters, handed_by(parameters, steps))
     assert regional["numbers"][0] == flat["numbers"][0]
-    by_region, other = decode_answer(plan, regional), decode_answer(plan, flat)
+    by_region, other = decode_estimate(plan, regional), decode_estimate(plan, flat)
     assert by_region.value == pytest.approx(other.value, rel=1e-9, abs=1e-9)
     assert by_region.risk_adjusted == pytest.approx(other.risk_adjusted, rel=1e-6, abs=1e-6)
     assert by_region.influence == other.influence
@@ -103,7 +110,7 @@ def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
     """The region is excluded with its sources, and the aggregate of the others is unaffected."""
     for function in ("mean", "trimmed-mean"):
         round_ = AggregateRound(
-            question=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
+            spec=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
         )
         members = ((0, 3, 6), (1, 4, 7), (2, 5, 8))
         parameters = hierarchy.CrossRegionalRound(
@@ -124,7 +131,7 @@ def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
             assert output["counted"] == [0, 2, 3, 5, 6, 8]
         if function == "trimmed-mean":
             empty = next(k for k in range(64) if handed[1][f"count {k}"] == 0)
-            width = int(np.diff(plan.bins)[empty])
+            width = int(np.diff(plan.histogram_edges)[empty])
             for changes in ({"part": 1}, {"count": 1, "room": width - 1}):
                 lying = [dict(summary) for summary in handed]
                 for name, more in changes.items():
@@ -159,14 +166,14 @@ def test_shares_by_region_give_the_flat_result_and_cost_the_main_committee_less(
     assert [rejection["source"] for rejection in report["rejected"]] == ["s3", "s8"]
     if function != "trimmed-mean":
         assert regions["cross_bytes"] < flat["bytes"]
-    assert report["bytes"] == regions["bytes"] + regions["cross_bytes"] == hierarchy_run.octets
+    assert report["bytes"] == regions["bytes"] + regions["cross_bytes"] == hierarchy_run.byte_count
     assert [region["region"] for region in regions["each"]] == sorted(set(REGIONS))
     assert sum(region["accepted"] for region in regions["each"]) == COUNT - 2
     if function == "sum":
-        for part in hierarchy_run.parts:
+        for part in hierarchy_run.regions:
             total = VALUES[list(part.rows)].sum()
-            assert part.first / hierarchy_run.plan.scale == pytest.approx(total, abs=1e-5)
-            assert str(part.first) not in json.dumps(report), "no region's sum is told"
+            assert part.weighted_sum / hierarchy_run.plan.scale == pytest.approx(total, abs=1e-5)
+            assert str(part.weighted_sum) not in json.dumps(report), "no region's sum is told"
 
 
 def test_missing_regions_and_revealing_functions_are_rejected() -> None:

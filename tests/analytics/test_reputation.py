@@ -10,29 +10,33 @@ from scipy import integrate, stats
 
 from tests.support.collusion_table import Households
 from veilgrid.analytics.aggregate.query import (
-    AggregateAnswer,
+    AggregateEstimate,
     AggregateSpec,
     RoundPlan,
     Source,
-    answer_steps,
-    decode_answer,
-    plan_of,
+    compute_aggregate,
+    decode_estimate,
+    plan_round,
 )
-from veilgrid.analytics.reputation.update import conduct_of, reliabilities_of, update_reputations
+from veilgrid.analytics.reputation.update import (
+    compute_reliabilities,
+    decode_behaviours,
+    update_reputations,
+)
 from veilgrid.analytics.reputation.weights import (
-    Conduct,
+    Behaviour,
     Reputation,
-    TrustSettings,
+    ReputationSettings,
     cap_weights,
+    compute_weights,
     crps_normal,
     influence_cap,
-    weights_for,
 )
 from veilgrid.errors import InputError
-from veilgrid.mpc import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 
-SETTINGS = TrustSettings()
+SETTINGS = ReputationSettings()
 
 
 class Rounds:
@@ -48,18 +52,18 @@ class Rounds:
     def plan(self) -> RoundPlan:
         names = [source.name for source in self.sources]
         initial = [source.reliability for source in self.sources]
-        known = reliabilities_of(names, self.standings, SETTINGS, initial)
-        return plan_of(self.question, self.sources, SETTINGS, known)
+        known = compute_reliabilities(names, self.standings, SETTINGS, initial)
+        return plan_round(self.question, self.sources, SETTINGS, known)
 
-    def run(self, values: Any) -> tuple[AggregateAnswer, dict[str, Any], RoundPlan]:
+    def run(self, values: Any) -> tuple[AggregateEstimate, dict[str, Any], RoundPlan]:
         plan = self.plan()
-        mpc = Plain()
-        batch = plain_batch(mpc, plan.layout, plan.encode(values), plan.names)
-        result: Any = mpc.run(answer_steps(mpc, batch, plan))
-        if self.question.is_watched:
-            conducts = conduct_of(plan.names, result)
+        mpc = CleartextEngine()
+        batch = cleartext_batch(mpc, plan.layout, plan.encode(values), plan.names)
+        result: Any = mpc.run(compute_aggregate(mpc, batch, plan))
+        if self.question.tracks_reputation:
+            conducts = decode_behaviours(plan.names, result)
             self.standings = update_reputations(self.standings, conducts, SETTINGS)
-        return decode_answer(plan, result), result, plan
+        return decode_estimate(plan, result), result, plan
 
     def share(self, rows: Any) -> float:
         """Return the share of the total weight that some sources have in the next round."""
@@ -100,10 +104,10 @@ def test_a_fifth_of_bad_sensors_hardly_matters_and_loses_its_weight(how: str) ->
 def test_a_source_that_turns_bad_after_a_good_year_loses_half_in_two_rounds() -> None:
     standing = Reputation()
     for _ in range(300):
-        standing = standing.after(Conduct.NEAR, SETTINGS)
+        standing = standing.update(Behaviour.NEAR_MEDIAN, SETTINGS)
     before = standing.reliability(SETTINGS.floor)
     for _ in range(2):
-        standing = standing.after(Conduct.FAR, SETTINGS)
+        standing = standing.update(Behaviour.LARGE_DEVIATION, SETTINGS)
     assert standing.reliability(SETTINGS.floor) <= before / 2
 
 
@@ -114,8 +118,10 @@ def test_on_off_attackers_are_down_to_half_within_twelve_rounds(period: int) -> 
     reached = None
     for number in range(1, 41):
         is_bad = number % period == 0
-        attacker = attacker.after(Conduct.FAR if is_bad else Conduct.NEAR, SETTINGS)
-        honest = honest.after(Conduct.NEAR, SETTINGS)
+        attacker = attacker.update(
+            Behaviour.LARGE_DEVIATION if is_bad else Behaviour.NEAR_MEDIAN, SETTINGS
+        )
+        honest = honest.update(Behaviour.NEAR_MEDIAN, SETTINGS)
         ratio = attacker.reliability(SETTINGS.floor) / honest.reliability(SETTINGS.floor)
         if ratio <= 0.5 and reached is None:
             reached = number
@@ -231,7 +237,7 @@ def test_one_arbitrary_input_moves_the_result_by_its_cap_at_most(
     is_outside = not 0 <= wrong <= 200
     assert result["flags"] == ({"s17": "invalid"} if is_outside else {})
     if not is_outside:
-        assert result["conduct"][17] == Conduct.FAR
+        assert result["conduct"][17] == Behaviour.LARGE_DEVIATION
     assert answer.influence <= cap
 
 
@@ -254,14 +260,14 @@ def test_no_source_weighs_more_than_the_cap(weights: list[float], cap: float) ->
 def test_whole_number_weights_keep_cap_floor_and_ratio(count: int, seed: int) -> None:
     rng = np.random.default_rng(seed)
     tiers = rng.choice(list(SETTINGS.tiers), count).tolist()
-    weights = weights_for(tiers, rng.uniform(0, 1, count).tolist(), SETTINGS)
+    weights = compute_weights(tiers, rng.uniform(0, 1, count).tolist(), SETTINGS)
     assert weights.min() >= 1
     assert weights.max() <= influence_cap(count, SETTINGS) * weights.sum() * 1.01 + 1
 
 
 def test_tiers_that_differ_too_much_are_rejected() -> None:
     with pytest.raises(InputError, match="4 times"):
-        TrustSettings(tiers={"tso": 5.0, "household": 1.0})
+        ReputationSettings(tiers={"tso": 5.0, "household": 1.0})
 
 
 def test_weights_come_from_past_rounds_only() -> None:
@@ -272,7 +278,7 @@ def test_weights_come_from_past_rounds_only() -> None:
     values[3] = 190
     _, result, second = rounds.run(values)
     assert first.weights.tolist() == second.weights.tolist()
-    assert result["conduct"][3] == Conduct.FAR
+    assert result["conduct"][3] == Behaviour.LARGE_DEVIATION
     assert rounds.plan().weights[3] < rounds.plan().weights[4] / 2
 
 
@@ -291,19 +297,19 @@ def test_scores_are_those_of_the_literature() -> None:
             + integrate.quad(gap, max(residual, 0), 30)[0]
         )
         assert crps_normal(residual, deviation) == pytest.approx(right, rel=1e-5)
-    standing = Reputation(good=3, bad=1)
-    assert standing.after(Conduct.NEAR, SETTINGS).brier == pytest.approx(0.25**2)
-    assert standing.after(Conduct.FAR, SETTINGS).brier == pytest.approx(0.75**2)
+    standing = Reputation(positive_evidence=3, negative_evidence=1)
+    assert standing.update(Behaviour.NEAR_MEDIAN, SETTINGS).brier == pytest.approx(0.25**2)
+    assert standing.update(Behaviour.LARGE_DEVIATION, SETTINGS).brier == pytest.approx(0.75**2)
 
 
 def test_silence_costs_less_than_lies_and_nobody_is_silenced_for_good() -> None:
     silent = liar = Reputation()
     for number in range(50):
-        silent = silent.after(Conduct.MISSING, SETTINGS)
-        liar = liar.after(Conduct.INVALID, SETTINGS)
+        silent = silent.update(Behaviour.MISSING, SETTINGS)
+        liar = liar.update(Behaviour.INVALID, SETTINGS)
         if number < 5:
             assert silent.reliability(SETTINGS.floor) > 2 * liar.reliability(SETTINGS.floor)
     assert liar.reliability(SETTINGS.floor) == SETTINGS.floor
     for _ in range(100):
-        liar = liar.after(Conduct.NEAR, SETTINGS)
+        liar = liar.update(Behaviour.NEAR_MEDIAN, SETTINGS)
     assert liar.reliability(SETTINGS.floor) > 0.8

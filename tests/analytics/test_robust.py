@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from scipy import stats
 
 from veilgrid.analytics.aggregate import robust
-from veilgrid.mpc import Engine, Plain
+from veilgrid.mpc import CleartextEngine, Engine
 from veilgrid.mpc.field.fields import encode_words
-from veilgrid.mpc.inputs.batch import BulkBatch, plain_batch
+from veilgrid.mpc.inputs.batch import BulkBatch, cleartext_batch
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
@@ -25,21 +25,23 @@ def batch_of(values: Any, mpc: Any = None, low: Any = LOW, high: Any = HIGH) -> 
     """Return a cleartext batch with a histogram layout, and its bin edges."""
     lower = np.broadcast_to(np.asarray(low, np.int64), (len(values),))
     upper = np.broadcast_to(np.asarray(high, np.int64), (len(values),))
-    edges = robust.edges_for(lower, upper)
+    edges = robust.choose_bin_edges(lower, upper)
     layout = robust.histogram_layout(lower, upper, edges)
     inputs = robust.encode_values(layout, np.asarray(values, np.int64), edges)
-    return plain_batch(mpc or Plain(), layout, inputs), edges
+    return cleartext_batch(mpc or CleartextEngine(), layout, inputs), edges
 
 
 def opened(mpc: Any, steps: Any) -> list[int]:
     statistic = mpc.run(steps)
     return mpc.run(
-        mpc.open(statistic.parts if isinstance(statistic, robust.SharedStatistic) else statistic)
+        mpc.open(
+            statistic.numerators if isinstance(statistic, robust.SharedStatistic) else statistic
+        )
     )
 
 
 def value_of(steps: Any) -> float:
-    mpc = Plain()
+    mpc = CleartextEngine()
     statistic = mpc.run(steps)
     return mpc.run(mpc.open(statistic.parts))[0] / statistic.divisor + statistic.centre
 
@@ -47,9 +49,11 @@ def value_of(steps: Any) -> float:
 def mean_of(values: Any, low: float, high: float, weights: Any = None) -> float:
     batch, edges = batch_of(values)
     factors = np.ones(len(values), np.int64) * 1000 if weights is None else np.asarray(weights)
-    histogram = robust.histogram_of(batch, edges, factors)
-    mass = histogram.mass
-    return value_of(robust.mean_between(Plain(), histogram, int(low * mass), round(high * mass)))
+    histogram = robust.build_histogram(batch, edges, factors)
+    mass = histogram.total_weight
+    return value_of(
+        robust.mean_between(CleartextEngine(), histogram, int(low * mass), round(high * mass))
+    )
 
 
 def tail_mean(values: Any, weights: Any, low: float, high: float) -> float:
@@ -105,8 +109,8 @@ def test_the_cut_part_of_a_bin_is_taken_on_its_side_of_the_cut(low: float, high:
 @given(values=samples, level=st.sampled_from([0.05, 0.25, 0.5, 0.75, 0.95]))
 def test_quantile_is_in_the_bin_of_the_quantile(values: list[int], level: float) -> None:
     batch, edges = batch_of(values)
-    histogram = robust.histogram_of(batch, edges, np.full(len(values), 1000))
-    quantile = value_of(robust.quantiles_of(Plain(), histogram, [level]))
+    histogram = robust.build_histogram(batch, edges, np.full(len(values), 1000))
+    quantile = value_of(robust.histogram_quantiles(CleartextEngine(), histogram, [level]))
     low = np.quantile(values, level, method="inverted_cdf")
     high = np.quantile(values, min(level + 1 / len(values), 1), method="inverted_cdf")
     assert low - WIDTH <= quantile <= high + WIDTH
@@ -115,9 +119,9 @@ def test_quantile_is_in_the_bin_of_the_quantile(values: list[int], level: float)
 def test_quantiles_of_many_are_interpolated_in_the_bin() -> None:
     values = np.random.default_rng(2).gamma(4, 500, 5000).clip(LOW, HIGH).astype(int)
     batch, edges = batch_of(values)
-    histogram = robust.histogram_of(batch, edges, np.ones(len(values), np.int64))
+    histogram = robust.build_histogram(batch, edges, np.ones(len(values), np.int64))
     for level in (0.1, 0.5, 0.9):
-        quantile = value_of(robust.quantiles_of(Plain(), histogram, [level]))
+        quantile = value_of(robust.histogram_quantiles(CleartextEngine(), histogram, [level]))
         assert quantile == pytest.approx(np.quantile(values, level), abs=WIDTH / 8)
 
 
@@ -126,7 +130,7 @@ def test_bins_are_fine_where_most_bounds_are() -> None:
     lower = np.zeros(100, np.int64)
     upper = np.full(100, 1000, np.int64)
     upper[7] = 1_000_000
-    edges = robust.edges_for(lower, upper)
+    edges = robust.choose_bin_edges(lower, upper)
     assert len(edges) == 65
     assert (np.diff(edges) > 0).all()
     assert edges[0] <= 0
@@ -136,8 +140,8 @@ def test_bins_are_fine_where_most_bounds_are() -> None:
     values[7] = 900_000
     batch, bin_edges = batch_of(values, low=lower, high=upper)
     assert batch.is_counted.all()
-    histogram = robust.histogram_of(batch, bin_edges, np.ones(100, np.int64))
-    mean = value_of(robust.mean_between(Plain(), histogram, 0, 100))
+    histogram = robust.build_histogram(batch, bin_edges, np.ones(100, np.int64))
+    mean = value_of(robust.mean_between(CleartextEngine(), histogram, 0, 100))
     assert mean == pytest.approx(values.mean())
 
 
@@ -147,11 +151,11 @@ def test_exact_results_equal_sorting(values: list[int], data: Any) -> None:
     cut = data.draw(st.sampled_from([0.1, 0.2, 0.25]))
     size = len(values)
     weights = data.draw(st.lists(st.integers(1, 50), min_size=size, max_size=size))
-    mpc = Plain()
+    mpc = CleartextEngine()
     x = mpc.wrap(encode_words(np.array(values)), 500)
     mass = sum(weights)
     low, high = int(cut * mass), mass - int(cut * mass)
-    statistic = mpc.run(robust.exact_between(mpc, x, -500, weights, low, high))
+    statistic = mpc.run(robust.exact_mean_between(mpc, x, -500, weights, low, high))
     numerator, spread = mpc.run(mpc.open(statistic.parts))
     right = tail_mean(values, weights, low / mass, high / mass)
     assert numerator / statistic.divisor == pytest.approx(right, abs=1e-9)
@@ -168,10 +172,10 @@ def test_exact_results_equal_sorting(values: list[int], data: Any) -> None:
 
 def test_unweighted_exact_trimmed_mean_equals_scipy() -> None:
     values = np.random.default_rng(5).integers(0, 1000, 37)
-    mpc = Plain()
+    mpc = CleartextEngine()
     x = mpc.wrap(encode_words(values), 1000)
     cut = int(0.1 * 37)
-    statistic = mpc.run(robust.exact_between(mpc, x, 0, [1] * 37, cut, 37 - cut))
+    statistic = mpc.run(robust.exact_mean_between(mpc, x, 0, [1] * 37, cut, 37 - cut))
     numerator = mpc.run(mpc.open(statistic.parts))[0]
     assert numerator / statistic.divisor == pytest.approx(stats.trim_mean(values, 0.1))
 
@@ -195,14 +199,16 @@ def shared(values: Any, function: Any, n: int = 3) -> list[list[int]]:
             statistic = yield from function(engine, batch, edges)
             return (
                 yield from engine.open(
-                    statistic.parts if isinstance(statistic, robust.SharedStatistic) else statistic
+                    statistic.numerators
+                    if isinstance(statistic, robust.SharedStatistic)
+                    else statistic
                 )
             )
 
         runs.append(steps())
     results = lockstep(runs)
     assert all(result == results[0] for result in results)
-    clear = Plain()
+    clear = CleartextEngine()
     return [results[0], opened(clear, function(clear, plain, edges))]
 
 
@@ -216,8 +222,8 @@ VALUES = np.array([100, 3000, 3050, 3100, 3140, 3210, 2950, 2800, 3333, 3500, 63
 )
 def test_each_function_on_shares_equals_itself_in_the_clear(n: int, name: str) -> None:
     def function(mpc: Any, batch: Any, edges: Any) -> Any:
-        histogram = robust.histogram_of(batch, edges, WEIGHTS)
-        mass = histogram.mass
+        histogram = robust.build_histogram(batch, edges, WEIGHTS)
+        mass = histogram.total_weight
         match name:
             case "mean":
                 return (yield from robust.mean_between(mpc, histogram, 0, mass))
@@ -227,12 +233,14 @@ def test_each_function_on_shares_equals_itself_in_the_clear(n: int, name: str) -
             case "cvar":
                 return (yield from robust.mean_between(mpc, histogram, 9 * mass // 10, mass))
             case "quantile":
-                return (yield from robust.quantiles_of(mpc, histogram, [0.25, 0.5, 0.9]))
+                return (yield from robust.histogram_quantiles(mpc, histogram, [0.25, 0.5, 0.9]))
             case "conduct":
                 return (yield from robust.classify_deviations(mpc, batch, histogram, 10))
             case "exact":
                 x = batch.number("value")
-                return (yield from robust.exact_between(mpc, x, LOW, WEIGHTS.tolist(), 9, mass - 9))
+                return (
+                    yield from robust.exact_mean_between(mpc, x, LOW, WEIGHTS.tolist(), 9, mass - 9)
+                )
         x = batch.number("value")
         return (yield from robust.exact_quantiles(mpc, x, LOW, WEIGHTS.tolist(), [1, 20, mass]))
 
@@ -242,8 +250,8 @@ def test_each_function_on_shares_equals_itself_in_the_clear(n: int, name: str) -
 
 def test_deviation_classes_separate_near_from_far_readings() -> None:
     batch, edges = batch_of(VALUES)
-    histogram = robust.histogram_of(batch, edges, np.ones(12, np.int64))
-    mpc = Plain()
+    histogram = robust.build_histogram(batch, edges, np.ones(12, np.int64))
+    mpc = CleartextEngine()
     levels = mpc.run(mpc.open(mpc.run(robust.classify_deviations(mpc, batch, histogram, 10))))
     assert [k for k, level in enumerate(levels) if level == 2] == [0, 10, 11]
     assert all(levels[k] == 0 for k in (1, 2, 3, 4, 5))

@@ -7,12 +7,12 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
-from veilgrid.analytics.local_committee import Gateways, portable_program, run_round
+from veilgrid.analytics.local_committee import Gateways, make_portable_program, run_round
 from veilgrid.mpc.session.messages import Message
 from veilgrid.mpc.session.run_local import (
     COORDINATOR,
     Committee,
-    Timing,
+    RoundTimeouts,
     _result,
     build_coordinator,
     build_member,
@@ -26,16 +26,16 @@ from veilgrid.signature import Signer
 
 def test_machines_built_from_process_arguments_give_the_same_result() -> None:
     sources = tuple(Source(f"m{row}", "household", 0.0, 20.0) for row in range(9))
-    round_ = AggregateRound(question=AggregateSpec(function="sum"), sources=sources)
+    round_ = AggregateRound(spec=AggregateSpec(function="sum"), sources=sources)
     plan = round_.plan()
     encoded = plan.encode([float(row) for row in range(9)])
-    gateways = Gateways(plan.names, silent=(4,))
+    gateways = Gateways(plan.names, missing_rows=(4,))
     rows = gateways.rows(plan.layout)
     inputs: Any = {name: encoded[indices].reshape(-1) for name, indices in rows.items()}
     names = list(rows)
-    task = portable_program(round_, gateways)
+    task = make_portable_program(round_, gateways)
     committee = Committee.fresh(3, 1, b"told", 7)
-    specs = round_specs(committee, names, inputs, task, Timing())
+    specs = round_specs(committee, names, inputs, task, RoundTimeouts())
     signers = {spec.node: Signer(Secret(bytes([k]) * 32)) for k, spec in enumerate(specs, 1)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
     machines = {}

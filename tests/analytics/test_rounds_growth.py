@@ -4,7 +4,14 @@ import xml.etree.ElementTree as ET
 from pathlib import Path
 
 from veilgrid.bench.aggregate import _stage_rows
-from veilgrid.bench.scaling_rounds import BEGIN, END, PICTURE, SIZES, bench_growth, update
+from veilgrid.bench.scaling_rounds import (
+    BEGIN_MARKER,
+    CHART_FILE,
+    END_MARKER,
+    SIZES,
+    bench_growth,
+    update,
+)
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -17,9 +24,9 @@ def test_small_rounds_are_measured_and_every_point_is_drawn(tmp_path: Path) -> N
     assert all(row["seconds"] > 0 and row["megabytes"] > 0 for row in rows)
     assert len(told) == 2
     page = tmp_path / "page.md"
-    page.write_text(f"before\n{BEGIN}\n{END}\nafter\n")
-    assert update(page, rows) == [page, tmp_path / "img" / PICTURE]
-    root = ET.fromstring((tmp_path / "img" / PICTURE).read_text())  # noqa: S314 - our own text
+    page.write_text(f"before\n{BEGIN_MARKER}\n{END_MARKER}\nafter\n")
+    assert update(page, rows) == [page, tmp_path / "img" / CHART_FILE]
+    root = ET.fromstring((tmp_path / "img" / CHART_FILE).read_text())  # noqa: S314 - our own text
     assert len(root.findall(f"{SVG}circle")) == 3 * len(rows)
     assert "| market | 3 | 64 |" in page.read_text()
 

@@ -8,23 +8,23 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from veilgrid.analytics.aggregate.robust import exact_between
+from veilgrid.analytics.aggregate.robust import exact_mean_between
 from veilgrid.analytics.aggregate.sensitivity import (
-    RANGES,
+    PARAMETER_RANGES,
     ReadingHistory,
     Weighting,
     classify_deviations,
-    indices,
-    influences,
+    compute_influences,
+    influence_warnings,
     replay,
+    sample_weightings,
+    sobol_indices,
     trimmed_mean,
-    warnings_of,
-    weightings,
 )
-from veilgrid.analytics.aggregate.tuning import RoundLabels, targets, tune
+from veilgrid.analytics.aggregate.tuning import RoundLabels, labelled_targets, tune
 from veilgrid.cli import main
 from veilgrid.errors import InputError
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 
 TIERS = ("tso", "dso", "aggregator", "household")
 
@@ -46,7 +46,7 @@ def history(
         baseline=None,
         values=np.clip(values, 0, 100),
         is_present=np.ones((length, count), np.bool_),
-        labels=tuple(range(length)),
+        round_numbers=tuple(range(length)),
     )
     return rounds, RoundLabels(dict(enumerate(truth.tolist())), {})
 
@@ -60,8 +60,10 @@ def test_the_trimmed_mean_is_that_of_the_committee(trim: float) -> None:
         weights = generator.integers(1, 50, 9)
         mass = int(weights.sum())
         cut = min(int(trim * mass), (mass - 1) // 2)
-        plain = Plain(1)
-        steps = exact_between(plain, plain.constant(values), 0, weights.tolist(), cut, mass - cut)
+        plain = CleartextEngine(1)
+        steps = exact_mean_between(
+            plain, plain.constant(values), 0, weights.tolist(), cut, mass - cut
+        )
         with pytest.raises(StopIteration) as stop:
             next(steps)
         figure = stop.value.value
@@ -87,7 +89,7 @@ def test_weights_come_from_the_past_only() -> None:
     values[-1] = 99.0
     after = replay(replace(rounds, values=values), Weighting())
     assert np.array_equal(before.weights, after.weights)
-    assert np.array_equal(before.figures[:-1], after.figures[:-1])
+    assert np.array_equal(before.aggregates[:-1], after.aggregates[:-1])
 
 
 def test_bad_sources_lose_their_weight_and_invalid_ones_do_not_count() -> None:
@@ -105,7 +107,7 @@ def test_ratios_to_baselines_are_averaged() -> None:
     sizes = np.linspace(1.0, 4.0, len(rounds.names))
     scaled = replace(rounds, baseline=sizes, values=0.5 * sizes * np.ones(rounds.values.shape))
     played = replay(scaled, Weighting())
-    assert played.figures == pytest.approx(0.5 * sizes.mean())
+    assert played.aggregates == pytest.approx(0.5 * sizes.mean())
 
 
 def test_influence_at_worst_is_found_by_trying() -> None:
@@ -115,13 +117,13 @@ def test_influence_at_worst_is_found_by_trying() -> None:
     rounds = replace(rounds, tiers=tiers)
     weighting = Weighting(trim=0.0, tiers=1.0, cap=0.5)
     played = replay(rounds, weighting)
-    all_influences = influences(rounds, played, weighting)
+    all_influences = compute_influences(rounds, played, weighting)
     influence_of_source = {influence.source: influence for influence in all_influences}["s4"]
     shares = played.weights[:, 4]
     away = np.maximum(rounds.values[:, 4], 100 - rounds.values[:, 4]) / 100
     assert influence_of_source.worst == pytest.approx(float((shares * away).max()), rel=0.01)
     assert influence_of_source.left_out < influence_of_source.worst
-    trimmed = influences(rounds, played, replace(weighting, trim=0.3))
+    trimmed = compute_influences(rounds, played, replace(weighting, trim=0.3))
     assert trimmed[0].worst < 0.3 * all_influences[0].worst
 
 
@@ -129,37 +131,44 @@ def test_sources_that_could_shift_block_or_decide_a_result_cause_warnings() -> N
     rounds, _ = history(count=4, bad=0)
     weighting = Weighting(trim=0.0, tiers=1.0)
     played = replay(rounds, weighting, count_min=4)
-    all_influences = influences(rounds, played, weighting)
-    warnings = warnings_of(rounds, played, all_influences, weighting, count_min=4, rating=52.0)
+    all_influences = compute_influences(rounds, played, weighting)
+    warnings = influence_warnings(
+        rounds, played, all_influences, weighting, count_min=4, rating=52.0
+    )
     assert any("would have stopped it" in warning for warning in warnings)
     assert any("decide on which side of 52" in warning for warning in warnings)
     many, _ = history(count=40, bad=0)
     calm = replay(many, Weighting())
     assert (
-        warnings_of(many, calm, influences(many, calm, Weighting()), Weighting(), count_min=2) == []
+        influence_warnings(
+            many, calm, compute_influences(many, calm, Weighting()), Weighting(), count_min=2
+        )
+        == []
     )
     rounds = replace(rounds, tiers=("tso", "household", "household", "household"))
     spread = replace(rounds, values=np.tile([90.0, 10.0, 20.0, 40.0], (30, 1)))
     median = Weighting(trim=0.45)
     played = replay(spread, median)
-    all_influences = influences(spread, played, median)
+    all_influences = compute_influences(spread, played, median)
     assert all_influences[0].worst <= 1.0
 
 
 def test_sobol_indices_of_a_known_function() -> None:
     """The output depends first on trim alone, and then on the product of trim and cap."""
-    choices = weightings(256, 3)
+    choices = sample_weightings(256, 3)
     trim = np.array([choice.trim for choice in choices])
-    alone = {index.parameter: index for index in indices(trim * 2 + 1, 3)}
+    alone = {index.parameter: index for index in sobol_indices(trim * 2 + 1, 3)}
     assert alone["trim"].first == pytest.approx(1.0, abs=0.05)
     assert alone["cap"].total == pytest.approx(0.0, abs=0.01)
     cap = np.array([choice.cap for choice in choices])
     centred = (trim - 0.225) * (cap - 0.255)
-    both = {index.parameter: index for index in indices(centred, 3)}
+    both = {index.parameter: index for index in sobol_indices(centred, 3)}
     assert both["trim"].total == pytest.approx(1.0, abs=0.1)
     assert abs(both["trim"].first) < 0.1
-    assert [index.parameter for index in indices(np.ones(len(choices)), 3)] == list(RANGES)
-    assert all(index.total == 0 for index in indices(np.ones(len(choices)), 3))
+    assert [index.parameter for index in sobol_indices(np.ones(len(choices)), 3)] == list(
+        PARAMETER_RANGES
+    )
+    assert all(index.total == 0 for index in sobol_indices(np.ones(len(choices)), 3))
 
 
 def test_tuning_finds_the_trim_that_bad_sources_require() -> None:
@@ -172,7 +181,7 @@ def test_tuning_finds_the_trim_that_bad_sources_require() -> None:
         values[k, [k % 16, (k + 5) % 16, (k + 10) % 16]] += 30
     rounds = replace(rounds, values=np.clip(values, 0, 100))
     default = Weighting(trim=0.0, tiers=1.0, decay=0.8, cap=0.5)
-    tried = [(weighting, replay(rounds, weighting)) for weighting in weightings(8, 1)]
+    tried = [(weighting, replay(rounds, weighting)) for weighting in sample_weightings(8, 1)]
     tuned = tune(rounds, events, tried, (default, replay(rounds, default)))
     assert tuned.is_recommended
     assert tuned.weighting.trim > 0.1
@@ -184,15 +193,15 @@ def test_overfitted_parameters_are_not_recommended() -> None:
     """The held-out rounds get other true values, which must not affect the selection."""
     rounds, events = history(length=20)
     default = Weighting(trim=0.3)
-    tried = [(weighting, replay(rounds, weighting)) for weighting in weightings(8, 1)]
-    turned = RoundLabels({k: v if k < 14 else 500.0 for k, v in events.truths.items()}, {})
+    tried = [(weighting, replay(rounds, weighting)) for weighting in sample_weightings(8, 1)]
+    turned = RoundLabels({k: v if k < 14 else 500.0 for k, v in events.true_values.items()}, {})
     first = tune(rounds, events, tried, (default, replay(rounds, default)))
     second = tune(rounds, turned, tried, (default, replay(rounds, default)))
     assert second.weighting == first.weighting
     # Parameters that win on the training rounds but lose later are not recommended.
     worse = replace(Weighting(), trim=0.0)
     figures = replay(rounds, worse)
-    figures.figures[:] = [events.truths[k] + (0 if k < 14 else 9) for k in range(20)]
+    figures.aggregates[:] = [events.true_values[k] + (0 if k < 14 else 9) for k in range(20)]
     refused = tune(rounds, events, [(worse, figures)], (default, replay(rounds, default)))
     assert refused.weighting == worse
     assert not refused.is_recommended
@@ -200,7 +209,9 @@ def test_overfitted_parameters_are_not_recommended() -> None:
 
 def test_labelled_bad_sources_give_the_mean_of_the_others() -> None:
     rounds, _ = history(count=4, bad=1, length=6)
-    places, truths = targets(rounds, RoundLabels({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})}))
+    places, truths = labelled_targets(
+        rounds, RoundLabels({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})})
+    )
     assert places.tolist() == [2, 4]
     assert truths == pytest.approx(rounds.values[[2, 4], :3].mean(axis=1))
     with pytest.raises(InputError, match="at least 5"):
@@ -220,14 +231,14 @@ def write(folder: Path, rounds: ReadingHistory, events: RoundLabels) -> tuple[Pa
     with first.open("w", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["round", "source", "value", "tier", "lower", "upper"])
-        for k, label in enumerate(rounds.labels):
+        for k, label in enumerate(rounds.round_numbers):
             for j, name in enumerate(rounds.names):
                 value = f"{rounds.values[k, j]:.3f}" if rounds.is_present[k, j] else ""
                 writer.writerow([label, name, value, rounds.tiers[j], 0, 100])
     with second.open("w", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["round", "source", "truth"])
-        for label, truth in events.truths.items():
+        for label, truth in events.true_values.items():
             writer.writerow([label, "", truth])
     return first, second
 

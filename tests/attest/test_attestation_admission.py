@@ -10,7 +10,7 @@ import pytest
 
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import EXPIRED, PolicyAssessor, quote_by
+from veilgrid.deploy.attestation import EXPIRED_REASON, PolicyVerifier, make_quote_function
 from veilgrid.secret import Secret, SeededRandomness
 
 KEY = bytes(range(32))
@@ -44,15 +44,17 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def assessor(clock: Clock) -> PolicyAssessor:
-    return PolicyAssessor(POLICY, SeededRandomness(1), clock, answer_max_s=60.0, valid_s=600.0)
+def assessor(clock: Clock) -> PolicyVerifier:
+    return PolicyVerifier(
+        POLICY, SeededRandomness(1), clock, response_timeout_s=60.0, valid_s=600.0
+    )
 
 
-def shown(assessor: PolicyAssessor, clock: Clock) -> bytes:
+def shown(assessor: PolicyVerifier, clock: Clock) -> bytes:
     """Complete a challenge with valid evidence, and return the nonce."""
-    nonce = assessor.ask("site:a", KEY)
+    nonce = assessor.challenge("site:a", KEY)
     assert nonce is not None
-    judged = assessor.judge("site:a", nonce, quote_by(PROVIDER, clock)(KEY, nonce))
+    judged = assessor.appraise("site:a", nonce, make_quote_function(PROVIDER, clock)(KEY, nonce))
     assert judged is not None
     assert judged.is_accepted, judged.reason
     assert "not hardware" in judged.reason
@@ -60,63 +62,63 @@ def shown(assessor: PolicyAssessor, clock: Clock) -> bytes:
 
 
 def test_a_question_is_repeated_until_its_answer_is_overdue(
-    assessor: PolicyAssessor, clock: Clock
+    assessor: PolicyVerifier, clock: Clock
 ) -> None:
     """A lost message must not make an honest answer look replayed."""
-    first = assessor.ask("site:a", KEY)
+    first = assessor.challenge("site:a", KEY)
     clock.now_s += 59
-    assert assessor.ask("site:a", KEY) == first
+    assert assessor.challenge("site:a", KEY) == first
     clock.now_s += 2
-    later = assessor.ask("site:a", KEY)
+    later = assessor.challenge("site:a", KEY)
     assert later not in (None, first)
-    evidence = quote_by(PROVIDER, clock)(KEY, first or b"")
-    assert assessor.judge("site:a", first or b"", evidence) is None, "an old answer is no fault"
+    evidence = make_quote_function(PROVIDER, clock)(KEY, first or b"")
+    assert assessor.appraise("site:a", first or b"", evidence) is None, "an old answer is no fault"
 
 
 def test_an_answer_counts_once_and_then_nobody_is_asked(
-    assessor: PolicyAssessor, clock: Clock
+    assessor: PolicyVerifier, clock: Clock
 ) -> None:
     """A retransmitted response is not a replay attack."""
     nonce = shown(assessor, clock)
-    assert assessor.judge("site:a", nonce, b"anything") is None
-    assert assessor.ask("site:a", KEY) is None
-    assert assessor.judge("site:b", nonce, b"anything") is None
+    assert assessor.appraise("site:a", nonce, b"anything") is None
+    assert assessor.challenge("site:a", KEY) is None
+    assert assessor.appraise("site:b", nonce, b"anything") is None
 
 
 def test_an_admission_expires_and_silence_then_rejects(
-    assessor: PolicyAssessor, clock: Clock
+    assessor: PolicyVerifier, clock: Clock
 ) -> None:
     """A device that was replaced overnight has to present new evidence."""
     shown(assessor, clock)
     clock.now_s += 601
-    assert assessor.ask("site:a", KEY) is not None
-    assert assessor.lapsed("site:a") is None
+    assert assessor.challenge("site:a", KEY) is not None
+    assert assessor.check_expiry("site:a") is None
     clock.now_s += 61
-    assessor.ask("site:a", KEY)
-    refusal = assessor.lapsed("site:a")
+    assessor.challenge("site:a", KEY)
+    refusal = assessor.check_expiry("site:a")
     assert refusal is not None
-    assert (refusal.is_accepted, refusal.reason, refusal.evidence) == (False, EXPIRED, b"")
+    assert (refusal.is_accepted, refusal.reason, refusal.evidence) == (False, EXPIRED_REASON, b"")
     shown(assessor, clock)
-    assert assessor.lapsed("site:a") is None
+    assert assessor.check_expiry("site:a") is None
 
 
 def test_a_participant_that_was_never_admitted_is_not_rejected_for_silence(
-    assessor: PolicyAssessor, clock: Clock
+    assessor: PolicyVerifier, clock: Clock
 ) -> None:
     """The participant is not admitted, but may still respond later."""
-    assessor.ask("site:a", KEY)
+    assessor.challenge("site:a", KEY)
     clock.now_s += 61
-    assessor.ask("site:a", KEY)
-    assert assessor.lapsed("site:a") is None
+    assessor.challenge("site:a", KEY)
+    assert assessor.check_expiry("site:a") is None
 
 
 @pytest.mark.parametrize("evidence", [b"", b"{}", b"\xff\xff", b"x" * (2 << 20)])
 def test_octets_that_are_no_evidence_are_refused_with_a_digest(
-    assessor: PolicyAssessor, evidence: bytes
+    assessor: PolicyVerifier, evidence: bytes
 ) -> None:
     """Presented evidence is stored, so that it can be held against its sender."""
-    nonce = assessor.ask("site:a", KEY)
-    judged = assessor.judge("site:a", nonce or b"", evidence)
+    nonce = assessor.challenge("site:a", KEY)
+    judged = assessor.appraise("site:a", nonce or b"", evidence)
     assert judged is not None
     assert not judged.is_accepted
     assert len(judged.evidence) == 32
@@ -137,22 +139,22 @@ def test_a_changed_policy_file_counts_at_the_next_question(tmp_path: Path, clock
         os.utime(path, ns=(stamp, stamp))
 
     write("", 1)
-    assessor = PolicyAssessor(path, SeededRandomness(1), clock)
+    assessor = PolicyVerifier(path, SeededRandomness(1), clock)
     shown(assessor, clock)
-    assert assessor.ask("site:a", KEY) is None
+    assert assessor.challenge("site:a", KEY) is None
     write("nonsense = 1\n", 2)
-    assert assessor.ask("site:a", KEY) is None, "the former policy stays"
+    assert assessor.challenge("site:a", KEY) is None, "the former policy stays"
     write(f'[revoked]\nmeasurements = ["{PROVIDER.measurement.hex()}"]\n', 3)
-    nonce = assessor.ask("site:a", KEY)
+    nonce = assessor.challenge("site:a", KEY)
     assert nonce is not None
-    judged = assessor.judge("site:a", nonce, quote_by(PROVIDER, clock)(KEY, nonce))
+    judged = assessor.appraise("site:a", nonce, make_quote_function(PROVIDER, clock)(KEY, nonce))
     assert judged is not None
     assert "revoked" in judged.reason
 
 
-def test_replaced_policies_ask_everybody_again(assessor: PolicyAssessor, clock: Clock) -> None:
+def test_replaced_policies_ask_everybody_again(assessor: PolicyVerifier, clock: Clock) -> None:
     """A new policy cancels the admissions that were granted under the old one."""
     shown(assessor, clock)
     revoked = Revoked(roots=POLICY.software_roots)
     assessor.replace_policy(msgspec.structs.replace(POLICY, revoked=revoked))
-    assert assessor.ask("site:a", KEY) is not None
+    assert assessor.challenge("site:a", KEY) is not None

@@ -6,8 +6,13 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from veilgrid.attest.challenge import _WAITING_MAX, ANSWER_MAX_S, VALID_S, Gate
-from veilgrid.attest.evidence import Evidence, EvidenceRefused, binding
+from veilgrid.attest.challenge import (
+    _PENDING_MAX,
+    ADMISSION_LIFETIME_S,
+    RESPONSE_TIMEOUT_S,
+    AdmissionControl,
+)
+from veilgrid.attest.evidence import Evidence, EvidenceRejected, binding
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.machine import NodeId
@@ -39,72 +44,78 @@ def policy(provider: SoftwareProvider) -> Policy:
 
 
 @pytest.fixture
-def gate(policy: Policy) -> Gate:
-    return Gate(policy, SeededRandomness(1))
+def gate(policy: Policy) -> AdmissionControl:
+    return AdmissionControl(policy, SeededRandomness(1))
 
 
 def answer(
-    gate: Gate, provider: SoftwareProvider, node: NodeId = ONE, now_s: float = NOW_S
+    gate: AdmissionControl, provider: SoftwareProvider, node: NodeId = ONE, now_s: float = NOW_S
 ) -> Evidence:
     nonce = gate.challenge(node, KEYS[node], now_s)
     return provider.quote(binding(KEYS[node], nonce), now_s)
 
 
-def refused(gate: Gate, node: NodeId, evidence: Evidence, now_s: float = NOW_S) -> str:
-    with pytest.raises(EvidenceRefused) as caught:
+def refused(gate: AdmissionControl, node: NodeId, evidence: Evidence, now_s: float = NOW_S) -> str:
+    with pytest.raises(EvidenceRejected) as caught:
         gate.admit(node, evidence, now_s)
     assert gate.admission(node, now_s) is None
     return str(caught.value)
 
 
-def test_a_valid_answer_admits_for_a_limited_time(gate: Gate, provider: SoftwareProvider) -> None:
+def test_a_valid_answer_admits_for_a_limited_time(
+    gate: AdmissionControl, provider: SoftwareProvider
+) -> None:
     claims = gate.admit(ONE, answer(gate, provider), NOW_S)
     assert claims.hardware is False
-    admission = gate.admission(ONE, NOW_S + VALID_S)
+    admission = gate.admission(ONE, NOW_S + ADMISSION_LIFETIME_S)
     assert admission is not None
     assert admission.claims == claims
-    assert gate.admission(ONE, NOW_S + VALID_S + 1) is None
+    assert gate.admission(ONE, NOW_S + ADMISSION_LIFETIME_S + 1) is None
     assert gate.admission(OTHER, NOW_S) is None
 
 
-def test_an_answer_counts_once(gate: Gate, provider: SoftwareProvider) -> None:
+def test_an_answer_counts_once(gate: AdmissionControl, provider: SoftwareProvider) -> None:
     evidence = answer(gate, provider)
     gate.admit(ONE, evidence, NOW_S)
     assert "already answered" in refused(gate, ONE, evidence)
 
 
 def test_an_answer_of_yesterday_does_not_fit_todays_question(
-    gate: Gate, provider: SoftwareProvider
+    gate: AdmissionControl, provider: SoftwareProvider
 ) -> None:
     old = answer(gate, provider)
     gate.challenge(ONE, KEYS[ONE], NOW_S)
     assert "another nonce" in refused(gate, ONE, old)
 
 
-def test_nobody_passes_with_the_answer_of_another(gate: Gate, provider: SoftwareProvider) -> None:
+def test_nobody_passes_with_the_answer_of_another(
+    gate: AdmissionControl, provider: SoftwareProvider
+) -> None:
     mine = answer(gate, provider)
     answer(gate, provider, OTHER)
     assert "another key" in refused(gate, OTHER, mine)
     assert "was not challenged" in refused(gate, NodeId("worker-3"), mine)
 
 
-@pytest.mark.parametrize("waited_s", [ANSWER_MAX_S + 1, -1.0])
+@pytest.mark.parametrize("waited_s", [RESPONSE_TIMEOUT_S + 1, -1.0])
 def test_a_late_answer_is_refused_and_its_nonce_used_up(
-    gate: Gate, provider: SoftwareProvider, waited_s: float
+    gate: AdmissionControl, provider: SoftwareProvider, waited_s: float
 ) -> None:
     evidence = answer(gate, provider)
     assert "answered after" in refused(gate, ONE, evidence, NOW_S + waited_s)
     assert "was not challenged" in refused(gate, ONE, evidence)
 
 
-def test_a_wrong_answer_ends_an_earlier_admission(gate: Gate, provider: SoftwareProvider) -> None:
+def test_a_wrong_answer_ends_an_earlier_admission(
+    gate: AdmissionControl, provider: SoftwareProvider
+) -> None:
     gate.admit(ONE, answer(gate, provider), NOW_S)
     forged = msgspec.structs.replace(answer(gate, provider), statement=b"")
     assert "malformed" in refused(gate, ONE, forged)
 
 
 def test_a_new_policy_counts_at_once(
-    gate: Gate, provider: SoftwareProvider, policy: Policy
+    gate: AdmissionControl, provider: SoftwareProvider, policy: Policy
 ) -> None:
     """Revoking a program takes effect at once."""
     gate.admit(ONE, answer(gate, provider), NOW_S)
@@ -116,18 +127,18 @@ def test_a_new_policy_counts_at_once(
     assert "is revoked" in refused(gate, ONE, answer(gate, provider))
 
 
-def test_nonces_differ_and_their_table_is_bounded(gate: Gate) -> None:
-    nodes = [NodeId(f"n{number}") for number in range(_WAITING_MAX + 10)]
+def test_nonces_differ_and_their_table_is_bounded(gate: AdmissionControl) -> None:
+    nodes = [NodeId(f"n{number}") for number in range(_PENDING_MAX + 10)]
     nonces = {gate.challenge(node, bytes(32), NOW_S + at) for at, node in enumerate(nodes)}
     assert len(nonces) == len(nodes)
-    assert len(gate._asked) == _WAITING_MAX
-    assert nodes[0] not in gate._asked
-    assert nodes[-1] in gate._asked
+    assert len(gate._pending) == _PENDING_MAX
+    assert nodes[0] not in gate._pending
+    assert nodes[-1] in gate._pending
 
 
 @pytest.mark.parametrize("off_s", [-3600.0, 3600.0])
 def test_whose_clock_is_an_hour_off_is_admitted(
-    gate: Gate, provider: SoftwareProvider, off_s: float
+    gate: AdmissionControl, provider: SoftwareProvider, off_s: float
 ) -> None:
     """A fresh nonce proves the age. Otherwise a host with a wrong clock is never admitted."""
     nonce = gate.challenge(ONE, KEYS[ONE], NOW_S)

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from veilgrid.cli import cli
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.node.role import provider_of
+from veilgrid.deploy.node.role import attestation_provider
 from veilgrid.deploy.settings import ProcessEntry, read_deployment, read_settings
 from veilgrid.errors import ConfigError, InputError, SetupError
 from veilgrid.signature import verify
@@ -28,7 +28,7 @@ def _quiet() -> Iterator[None]:
     logger.setLevel(logging.NOTSET)
 
 
-def plan(**changes: object) -> scaffold.DeploymentPlan:
+def plan(**changes: object) -> scaffold.DeploymentSpec:
     fields = {
         "name": "north",
         "scenario": "six-bus",
@@ -36,7 +36,7 @@ def plan(**changes: object) -> scaffold.DeploymentPlan:
         "counts": COUNTS,
         **changes,
     }
-    return scaffold.DeploymentPlan(**fields)  # type: ignore[arg-type]
+    return scaffold.DeploymentSpec(**fields)  # type: ignore[arg-type]
 
 
 @pytest.fixture(scope="module")
@@ -73,9 +73,9 @@ def test_evidence_is_asked_for_where_there_is_something_to_make_it_with(
         scaffold.create(tmp_path / name, plan(**changes))
         is_asked = name == "sealed"  # Its parties and sites challenge each other.
         assert read_deployment(tmp_path / name / "deployment.toml").attested is is_asked
-    assert provider_of(read_settings(made / "nodes" / "worker-1.toml")).hardware is False
+    assert attestation_provider(read_settings(made / "nodes" / "worker-1.toml")).hardware is False
     with pytest.raises(SetupError, match="software_root"):
-        provider_of(read_settings(tmp_path / "production" / "nodes" / "worker-1.toml"))
+        attestation_provider(read_settings(tmp_path / "production" / "nodes" / "worker-1.toml"))
 
 
 def test_only_the_owner_can_read_secret_files(made: Path) -> None:

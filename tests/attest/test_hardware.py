@@ -19,7 +19,7 @@ from tests.support.made_up_platforms import BOUND, NOW_S, Platform, der
 from veilgrid.attest import amd, hardware
 from veilgrid.attest.hardware import HardwareProvider, HardwareSettings
 from veilgrid.attest.verify import verify
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.errors import SetupError
 from veilgrid.secret import SeededRandomness
 
@@ -48,13 +48,13 @@ def provider(folder: Path, interface: str = "configfs-tsm", **settings) -> Hardw
 
 def test_a_verifier_admits_an_snp_guest_whose_host_supplies_certificates(tmp_path, snp_guest):
     snp_guest(TABLE)
-    quote = quote_by(provider(tmp_path), lambda: NOW_S)
-    assessor = PolicyAssessor(POLICY, SeededRandomness(1), lambda: NOW_S)
-    nonce = assessor.ask("a", KEY)
+    quote = make_quote_function(provider(tmp_path), lambda: NOW_S)
+    assessor = PolicyVerifier(POLICY, SeededRandomness(1), lambda: NOW_S)
+    nonce = assessor.challenge("a", KEY)
     evidence = quote(KEY, nonce)
-    judgement = assessor.judge("a", nonce, evidence)
+    judgement = assessor.appraise("a", nonce, evidence)
     assert (judgement.is_accepted, judgement.reason) == (True, "sev-snp (hardware)")
-    assert not assessor.judge("b", assessor.ask("b", KEY), evidence).is_accepted
+    assert not assessor.appraise("b", assessor.challenge("b", KEY), evidence).is_accepted
 
 
 def test_certificate_files_replace_the_hosts_table(tmp_path, snp_guest):
@@ -98,15 +98,15 @@ def test_a_concurrent_writer_is_detected_and_the_request_repeated(tmp_path, snp_
 
 def test_a_passing_hardware_failure_does_not_exclude_the_node(tmp_path, snp_guest, caplog):
     guest = snp_guest(TABLE)
-    quote = quote_by(provider(tmp_path), lambda: NOW_S)
-    assessor = PolicyAssessor(POLICY, SeededRandomness(1), lambda: NOW_S)
-    nonce = assessor.ask("a", KEY)
+    quote = make_quote_function(provider(tmp_path), lambda: NOW_S)
+    assessor = PolicyVerifier(POLICY, SeededRandomness(1), lambda: NOW_S)
+    nonce = assessor.challenge("a", KEY)
     guest.is_failing = True
-    assert assessor.judge("a", nonce, quote(KEY, nonce)) is None
+    assert assessor.appraise("a", nonce, quote(KEY, nonce)) is None
     assert "timed out" in caplog.text
     guest.is_failing = False
-    assert assessor.ask("a", KEY) == nonce
-    assert assessor.judge("a", nonce, quote(KEY, nonce)).is_accepted
+    assert assessor.challenge("a", KEY) == nonce
+    assert assessor.appraise("a", nonce, quote(KEY, nonce)).is_accepted
 
 
 def test_an_unusable_interface_is_explained(tmp_path, monkeypatch):

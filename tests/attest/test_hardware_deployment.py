@@ -11,8 +11,8 @@ from tests.support.attestation_devices import ARK, ASK, VCEK, ConfigfsTsm, certi
 from tests.support.command import call, parsed
 from tests.support.made_up_platforms import der
 from veilgrid.attest import amd
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
-from veilgrid.deploy.node.role import provider_of
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
+from veilgrid.deploy.node.role import attestation_provider
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import SetupError
@@ -57,10 +57,12 @@ def test_a_production_node_is_admitted_on_hardware_evidence(tmp_path, monkeypatc
     assert call(capsys, *verify)[0] == 0
 
     check_files(settings, time.time())
-    assessor = PolicyAssessor(policy, SeededRandomness(1), time.time)
-    nonce = assessor.ask("party-1", bytes.fromhex(public_key))
-    evidence = quote_by(provider_of(settings), time.time)(bytes.fromhex(public_key), nonce)
-    assert assessor.judge("party-1", nonce, evidence).is_accepted
+    assessor = PolicyVerifier(policy, SeededRandomness(1), time.time)
+    nonce = assessor.challenge("party-1", bytes.fromhex(public_key))
+    evidence = make_quote_function(attestation_provider(settings), time.time)(
+        bytes.fromhex(public_key), nonce
+    )
+    assert assessor.appraise("party-1", nonce, evidence).is_accepted
 
     guest.is_failing = True
     with pytest.raises(SetupError, match="timed out"):

@@ -35,7 +35,7 @@ def _quiet() -> Iterator[None]:
 def folder(tmp_path: Path) -> Path:
     path = tmp_path / "d"
     fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
-    scaffold.create(path, scaffold.DeploymentPlan(**fields))  # type: ignore[arg-type]
+    scaffold.create(path, scaffold.DeploymentSpec(**fields))  # type: ignore[arg-type]
     return path
 
 
@@ -136,7 +136,7 @@ def test_a_new_signature_key_is_named_in_the_directory(folder: Path) -> None:
 def test_a_validator_keeps_its_signature_key(tmp_path: Path) -> None:
     counts = {**COUNTS, "validator": 4, "worker": 1}
     fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": counts}
-    scaffold.create(tmp_path / "d", scaffold.DeploymentPlan(**fields))  # type: ignore[arg-type]
+    scaffold.create(tmp_path / "d", scaffold.DeploymentSpec(**fields))  # type: ignore[arg-type]
     done = called("key", "rotate", tmp_path / "d", "validator-1", "worker-1", "--signature")
     assert isinstance(done.exception, InputError)
     assert "the ledger knows by its key" in str(done.exception)
@@ -177,7 +177,7 @@ def test_show_tells_when_certificates_end(folder: Path, days: float, word: str) 
 def test_a_sealed_deployment_stays_sealed_when_keys_are_rotated(tmp_path: Path) -> None:
     folder, root = tmp_path / "d", tmp_path / "root"
     fields = {"name": "d", "scenario": "six-bus", "buses": ("a", "b"), "counts": COUNTS}
-    plan = scaffold.DeploymentPlan(**fields, software_root=root, is_sealed=True)  # type: ignore[arg-type]
+    plan = scaffold.DeploymentSpec(**fields, software_root=root, is_sealed=True)  # type: ignore[arg-type]
     scaffold.create(folder, plan)
     answer("key", "rotate", folder)
     answer("key", "rotate", folder, "party-1", "--signature")

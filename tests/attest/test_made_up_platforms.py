@@ -20,9 +20,9 @@ from tests.support.made_up_platforms import (
     number,
 )
 from veilgrid.attest import amd, nitro
-from veilgrid.attest.evidence import Evidence, Forged
+from veilgrid.attest.evidence import Evidence, InauthenticEvidence
 from veilgrid.attest.policy import Policy
-from veilgrid.attest.verify import examine
+from veilgrid.attest.verify import appraise
 
 NONE = amd.Firmware(0, 0, 0, 0)
 
@@ -33,7 +33,7 @@ def reasons(platform: Platform | Enclave, evidence: Evidence, now_s: float = NOW
             result = amd.inspect(evidence, now_s, NONE, platform.roots)
         else:
             result = nitro.inspect(evidence, now_s, platform.roots)
-    except Forged as forged:
+    except InauthenticEvidence as forged:
         return list(forged.problems)
     return list(result.problems)
 
@@ -43,7 +43,7 @@ def test_a_sound_platform_passes_under_its_own_root_only() -> None:
     for platform in (Platform(), Enclave()):
         evidence = platform.evidence()
         assert reasons(platform, evidence) == []
-        verdict = examine(evidence, Policy(), NOW_S, BOUND)
+        verdict = appraise(evidence, Policy(), NOW_S, BOUND)
         assert verdict.claims is None
         assert "is not a pinned one" in verdict.problems[0]
 
@@ -198,7 +198,7 @@ def test_a_document_without_user_data_is_bound_to_nothing() -> None:
     enclave = Enclave()
     for value in (None, ...):
         result = nitro.inspect(enclave.evidence(user_data=value), NOW_S, enclave.roots)
-        assert result.bound == b""
+        assert result.report_data == b""
 
 
 def test_a_tagged_document_is_the_same() -> None:
@@ -224,7 +224,7 @@ def test_any_octets_are_refused_with_a_reason(octets: bytes, kind: str) -> None:
             certificates=(octets, octets, octets),
             collateral=octets.decode("latin-1") or "{}",
         )
-        verdict = examine(evidence, Policy(), NOW_S, BOUND)
+        verdict = appraise(evidence, Policy(), NOW_S, BOUND)
         assert verdict.claims is None
         assert verdict.problems
 

@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.evidence_samples import SAMPLES, Sample, policy, sev_snp, sev_snp_debug, tdx
 from veilgrid.attest import amd, nitro
-from veilgrid.attest.evidence import Evidence, EvidenceRefused, Forged, decode, encode
-from veilgrid.attest.policy import Minimum, Policy, Revoked
-from veilgrid.attest.verify import Appraisal, examine, verify
+from veilgrid.attest.evidence import Evidence, EvidenceRejected, InauthenticEvidence, decode, encode
+from veilgrid.attest.policy import MinimumFirmware, Policy, Revoked
+from veilgrid.attest.verify import Appraisal, appraise, verify
 
 replaced = msgspec.structs.replace
 
@@ -28,7 +28,7 @@ def judged(sample: Sample, **changes: object) -> Appraisal:
         "bound": sample.bound,
         **changes,
     }
-    return examine(**fields)  # type: ignore[arg-type]
+    return appraise(**fields)  # type: ignore[arg-type]
 
 
 def only(verdict: Appraisal) -> str:
@@ -288,10 +288,10 @@ def test_certificates_of_another_chip_or_in_another_order_are_refused() -> None:
 
 def test_old_firmware_is_out_of_date_where_the_policy_says_so() -> None:
     sample = sev_snp()
-    demanding = replaced(sample.policy, minimum=Minimum(microcode=116))
+    demanding = replaced(sample.policy, minimum=MinimumFirmware(microcode=116))
     assert "OutOfDate" in only(judged(sample, policy=demanding))
     assert judged(
-        sample, policy=replaced(sample.policy, minimum=Minimum(microcode=115))
+        sample, policy=replaced(sample.policy, minimum=MinimumFirmware(microcode=115))
     ).is_accepted
 
 
@@ -355,7 +355,7 @@ def test_evidence_of_one_kind_passes_as_no_other(sample: Sample) -> None:
 
 
 def test_a_refusal_gives_every_reason_at_once(sample: Sample) -> None:
-    with pytest.raises(EvidenceRefused) as caught:
+    with pytest.raises(EvidenceRejected) as caught:
         verify(sample.evidence, Policy(), sample.now_s, bytes(64))
     assert "another nonce" in str(caught.value)
     assert "is not in the policy" in str(caught.value)
@@ -363,4 +363,4 @@ def test_a_refusal_gives_every_reason_at_once(sample: Sample) -> None:
 
 
 def test_forged_evidence_raises_inside_only() -> None:
-    assert not issubclass(Forged, EvidenceRefused)
+    assert not issubclass(InauthenticEvidence, EvidenceRejected)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from veilgrid.attest.evidence import Claims, Evidence, EvidenceRefused, binding
+from veilgrid.attest.evidence import Claims, Evidence, EvidenceRejected, binding
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import (
     NAME,
@@ -16,7 +16,7 @@ from veilgrid.attest.software import (
     SoftwareStatement,
     measure_package,
 )
-from veilgrid.attest.verify import examine, verify
+from veilgrid.attest.verify import appraise, verify
 from veilgrid.errors import InvariantError, SetupError
 from veilgrid.secret import Secret
 
@@ -47,7 +47,7 @@ def quoted(provider: SoftwareProvider) -> Evidence:
 
 
 def problems(evidence: Evidence, policy: Policy, now_s: float = NOW_S) -> tuple[str, ...]:
-    return examine(evidence, policy, now_s, binding(KEY, NONCE)).problems
+    return appraise(evidence, policy, now_s, binding(KEY, NONCE)).problems
 
 
 def test_a_development_policy_accepts_it_and_says_that_it_is_no_hardware(
@@ -102,7 +102,7 @@ def test_genuine_evidence_is_refused_for_every_reason_at_once(provider: Software
     other = Program(kind="software", measurement="ab" * 48)
     revoked = Revoked(measurements=(MEASUREMENT.hex(),), roots=(provider.root_key.hex(),))
     policy = accepting(provider, program=(other,), revoked=revoked)
-    with pytest.raises(EvidenceRefused) as caught:
+    with pytest.raises(EvidenceRejected) as caught:
         verify(quoted(provider), policy, NOW_S + 301, binding(KEY, bytes(16)))
     text = str(caught.value)
     parts = (

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from tests.support.billing_oracle import community_terms, expected_totals, random_community
 from veilgrid.billing.run import bill
-from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import ITEMS, make_bill
 from veilgrid.billing.totals import compute_totals
 from veilgrid.cli.billing.bill import bill as bill_command
@@ -85,7 +85,7 @@ def test_the_command_prints_addresses_on_statements(files, tmp_path):
     assert all("Sun Co-op" in page for page in pages)
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", SHARING_KEYS)
 def test_cents_add_up_to_the_bill_of_the_community(key):
     for seed in range(15):
         net, shares = random_community(seed, members=3 + 2 * seed)

@@ -17,14 +17,14 @@ from tests.support.billing_oracle import (
 from veilgrid.billing import run_local
 from veilgrid.billing.machines import Message
 from veilgrid.billing.protocol import OpenedResult, SignedResult, sign_result
-from veilgrid.billing.run_local import MEMBERS, OPERATOR, assign_roles, build_role, run_on_shares
-from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.run_local import MEMBERS, OPERATOR, assign_roles, build_role, run_under_mpc
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import make_bill
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.billing.verification import verify_statement
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Send
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.messages import RoundMessage
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_machines
@@ -32,11 +32,11 @@ from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", SHARING_KEYS)
 def test_every_key_on_shares_equals_its_definition(key):
     net, shares = random_community(5, members=5, intervals=12)
     terms, readings = community_terms(net, key, shares, {0: (4, 12), 3: (0, 7)}, vat_percent=20.0)
-    run = run_on_shares(terms, readings, None, 4 if key == "pro-rata" else 3, seed=1)
+    run = run_under_mpc(terms, readings, None, 4 if key == "pro-rata" else 3, seed=1)
     totals = run.result.totals
     np.testing.assert_allclose(as_array(totals), expected_totals(terms, net), atol=1e-6, rtol=0)
     assert totals.reconciliation is None
@@ -58,7 +58,7 @@ def troubled():
     readings["m3"] = MeterSeries(np.full(12, -251.0))
     readings["m4"] = MeterSeries(net[4] + np.array([1, -1] + [0] * 10), estimated_intervals=2)
     valid = {name: readings[name] for name in ("m0", "m4", "m5")}
-    run = run_on_shares(terms, readings, net.sum(axis=0), 3, seed=2)
+    run = run_under_mpc(terms, readings, net.sum(axis=0), 3, seed=2)
     return run, compute_totals(terms, valid, net.sum(axis=0)), readings
 
 
@@ -76,7 +76,7 @@ def test_an_operator_cannot_probe_an_interval_with_an_invented_substation_series
     net, _ = random_community(2, members=3, intervals=4)
     terms, readings = community_terms(net, "pro-rata")
     probes = 500.0 * (1 - 2 * np.eye(4)[:2])
-    first, second = (run_on_shares(terms, readings, probe, 3, seed=2) for probe in probes)
+    first, second = (run_under_mpc(terms, readings, probe, 3, seed=2) for probe in probes)
     assert first.result.totals.reconciliation == second.result.totals.reconciliation
     assert first.result.totals.reconciliation.absolute is None
 
@@ -84,7 +84,7 @@ def test_an_operator_cannot_probe_an_interval_with_an_invented_substation_series
 def test_an_operator_that_calls_too_few_members_gets_no_totals():
     terms, readings = community_terms(random_community(2, members=6, intervals=4)[0], "pro-rata")
     with pytest.raises(RunAborted, match="2 members have submitted valid readings; 3 are needed"):
-        run_on_shares(terms, {name: readings[name] for name in ("m0", "m1")}, None, 3, seed=2)
+        run_under_mpc(terms, {name: readings[name] for name in ("m0", "m1")}, None, 3, seed=2)
 
 
 def test_an_operator_cannot_change_what_the_parties_signed(troubled):
@@ -123,7 +123,7 @@ def test_readings_submitted_under_other_terms_do_not_count():
     _, roles = roles_for(random_community(0, 3, 4)[0])
     roles[MEMBERS] = replace(roles[MEMBERS], terms=replace(roles[MEMBERS].terms, community_price=0))
     with pytest.raises(RunAborted, match="0 members have submitted valid readings"):
-        run_local.opened_result(run_machines(machines_of(roles)))
+        run_local.operator_result(run_machines(machines_of(roles)))
 
 
 class Tapped:
@@ -152,7 +152,7 @@ class Withholding:
 
     def is_withheld(self, effect):
         match effect:
-            case Send("party-2", Said() as said):
+            case Send("party-2", RoundMessage() as said):
                 self.rounds.append(said.round)
                 return said.round == self.last_round
             case Send(_, SignedResult()):
@@ -196,7 +196,7 @@ def test_marked_readings_are_in_no_message_record_or_result_and_one_party_cannot
     logs = {node: [] for node in roles}
     machines = {node: Tapped(machine, logs[node]) for node, machine in machines_of(roles).items()}
     machines["party-1"].alter = forge
-    totals = run_local.opened_result(run_machines(machines)).totals
+    totals = run_local.operator_result(run_machines(machines)).totals
     np.testing.assert_allclose(as_array(totals), expected_totals(terms, net), atol=1e-6, rtol=0)
     assert traces(marked, b"".join(b"".join(log) for log in logs.values())) == []
     # Only the operator sees totals. That the search finds them there shows that it works.
@@ -216,7 +216,7 @@ def test_marked_readings_are_in_no_argument_journal_or_log_of_another_process(tm
     ]
     with Deployment(specs, folder=tmp_path) as deployment:
         processes = run_local.run_to_end(deployment, roles[OPERATOR].roster.parties)
-    totals = run_local.opened_result(processes).totals
+    totals = run_local.operator_result(processes).totals
     np.testing.assert_allclose(as_array(totals), expected_totals(terms, net), atol=1e-6, rtol=0)
     assert (tmp_path / "party-1.journal").stat().st_size > 0
     stored = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]

@@ -10,32 +10,33 @@ from tests.support.billing_oracle import (
     random_community,
 )
 from veilgrid.billing import program
-from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.totals import compute_totals, to_micro
-from veilgrid.mpc import Plain
+from veilgrid.mpc import CleartextEngine
 from veilgrid.mpc.field.fields import decode
 
 
-class BoundChecking(Plain):
+class BoundChecking(CleartextEngine):
     """Fails where a compared value exceeds its stated bound; on shares it would be miscompared."""
 
-    def is_negative(self, x, dropped=0):
+    def is_negative(self, x, dropped_bits=0):
         assert max(map(abs, decode(x.data))) <= x.bound
-        return super().is_negative(x, dropped)
+        return super().is_negative(x, dropped_bits)
 
 
 def run_plain(terms, readings):
     mpc, bound = BoundChecking(), 4096 * program.reading_limit(terms)
     series = {
-        name: mpc.constant(to_micro(meter.net_kwh)).claim(bound) for name, meter in readings.items()
+        name: mpc.constant(to_micro(meter.net_kwh)).with_bound(bound)
+        for name, meter in readings.items()
     }
-    shared = mpc.run(program.shared_totals(mpc, terms, series))
+    shared = mpc.run(program.compute_shared_totals(mpc, terms, series))
     scale = program.total_scale(terms) * 10**6
     totals = np.array([value / scale for value in decode(shared.totals.data)])
     return totals.reshape(-1, 8), shared.rejected
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", SHARING_KEYS)
 def test_totals_equal_the_definition_with_joining_leaving_and_missing_members(key, monkeypatch):
     monkeypatch.setattr(program, "_BLOCK_READINGS", 40)
     for seed in range(12):
@@ -57,7 +58,7 @@ def test_totals_equal_the_definition_with_joining_leaving_and_missing_members(ke
         assert totals[:, 2].sum() == pytest.approx(totals[:, 3].sum(), abs=1e-6)
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", SHARING_KEYS)
 def test_readings_at_the_limit_and_very_unequal_shares_stay_within_all_bounds(key):
     net = np.random.default_rng(0).choice([-250.0, 250.0, 0.000001], (5, 16))
     terms, readings = community_terms(

@@ -2,10 +2,10 @@ import numpy as np
 import pytest
 
 from tests.support.billing_oracle import allocate_by_definition, random_community
-from veilgrid.billing.sharing import KEYS, allocate, price_allocation
+from veilgrid.billing.sharing import SHARING_KEYS, allocate, price_allocation
 
 
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", SHARING_KEYS)
 def test_every_key_equals_its_definition_and_balances(key):
     for seed in range(40):
         net, shares = random_community(seed, members=1 + seed % 9)
@@ -29,7 +29,7 @@ def test_payments_equal_the_bill_of_the_whole_community(key):
     flow = net.sum(axis=0)
     bill = np.where(flow > 0, buy, 0.05) * flow
     np.testing.assert_allclose(charges.total.sum(axis=0), bill, atol=1e-12)
-    assert (charges.total <= charges.alone + 1e-12).all()
+    assert (charges.total <= charges.stand_alone + 1e-12).all()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,12 @@ from click.testing import CliRunner, Result
 
 from veilgrid.cli import cli
 from veilgrid.committee.server.node import current_queries
-from veilgrid.deploy.devices.meter_inputs import IntervalMeter, added, file_reader, number_in
+from veilgrid.deploy.devices.meter_inputs import (
+    IntervalMeter,
+    extract_number,
+    file_reader,
+    sum_reader,
+)
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.source.sender import read_invitation
@@ -35,7 +40,7 @@ def test_init_writes_all_files_of_a_committee(tmp_path: Path, meters: Path) -> N
     assert [entry["role"] for entry in output["processes"]] == ["coordinator", *["party"] * 5]
     settings = read_settings(folder / "nodes" / "party-4.toml")
     queries = current_queries(settings)[""]
-    assert (queries.terms.degree, len(queries.terms.parties)) == (2, 5)
+    assert (queries.mpc_parameters.degree, len(queries.mpc_parameters.parties)) == (2, 5)
     assert [entry.upper for entry in queries.file.source] == [12.5, 400]
     paths = sorted((folder / "invitations").iterdir())
     assert [path.name for path in paths] == ["b-..-c.invitation", "meter 1.invitation"]
@@ -104,7 +109,7 @@ def test_the_last_number_of_a_file_is_sent(
 ) -> None:
     path = tmp_path / "meter.csv"
     path.write_text(text)
-    assert IntervalMeter(file_reader(path, None)).at(0, 60) == expected
+    assert IntervalMeter(file_reader(path, None)).reading_at(0, 60) == expected
 
 
 def test_a_file_that_no_longer_changes_is_not_sent(
@@ -115,12 +120,12 @@ def test_a_file_that_no_longer_changes_is_not_sent(
     path.write_text("3\n")
     os.utime(path, (time.time() - 150, time.time() - 150))
     meter = IntervalMeter(file_reader(path, None))
-    assert meter.at(0, 60) is None
+    assert meter.reading_at(0, 60) is None
     assert "has not changed for 150 s" in capsys.readouterr().err
-    assert meter.at(0, 900) == 3.0
+    assert meter.reading_at(0, 900) == 3.0
     path.write_text("4\n")
-    assert meter.at(0, 900) == 3.0, "queries of the same interval get the same reading"
-    assert meter.at(60, 60) == 4.0
+    assert meter.reading_at(0, 900) == 3.0, "queries of the same interval get the same reading"
+    assert meter.reading_at(60, 60) == 4.0
 
 
 @pytest.mark.parametrize(
@@ -147,15 +152,15 @@ def test_a_file_that_no_longer_changes_is_not_sent(
 def test_a_number_is_parsed_from_a_meters_response(
     text: str, pick: str, expected: float | str
 ) -> None:
-    value, problem = number_in(text, pick)
+    value, problem = extract_number(text, pick)
     assert (problem or value) == expected
 
 
 def test_a_gateway_sends_the_sum_of_its_devices_or_nothing(tmp_path: Path) -> None:
     """A partial sum would be mistaken for a smaller load."""
     paths = [tmp_path / "roof.csv", tmp_path / "pump.csv"]
-    meter = IntervalMeter(added([file_reader(path, None) for path in paths]))
+    meter = IntervalMeter(sum_reader([file_reader(path, None) for path in paths]))
     paths[0].write_text("-4.5\n")
-    assert meter.at(60, 60) is None
+    assert meter.reading_at(60, 60) is None
     paths[1].write_text("12:00;1,25\n")
-    assert meter.at(120, 60) == -3.25
+    assert meter.reading_at(120, 60) == -3.25

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from veilgrid.deploy.devices.meter_inputs import Access, IntervalMeter, url_reader
+from veilgrid.deploy.devices.meter_inputs import HttpCredentials, IntervalMeter, url_reader
 from veilgrid.errors import InputError, SetupError
 
 
@@ -47,8 +47,8 @@ def meters() -> Iterator[list[ThreadingHTTPServer]]:
         thread.join()
 
 
-def read(address: str, access: Access = Access()) -> float | None:  # noqa: B008 - frozen
-    return IntervalMeter(url_reader(address, None, access)).at(0, 60)
+def read(address: str, access: HttpCredentials = HttpCredentials()) -> float | None:  # noqa: B008 - frozen
+    return IntervalMeter(url_reader(address, None, access)).reading_at(0, 60)
 
 
 def test_the_response_of_a_meter_is_the_reading(
@@ -74,7 +74,7 @@ def test_a_meters_token_goes_to_nobody_else(
     token = tmp_path / "token"
     token.write_text("secret of the meter\n")
     address = f"http://127.0.0.1:{first.server_port}/away/{second.server_port}"
-    assert read(address, Access(token_file=token)) == 3.5
+    assert read(address, HttpCredentials(token_file=token)) == 3.5
     assert first.received_headers[0]["Authorization"] == "Bearer secret of the meter"  # type: ignore[attr-defined]
     assert "Authorization" not in second.received_headers[0]  # type: ignore[attr-defined]
 
@@ -82,6 +82,6 @@ def test_a_meters_token_goes_to_nobody_else(
 def test_a_missing_credential_is_reported_at_once(tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("\n")
     with pytest.raises(InputError, match="first line is empty"):
-        read("http://127.0.0.1:9/", Access(token_file=tmp_path / "empty"))
+        read("http://127.0.0.1:9/", HttpCredentials(token_file=tmp_path / "empty"))
     with pytest.raises(SetupError, match="cannot be read"):
-        read("http://127.0.0.1:9/", Access(user="a", password_file=tmp_path / "none"))
+        read("http://127.0.0.1:9/", HttpCredentials(user="a", password_file=tmp_path / "none"))

@@ -22,7 +22,7 @@ def test_kernels_get_a_folder_of_their_own_where_none_can_be_written(
     own = Path(os.environ["NUMBA_CACHE_DIR"])
     assert own.parent == tmp_path
     assert own.stat().st_mode & 0o077 == 0
-    assert _kernel_cache.own_folder() == own
+    assert _kernel_cache.private_temporary_folder() == own
 
 
 def test_a_folder_that_others_can_write_is_not_taken(
@@ -33,4 +33,4 @@ def test_a_folder_that_others_can_write_is_not_taken(
     planted = tmp_path / f"veilgrid-kernels-{os.getuid()}"
     planted.mkdir()
     planted.chmod(0o777)
-    assert _kernel_cache.own_folder() != planted
+    assert _kernel_cache.private_temporary_folder() != planted

@@ -12,10 +12,10 @@ import pytest
 from tests.support.command import call, parsed
 from tests.support.short_day import six_bus_hours
 from veilgrid.cli.planning.compare import _parse_schemes
-from veilgrid.deploy.node.main import is_wanted
+from veilgrid.deploy.node.main import is_usable_plan
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.folders import open_scenario, save_scenario
-from veilgrid.sealed.ledger.messages import Recorded
+from veilgrid.sealed.ledger.messages import RecordingOutcome
 
 NUMBER = (int, float)
 CERTIFICATE = {"accepted": bool, "primal": NUMBER, "dual": NUMBER, "gap": NUMBER}
@@ -133,13 +133,13 @@ def test_a_process_whose_plan_the_power_flow_rejects_does_not_exit_successfully(
     """Exit code 0 means that the plan may be executed."""
     sound = {"low": [], "high": [], "over": [], "moving": 0}
 
-    def outcome_with(electrical: dict) -> Recorded:
-        return Recorded({"status": "converged", "certificate": {"electrical": electrical}})
+    def outcome_with(electrical: dict) -> RecordingOutcome:
+        return RecordingOutcome({"status": "converged", "certificate": {"electrical": electrical}})
 
-    assert is_wanted(outcome_with(sound))
-    assert not is_wanted(outcome_with({**sound, "low": [[3, 0]]}))
-    assert is_wanted(Recorded({"status": "closed"}))
-    assert not is_wanted(Recorded({"status": "refused"}))
+    assert is_usable_plan(outcome_with(sound))
+    assert not is_usable_plan(outcome_with({**sound, "low": [[3, 0]]}))
+    assert is_usable_plan(RecordingOutcome({"status": "closed"}))
+    assert not is_usable_plan(RecordingOutcome({"status": "refused"}))
 
 
 def test_a_coordinator_sees_more_and_says_so(capsys) -> None:

@@ -10,7 +10,7 @@ from tests.support.command import call, parsed
 from veilgrid.cli.planning import run_each
 from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import InputError, Unreachable
-from veilgrid.runtime.pool import each
+from veilgrid.runtime.pool import map_unordered
 from veilgrid.scenario.scenario import Scenario
 
 Capture = pytest.CaptureFixture[str]
@@ -144,14 +144,14 @@ def test_a_lost_scheduler_leaves_a_report(
     house: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch, finished: int
 ) -> None:
     def lost_early(*arguments):
-        results = each(*arguments)
+        results = map_unordered(*arguments)
         yield from (next(results) for _ in range(finished))
         raise Unreachable("the scheduler was lost")
 
     other, out = shutil.copytree(house, house.with_name("other")), house.with_name("out")
     arguments = ("run", "--each", house, other, *CENTRAL, "--out", out, "--json")
     with monkeypatch.context() as patch:
-        patch.setattr(run_each, each.__name__, lost_early)
+        patch.setattr(run_each, map_unordered.__name__, lost_early)
         code, printed, _ = call(capsys, *arguments)
     assert (code, parsed(printed)["days_planned"]) == (4, finished)
     assert [entry["feeder"] for entry in parsed(printed)["failed"]] == ["house", "other"][finished:]

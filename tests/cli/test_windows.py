@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import without_posix
 from tests.support.command import call
-from veilgrid.cli import _PORTABLE, _VERBS
+from veilgrid.cli import _COMMANDS, _PORTABLE_COMMANDS
 
 
 def run_without_posix(folder: Path, commands: list[list[str]]) -> list[tuple[int, str]]:
@@ -29,7 +29,7 @@ def test_single_process_commands_run_without_posix(tmp_path: Path) -> None:
         ["run", "street", "--out", "plan"],
         ["report", "plan"],
         ["import", "pandapower", "net.json", "--out", "imported"],
-        *([name, "--help"] for name in _VERBS if name in _PORTABLE),
+        *([name, "--help"] for name in _COMMANDS if name in _PORTABLE_COMMANDS),
     ]
     *results, sealed = run_without_posix(tmp_path, [*commands, ["run", "--scheme", "sealed"]])
     for command, (code, errors) in zip(commands, results, strict=True):
@@ -66,7 +66,7 @@ def test_a_bill_is_written_without_posix(tmp_path: Path) -> None:
 
 
 def test_the_other_commands_say_that_they_need_linux_or_macos(tmp_path: Path) -> None:
-    names = [name for name in _VERBS if name not in _PORTABLE]
+    names = [name for name in _COMMANDS if name not in _PORTABLE_COMMANDS]
     results = run_without_posix(tmp_path, [[name] for name in names])
     assert "node" in names
     for name, (code, errors) in zip(names, results, strict=True):

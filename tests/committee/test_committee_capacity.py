@@ -9,17 +9,17 @@ import pytest
 
 from tests.committee.test_service import run
 from tests.support.standing_committee import Played, agreed_on
-from veilgrid.analytics.capacity.fleet_query import GROUP_MIN, group_failure_probabilities
+from veilgrid.analytics.capacity.fleet_query import GROUP_SIZE_MIN, group_failure_probabilities
 from veilgrid.analytics.capacity.program import FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
-from veilgrid.committee.config import Agreed
+from veilgrid.committee.config import QueryConfig
 from veilgrid.errors import InputError
 
 CHANCES = (0.9, 0.1)
 CONFIDENCE = 0.95
 
 
-def fleet_of(uppers: np.ndarray, failure: np.ndarray, **more: Any) -> Agreed:
+def fleet_of(uppers: np.ndarray, failure: np.ndarray, **more: Any) -> QueryConfig:
     """Return a committee of devices with the given capacity bounds and failure probabilities."""
     query = {"scenarios": ("usual", "storm"), "chances": CHANCES, "confidence": CONFIDENCE, **more}
     agreed = agreed_on("capacity", len(uppers), 3, **query)
@@ -27,7 +27,9 @@ def fleet_of(uppers: np.ndarray, failure: np.ndarray, **more: Any) -> Agreed:
         msgspec.structs.replace(entry, lower=0.0, upper=float(upper), failure=tuple(row))
         for entry, upper, row in zip(agreed.file.source, uppers, failure.tolist(), strict=True)
     )
-    return Agreed(agreed.name, msgspec.structs.replace(agreed.file, source=source), agreed.terms)
+    return QueryConfig(
+        agreed.name, msgspec.structs.replace(agreed.file, source=source), agreed.mpc_parameters
+    )
 
 
 def enumerated(sizes: np.ndarray, failure: np.ndarray) -> tuple[float, float, float]:
@@ -73,7 +75,7 @@ def test_no_device_of_a_small_fleet_is_identified_by_its_failure_probability() -
         shared = group_failure_probabilities(model)
         assert (shared.failure >= model.failure).all()
         _, sizes = np.unique(shared.failure, axis=1, return_counts=True)
-        assert sizes.min() >= min(count, GROUP_MIN)
+        assert sizes.min() >= min(count, GROUP_SIZE_MIN)
     alike = FailureModel(np.ones(1), np.repeat([[0.01, 0.02, 0.05]], 5, axis=1))
     assert (group_failure_probabilities(alike).failure == alike.failure).all()
 
@@ -100,4 +102,4 @@ def test_a_large_fleet_has_the_results_of_the_command() -> None:
 def test_a_step_that_does_not_fit_is_rejected() -> None:
     uppers, failure = np.array([5.0, 400.0]), np.full((2, 2), 0.1)
     with pytest.raises(InputError, match="at most 63 steps"):
-        _ = fleet_of(uppers, failure, step=1.0).computation
+        _ = fleet_of(uppers, failure, step=1.0).query

@@ -13,10 +13,10 @@ from tests.support.standing_committee import Played, Source, agreed_on, parties_
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import clear_round
-from veilgrid.committee.config import Agreed
+from veilgrid.committee.config import QueryConfig
 from veilgrid.errors import InputError
 from veilgrid.machine import Effect, Event, Machine
-from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.source import messages as wire
 from veilgrid.source import sharing
 
@@ -25,43 +25,44 @@ MARKED = 11.141593
 PRICES = {"price_upper": 200.0, "price_step": 0.1}
 
 
-def market_of(count: int = COUNT, **more: Any) -> Agreed:
+def market_of(count: int = COUNT, **more: Any) -> QueryConfig:
     return agreed_on("market", count, 3, **{**PRICES, **more})
 
 
 class Trader(Source):
     """Sends orders as a quantity, which is negative for selling, and a price."""
 
-    def reading(self, opening: wire.Opening, value: Any) -> wire.Reading:
-        form = self.agreed.form(self.name)
-        assert isinstance(form, wire.OrderForm)
-        elements = sharing.elements_of_order(form, *value)
+    def reading(self, opening: wire.RoundAnnouncement, value: Any) -> wire.Reading:
+        form = self.agreed.encoding(self.name)
+        assert isinstance(form, wire.OrderEncoding)
+        elements = sharing.encode_order(form, *value)
         submission = sharing.submission_of(
             opening.session, self.name, elements, *self.kept[opening.members]
         )
-        about = wire.about_reading(submission)
+        about = wire.reading_fields(submission)
         return wire.Reading(
-            submission, wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
+            submission,
+            wire.sign_statement(self.agreed.name, wire.READING_DOMAIN, self.signer, *about),
         )
 
     def award(self, figure: dict[str, Any], session: bytes) -> float:
-        form = self.agreed.form(self.name)
-        assert isinstance(form, wire.OrderForm)
+        form = self.agreed.encoding(self.name)
+        assert isinstance(form, wire.OrderEncoding)
         masters, _ = self.kept[(1, 2, 3)]
-        size = self.agreed.computation.layout.size
+        size = self.agreed.query.layout.size
         padded = bytes.fromhex(figure["awards"][self.name])
-        return sharing.award_of(form, padded, session, size, masters)
+        return sharing.decode_award(form, padded, session, size, masters)
 
 
 def cleared(
-    agreed: Agreed, intervals: list[dict[str, tuple[float, float]]]
+    agreed: QueryConfig, intervals: list[dict[str, tuple[float, float]]]
 ) -> list[tuple[dict[str, Any], dict[str, float]]]:
     """Return each result, and the allocation that each source decoded from it."""
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     figures = run(Played(agreed, intervals, traders))  # type: ignore[arg-type]
     results = []
     for figure in figures:
-        session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
+        session = agreed.mpc_parameters.session(figure["round"], [1, 2, 3], 1)
         awards = {name: traders[name].award(figure, session) for name in figure["awards"]}
         results.append((figure, awards))
     return results
@@ -120,18 +121,18 @@ def test_the_seeds_of_one_party_reveal_nothing_about_an_allocation() -> None:
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     book = orders(1)
     (figure,) = run(Played(agreed, [book], traders))  # type: ignore[arg-type]
-    session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
-    form, size = agreed.form("meter-0"), agreed.computation.layout.size
-    assert isinstance(form, wire.OrderForm)
+    session = agreed.mpc_parameters.session(figure["round"], [1, 2, 3], 1)
+    form, size = agreed.encoding("meter-0"), agreed.query.layout.size
+    assert isinstance(form, wire.OrderEncoding)
     for name, trader in traders.items():
         padded = bytes.fromhex(figure["awards"][name])
         masters, _ = trader.kept[(1, 2, 3)]
-        award_read = sharing.award_of(form, padded, session, size, masters)
+        award_read = sharing.decode_award(form, padded, session, size, masters)
         assert abs(award_read) <= abs(book[name][0]) + 1e-6, "the source itself reads it"
         for party in (1, 2, 3):
             seen = {members: master for members, master in masters.items() if party in members}
             assert len(seen) == len(list(combinations(range(3), 2))) - 1
-            assert abs(sharing.award_of(form, padded, session, size, seen)) > 1e6
+            assert abs(sharing.decode_award(form, padded, session, size, seen)) > 1e6
 
 
 class Overheard:
@@ -157,10 +158,10 @@ def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
     parties = {name: Overheard(make(())) for name, make in parties_of(agreed).items()}
     traders = {name: Trader(agreed, name) for name in agreed.rows}
     (figure,) = run(Played(agreed, [book], traders), parties)  # type: ignore[arg-type]
-    session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
+    session = agreed.mpc_parameters.session(figure["round"], [1, 2, 3], 1)
     assert traders["meter-0"].award(figure, session) == pytest.approx(MARKED, abs=1e-5)
     steps = round(MARKED * 10**6)
-    forms = [*canary_forms(MARKED), *canary_forms(steps), *canary_forms(187.3)]
+    forms = [*canary_encodings(MARKED), *canary_encodings(steps), *canary_encodings(187.3)]
     for party in parties.values():
         assert b"meter-0" in party.heard
         assert [form for form in forms if form in party.heard] == []
@@ -168,12 +169,12 @@ def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
 
 def test_a_limit_between_two_prices_never_harms_its_bidder() -> None:
     """Buyers' limits are rounded down and sellers' up; out-of-range limits keep their effect."""
-    form = market_of().form("meter-0")
-    assert isinstance(form, wire.OrderForm)
-    half = len(sharing.elements_of_order(form, 1, 0)) // 2
+    form = market_of().encoding("meter-0")
+    assert isinstance(form, wire.OrderEncoding)
+    half = len(sharing.encode_order(form, 1, 0)) // 2
 
     def ticks(quantity: float, price: float) -> tuple[int, int]:
-        elements = sharing.elements_of_order(form, quantity, price)
+        elements = sharing.encode_order(form, quantity, price)
         order_elements = elements[:half] if quantity > 0 else elements[half:]
         weights = form.buy if quantity > 0 else form.sell
         steps = sum(bit * weight for bit, weight in zip(order_elements, weights, strict=False))
@@ -193,13 +194,13 @@ def test_a_limit_between_two_prices_never_harms_its_bidder() -> None:
 def test_a_price_beyond_the_last_is_no_valid_order() -> None:
     """A custom client could send digits that encode a price outside the range."""
     agreed = market_of()
-    layout, form = agreed.computation.layout, agreed.form("meter-0")
-    assert isinstance(form, wire.OrderForm)
-    good = sharing.elements_of_order(form, 1, 200.0)
+    layout, form = agreed.query.layout, agreed.encoding("meter-0")
+    assert isinstance(form, wire.OrderEncoding)
+    good = sharing.encode_order(form, 1, 200.0)
     far = msgspec.structs.replace(form, price=tuple(1 << k for k in range(len(form.price))))
-    bad = sharing.elements_of_order(far, 1, 203.0)
+    bad = sharing.encode_order(far, 1, 203.0)
     rows = np.array([good, bad])
-    assert layout.of_rows(np.array([0, 0])).is_valid(rows).tolist() == [True, False]
+    assert layout.for_rows(np.array([0, 0])).is_valid(rows).tolist() == [True, False]
 
 
 def test_a_market_in_which_nobody_may_sell_is_rejected() -> None:
@@ -207,4 +208,4 @@ def test_a_market_in_which_nobody_may_sell_is_rejected() -> None:
     source = tuple(msgspec.structs.replace(entry, lower=0.0) for entry in agreed.file.source)
     file = msgspec.structs.replace(agreed.file, source=source)
     with pytest.raises(InputError, match="nobody may sell"):
-        _ = Agreed(agreed.name, file, agreed.terms).computation
+        _ = QueryConfig(agreed.name, file, agreed.mpc_parameters).query

@@ -17,18 +17,18 @@ from tests.support.standing_committee import (
     keys_of,
     parties_of,
 )
-from veilgrid.committee.messages import Due, Joined, Lapsed, RoundTime
+from veilgrid.committee.messages import HeldReadingsExpired, IntervalEnded, RoundTime, SourceKeys
 from veilgrid.machine import Decide, Effect, Event, Persist, Received, Send, TimerFired
 from veilgrid.mpc import Engine
 from veilgrid.mpc.inputs import batch
 from veilgrid.mpc.messages import Submission
-from veilgrid.mpc.session.messages import Sent
+from veilgrid.mpc.session.messages import InputsSent
 from veilgrid.source import messages as wire
-from veilgrid.source.key_file import OwnKeys
-from veilgrid.source.sharing import elements_of
+from veilgrid.source.key_file import KeyFile
+from veilgrid.source.sharing import encode_reading
 
 FIRST = {"meter-0": 1.0, "meter-1": 2.0, "meter-2": 4.0, "meter-3": 8.0}
-OPENING = wire.Opening(1, b"", (1, 2, 3), 1, 60)
+OPENING = wire.RoundAnnouncement(1, b"", (1, 2, 3), 1, 60)
 
 
 class Meddling(Played):
@@ -44,7 +44,7 @@ class Meddling(Played):
         retained = []
         for effect in super().handle(event):
             match effect:
-                case Decide(Lapsed(sources)):
+                case Decide(HeldReadingsExpired(sources)):
                     self.lapsed |= set(sources)
                 case Send(to) if (message := self.change(effect)) is not None:
                     retained.append(Send(to, message))
@@ -69,7 +69,7 @@ def test_the_last_interval_that_ends_during_a_round_has_its_result_after_it(
     class Slow(Played):
         def handle(self, event: Event) -> list[Effect]:
             is_now = event == TimerFired("window1")
-            late = [Send(COORDINATOR, Due(outcome)) for outcome in ended if is_now]
+            late = [Send(COORDINATOR, IntervalEnded(outcome)) for outcome in ended if is_now]
             return [*late, *super().handle(event)]
 
     figures = run(Slow(agreed_on("sum", 4, 3, hold_s=240), [FIRST]))
@@ -84,8 +84,8 @@ def test_a_coordinator_cannot_make_a_reading_count_for_longer() -> None:
 
     def change(send: Send) -> Any:
         match send.message:
-            case Sent(session):
-                return Sent(session, [])
+            case InputsSent(session):
+                return InputsSent(session, [])
             case Submission(client="meter-3") as said:
                 old.append(said)
                 return old[0]
@@ -95,13 +95,13 @@ def test_a_coordinator_cannot_make_a_reading_count_for_longer() -> None:
     agreed = agreed_on("sum", 4, 3, hold_s=240)
     figures = run(Meddling(agreed, [FIRST, {}, {}, {}, {}, last], change=change))
     assert [figure["value"] for figure in figures] == [15] * 5 + [3]
-    assert wire.mark_of(old[-1].correction) not in figures[-1]["renewed"]
+    assert wire.message_hash(old[-1].correction) not in figures[-1]["renewed"]
 
 
 def test_a_party_that_is_made_to_forget_gets_the_readings_from_the_others() -> None:
     def change(send: Send) -> Any:
-        is_misled = isinstance(send.message, Sent) and send.to == "p2"
-        return Sent(send.message.session, list(FIRST)) if is_misled else send.message
+        is_misled = isinstance(send.message, InputsSent) and send.to == "p2"
+        return InputsSent(send.message.session, list(FIRST)) if is_misled else send.message
 
     played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}, {}], change=change)
     assert [result["value"] for result in run(played)] == [15] * 3
@@ -109,7 +109,7 @@ def test_a_party_that_is_made_to_forget_gets_the_readings_from_the_others() -> N
 
 def test_readings_are_kept_though_the_coordinator_is_too_busy_to_close_a_round() -> None:
     def change(send: Send) -> Any:
-        is_lost = isinstance(send.message, Sent) or (
+        is_lost = isinstance(send.message, InputsSent) or (
             isinstance(send.message, Submission) and send.to == "p3"
         )
         return None if is_lost else send.message
@@ -143,8 +143,8 @@ def test_sources_are_asked_again_when_a_party_has_lost_their_readings() -> None:
     assert played.lapsed == set(FIRST)
 
 
-def _admitted(party: Any, joining: wire.Joining) -> Any:
-    joined = msgspec.convert(joining, Joined, from_attributes=True)
+def _admitted(party: Any, joining: wire.JoinRequest) -> Any:
+    joined = msgspec.convert(joining, SourceKeys, from_attributes=True)
     return party.handle(Received(COORDINATOR, joined))[-1].message
 
 
@@ -159,15 +159,15 @@ def test_a_source_notices_that_one_party_was_given_other_keys(is_honest: bool) -
     receipts = tuple(_admitted(party, joining).receipt for party, joining in deliveries)
     keys = tuple(keys_of(agreed).values())
     assert all(receipts)
-    assert wire.is_received(agreed.name, genuine, receipts, keys) == is_honest
-    assert not wire.is_received(agreed.name, genuine, receipts[:2], keys)
+    assert wire.is_acknowledged(agreed.name, genuine, receipts, keys) == is_honest
+    assert not wire.is_acknowledged(agreed.name, genuine, receipts[:2], keys)
 
 
 def test_a_source_that_is_made_to_register_again_has_the_same_keys(tmp_path: Path) -> None:
     calls = []
     for scope in (b"these", b"these", b"others"):
-        keys = OwnKeys(tmp_path / "meter.source")
-        draw = keys.draws(scope)
+        keys = KeyFile(tmp_path / "meter.source")
+        draw = keys.key_generator(scope)
         calls.append((draw(16), draw(16)))
         keys.close()
     assert calls[0] == calls[1]
@@ -225,9 +225,9 @@ def test_no_message_holds_a_reading_as_a_number_or_as_its_elements() -> None:
     played = Played(agreed, [FIRST | {"meter-3": marked}, {}])
     played.machine = Tapped(played.machine)
     run(played, {name: Tapped(make(())) for name, make in parties_of(agreed).items()})
-    form, everything = agreed.form("meter-3"), b"".join(sent)
+    form, everything = agreed.encoding("meter-3"), b"".join(sent)
     steps = round(marked * form.scale)
-    elements = b"".join(element.to_bytes(16, "little") for element in elements_of(form, marked))
+    elements = b"".join(element.to_bytes(16, "little") for element in encode_reading(form, marked))
     numbers = [number.to_bytes(8, "little") for number in (steps, steps - form.lower)]
     floats = [struct.pack(order, marked) for order in ("<d", ">d")]
     assert b"meter-3" in everything

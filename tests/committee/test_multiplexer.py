@@ -10,20 +10,20 @@ from tests.committee.test_service import readings
 from tests.support.standing_committee import COORDINATOR, Played, parties_of, signer_of
 from veilgrid.committee import party
 from veilgrid.committee.config import (
-    NamedQuestion,
-    QuestionsFile,
+    MultiQueryFile,
+    NamedQuery,
     SourceEntry,
-    agreed_on,
-    questions_of,
+    build_query_configs,
+    split_queries,
 )
 from veilgrid.committee.config_checks import check_committee
-from veilgrid.committee.messages import Published, RollCall
+from veilgrid.committee.messages import LivenessCheck, PublishedResult
 from veilgrid.committee.multiplexer import (
+    QueryMessage,
     QueryMultiplexer,
-    QuestionMessage,
-    QuestionRecord,
-    records_of,
-    retention_for,
+    QueryRecord,
+    retain_per_query,
+    select_records,
 )
 from veilgrid.committee.reputation import ReputationsUpdated
 from veilgrid.errors import ConfigError
@@ -39,13 +39,13 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 
 COUNT = 8
 ALL_PARTIES = [NodeId(f"p{k}") for k in range(1, 4)]
 
 
-def file_with(*questions: NamedQuestion) -> QuestionsFile:
+def file_with(*questions: NamedQuery) -> MultiQueryFile:
     source = tuple(
         SourceEntry(
             name=f"meter-{k}",
@@ -56,17 +56,17 @@ def file_with(*questions: NamedQuestion) -> QuestionsFile:
         )
         for k in range(COUNT)
     )
-    return QuestionsFile(format=1, question=questions, source=source)
+    return MultiQueryFile(format=1, question=questions, source=source)
 
 
-def asked(name: str, function: str, **more: Any) -> NamedQuestion:
-    return NamedQuestion(name=name, function=function, **{"every_s": 60, "window_s": 2.0, **more})
+def asked(name: str, function: str, **more: Any) -> NamedQuery:
+    return NamedQuery(name=name, function=function, **{"every_s": 60, "window_s": 2.0, **more})
 
 
 def test_each_query_is_answered_for_its_own_sources() -> None:
     """The rounds of all queries run concurrently among the same parties."""
     load_, median = asked("load", "sum"), asked("usual", "median", tiers=("household",))
-    agreed = agreed_on("street", questions_of(file_with(load_, median)), ALL_PARTIES, 1)
+    agreed = build_query_configs("street", split_queries(file_with(load_, median)), ALL_PARTIES, 1)
     intervals = [readings(1, COUNT), readings(2, COUNT)]
     played = {
         name: Played(
@@ -79,7 +79,7 @@ def test_each_query_is_answered_for_its_own_sources() -> None:
         party_index: QueryMultiplexer({name: make[party_index](()) for name, make in makes.items()})
         for party_index in ALL_PARTIES
     }
-    memory = InMemory({**everyone, COORDINATOR: QueryMultiplexer(played)})
+    memory = InMemoryRunner({**everyone, COORDINATOR: QueryMultiplexer(played)})
     memory.run(lambda: all(one.at < len(one.intervals) for one in played.values()))
     for name in (COORDINATOR, *ALL_PARTIES):
         results = {
@@ -87,7 +87,7 @@ def test_each_query_is_answered_for_its_own_sources() -> None:
                 "figure"
             ]
             for outcome in memory.outcomes[name]
-            if isinstance(outcome.what, Published)
+            if isinstance(outcome.what, PublishedResult)
         }
         assert set(results) == {("load", 1), ("load", 2), ("usual", 1), ("usual", 2)}
         for (question, number), figure in results.items():
@@ -102,7 +102,7 @@ class Speaking:
 
     def handle(self, event: Event) -> list[Effect]:  # noqa: ARG002
         return [
-            Send(ALL_PARTIES[0], RollCall(1)),
+            Send(ALL_PARTIES[0], LivenessCheck(1)),
             Persist(ReputationsUpdated(2)),
             SetTimer("later", 3),
         ]
@@ -112,19 +112,19 @@ def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
     """A folder of an earlier version still works: its frames and journal have no query names."""
     only = QueryMultiplexer({"": Speaking()}).handle(TimerFired(START))
     assert only == [
-        Send(ALL_PARTIES[0], RollCall(1)),
+        Send(ALL_PARTIES[0], LivenessCheck(1)),
         Persist(ReputationsUpdated(2)),
         SetTimer("/later", 3),
     ]
     assert QueryMultiplexer({"": Speaking()}).handle(TimerFired("/later")) == only
     wrapped = QueryMultiplexer({"load": Speaking()}).handle(TimerFired(START))
     assert wrapped[:2] == [
-        Send(ALL_PARTIES[0], QuestionMessage("load", RollCall(1))),
-        Persist(QuestionRecord("load", ReputationsUpdated(2))),
+        Send(ALL_PARTIES[0], QueryMessage("load", LivenessCheck(1))),
+        Persist(QueryRecord("load", ReputationsUpdated(2))),
     ]
     assert (
         QueryMultiplexer({"load": Speaking()}).handle(
-            Received(ALL_PARTIES[0], QuestionMessage("else", RollCall(1)))
+            Received(ALL_PARTIES[0], QueryMessage("else", LivenessCheck(1)))
         )
         == []
     )
@@ -133,18 +133,18 @@ def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
 def test_a_journal_keeps_the_records_of_each_query() -> None:
     """The records of one query are never read by another."""
     records = [
-        QuestionRecord("a", ReputationsUpdated(1)),
-        QuestionRecord("b", ReputationsUpdated(5)),
-        QuestionRecord("a", ReputationsUpdated(2)),
+        QueryRecord("a", ReputationsUpdated(1)),
+        QueryRecord("b", ReputationsUpdated(5)),
+        QueryRecord("a", ReputationsUpdated(2)),
         ReputationsUpdated(9),
     ]
-    retained = retention_for(("a", "b"), party.records_to_retain)(records)
+    retained = retain_per_query(("a", "b"), party.records_to_retain)(records)
     assert retained == [
-        QuestionRecord("a", ReputationsUpdated(2)),
-        QuestionRecord("b", ReputationsUpdated(5)),
+        QueryRecord("a", ReputationsUpdated(2)),
+        QueryRecord("b", ReputationsUpdated(5)),
     ]
-    assert records_of("a", retained) == [ReputationsUpdated(2)]
-    assert records_of("", records) == [ReputationsUpdated(9)]
+    assert select_records("a", retained) == [ReputationsUpdated(2)]
+    assert select_records("", records) == [ReputationsUpdated(9)]
 
 
 def test_errors_of_all_queries_are_reported_together() -> None:

@@ -17,11 +17,11 @@ from tests.support.standing_committee import (
     parties_of,
     signer_of,
 )
-from veilgrid.analytics.reputation.update import reliabilities_of
-from veilgrid.analytics.reputation.weights import Reputation, TrustSettings, weights_for
-from veilgrid.committee.config import Agreed
-from veilgrid.committee.dp_budget import NUMBERS_PER_DAY, Charged
-from veilgrid.committee.messages import Due, Published, Requested, RoundTime
+from veilgrid.analytics.reputation.update import compute_reliabilities
+from veilgrid.analytics.reputation.weights import Reputation, ReputationSettings, compute_weights
+from veilgrid.committee.config import QueryConfig
+from veilgrid.committee.dp_budget import NUMBERS_PER_DAY, RoundCharged
+from veilgrid.committee.messages import IntervalEnded, PublishedResult, ResultRequested, RoundTime
 from veilgrid.committee.reputation import ReputationsUpdated, decode_reputations
 from veilgrid.machine import (
     START,
@@ -35,8 +35,8 @@ from veilgrid.machine import (
     Send,
     TimerFired,
 )
-from veilgrid.mpc.session.messages import Call, RoundVerdict, signed_call, signed_verdict
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.mpc.session.messages import RoundCall, RoundVerdict, signed_call, signed_verdict
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.source import messages as wire
 
 COUNT = 12
@@ -50,17 +50,19 @@ def readings(seed: int, count: int = COUNT) -> dict[str, float]:
 def run(played: Played, parties: dict[NodeId, Machine] | None = None) -> list[dict[str, Any]]:
     """Simulate all intervals and return the results that every party has published."""
     everyone = parties or {name: make(()) for name, make in parties_of(played.agreed).items()}
-    memory = InMemory({**everyone, COORDINATOR: played})
+    memory = InMemoryRunner({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
     keys = {str(name): key for name, key in keys_of(played.agreed).items()}
     lines = [
-        [outcome.line for outcome in memory.outcomes[name] if isinstance(outcome, Published)]
+        [outcome.line for outcome in memory.outcomes[name] if isinstance(outcome, PublishedResult)]
         for name in (COORDINATOR, *everyone)
     ]
     assert all(other == lines[0] for other in lines)
-    signed = [msgspec.json.decode(line, type=wire.SignedFigure) for line in lines[0]]
-    assert all(len(wire.signers_of(entry, keys)) > played.agreed.terms.degree for entry in signed)
-    return [json.loads(bytes(entry.figure)) for entry in signed]
+    signed = [msgspec.json.decode(line, type=wire.SignedResult) for line in lines[0]]
+    assert all(
+        len(wire.signers_of(entry, keys)) > played.agreed.mpc_parameters.degree for entry in signed
+    )
+    return [json.loads(bytes(entry.result)) for entry in signed]
 
 
 @pytest.mark.parametrize(
@@ -150,12 +152,14 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.parties[2]
+    last = agreed.mpc_parameters.parties[2]
     everyone[last] = Mortal(makes[last], played, {1})
-    memory = InMemory({**everyone, COORDINATOR: played})
+    memory = InMemoryRunner({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
     lines = [
-        outcome.line for outcome in memory.outcomes[COORDINATOR] if isinstance(outcome, Published)
+        outcome.line
+        for outcome in memory.outcomes[COORDINATOR]
+        if isinstance(outcome, PublishedResult)
     ]
     figures = [json.loads(line)["figure"] for line in lines]
     by_time = {result["time"] // 60 - 1: result for result in figures}
@@ -183,10 +187,12 @@ def test_a_days_results_share_one_privacy_budget(function: str) -> None:
 
 
 def refusals(
-    party: Machine, agreed: Agreed, number: int, time_s: int, members: list[int]
+    party: Machine, agreed: QueryConfig, number: int, time_s: int, members: list[int]
 ) -> list[str]:
     """Start a round as the coordinator, and return why the party rejects it."""
-    call = Call(agreed.terms.committee, number, 0, members, agreed.terms.degree, [])
+    call = RoundCall(
+        agreed.mpc_parameters.committee, number, 0, members, agreed.mpc_parameters.degree, []
+    )
     party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
     effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
     return [effect.outcome.reason for effect in effects if isinstance(effect, Decide)]
@@ -200,18 +206,20 @@ def test_a_coordinator_gets_no_more_rounds_by_calling_different_triples() -> Non
     for number in range(1, 13):
         members = [k for k in (1, 2, 3, 4) if k != number % 4 + 1]
         entered += not any(refusals(parties[k - 1], agreed, number, 60, members) for k in members)
-    assert entered == agreed.computation.releases == 4
+    assert entered == agreed.query.releases == 4
 
 
 def test_two_groups_of_parties_cannot_release_under_the_same_number() -> None:
     agreed = agreed_on("mean", COUNT, 5, every_s=43_200, epsilon=8.0)
-    party = parties_of(agreed)[agreed.terms.parties[0]](())
+    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]](())
     assert "too few" in refusals(party, agreed, 1, 60, [1, 2, 3])[0]
 
 
 def test_rounds_that_an_earlier_version_charged_count_on_the_day_of_the_upgrade() -> None:
     agreed = agreed_on("mean", COUNT, 3, every_s=43_200, epsilon=8.0)
-    party = parties_of(agreed)[agreed.terms.parties[0]]([Charged(k, 1) for k in (1, 2, 3)])
+    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]](
+        [RoundCharged(k, 1) for k in (1, 2, 3)]
+    )
     spent = ["the privacy budget of the day is spent"]
     assert refusals(party, agreed, 4, 86_460, [1, 2, 3]) == spent
     assert refusals(party, agreed, NUMBERS_PER_DAY + 1, 86_460, [1, 2, 3]) == []
@@ -222,10 +230,12 @@ def test_rounds_that_an_earlier_version_charged_count_on_the_day_of_the_upgrade(
 def test_a_party_trusts_its_own_clock() -> None:
     """A coordinator that names another day gets no round for it."""
     agreed = agreed_on("mean", COUNT, 3)
-    party = parties_of(agreed)[agreed.terms.parties[0]](())
-    party.handle(Received(party.me, Due(600)))
+    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]](())
+    party.handle(Received(party.me, IntervalEnded(600)))
     party.handle(Received(COORDINATOR, RoundTime(1, 7200)))
-    call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
+    call = RoundCall(
+        agreed.mpc_parameters.committee, 1, 0, [1, 2, 3], agreed.mpc_parameters.degree, []
+    )
     (effects,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
     assert "6600 s ahead" in effects.outcome.reason
 
@@ -234,10 +244,12 @@ def test_a_party_gives_a_result_between_intervals_only_if_all_agreed_on_it() -> 
     """Otherwise the coordinator's operator could observe the load every second."""
     for on_request, reasons in ((False, ["for no interval"]), (True, [])):
         agreed = agreed_on("mean", COUNT, 3, on_request=on_request)
-        party = parties_of(agreed)[agreed.terms.parties[0]](())
-        party.handle(Received(party.me, Due(600)))
+        party = parties_of(agreed)[agreed.mpc_parameters.parties[0]](())
+        party.handle(Received(party.me, IntervalEnded(600)))
         party.handle(Received(COORDINATOR, RoundTime(1, 621)))
-        call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
+        call = RoundCall(
+            agreed.mpc_parameters.committee, 1, 0, [1, 2, 3], agreed.mpc_parameters.degree, []
+        )
         effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
         told = [effect.outcome.reason for effect in effects if isinstance(effect, Decide)]
         assert len(told) == len(reasons)
@@ -250,7 +262,7 @@ def test_a_result_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
     machine = Played(agreed, []).machine
 
     def called(time_s: int) -> list[int]:
-        effects = machine.handle(Received(COORDINATOR, Requested(time_s)))
+        effects = machine.handle(Received(COORDINATOR, ResultRequested(time_s)))
         sent = [effect.message for effect in effects if isinstance(effect, Send)]
         return [message.time_s for message in sent if isinstance(message, RoundTime)][:1]
 
@@ -269,21 +281,23 @@ def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.parties[2]
+    last = agreed.mpc_parameters.parties[2]
     everyone[last] = Mortal(makes[last], played, {1})
-    memory = InMemory({**everyone, COORDINATOR: played})
+    memory = InMemoryRunner({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
     lines = [
-        outcome.line for outcome in memory.outcomes[COORDINATOR] if isinstance(outcome, Published)
+        outcome.line
+        for outcome in memory.outcomes[COORDINATOR]
+        if isinstance(outcome, PublishedResult)
     ]
     figures = [json.loads(line)["figure"] for line in lines]
     assert ["p4" in result["parties"] for result in figures] == [False, True, True, True, True]
-    names, tiers, settings = list(agreed.rows), ["household"] * COUNT, TrustSettings()
+    names, tiers, settings = list(agreed.rows), ["household"] * COUNT, ReputationSettings()
     standings: dict[str, Reputation] = {}
     shares = []
     for figure, sent in zip(figures, intervals, strict=True):
-        known = reliabilities_of(names, standings, settings, [None] * COUNT)
-        weights = weights_for(tiers, known, settings)
+        known = compute_reliabilities(names, standings, settings, [None] * COUNT)
+        weights = compute_weights(tiers, known, settings)
         expected = np.average([sent[name] for name in names], weights=weights)
         assert figure["value"] == pytest.approx(expected, abs=1e-5)
         shares.append(weights[0] / weights.sum())
@@ -295,9 +309,11 @@ def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
 def test_reputations_cannot_be_rolled_back() -> None:
     """A party that knows a later result rejects an earlier or a missing one."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
-    party = parties_of(agreed)[agreed.terms.parties[0]]([ReputationsUpdated(5)])
+    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]]([ReputationsUpdated(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
-    call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
+    call = RoundCall(
+        agreed.mpc_parameters.committee, 6, 0, [1, 2, 3], agreed.mpc_parameters.degree, []
+    )
     (effects,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
     assert effects.outcome.reason == "the coordinator has lost the last result"
 
@@ -306,15 +322,17 @@ def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
     """Parties reject a round for a past interval, so an old round would block the next."""
     agreed = agreed_on("mean", COUNT, 4)
     machine = Played(agreed, []).machine
-    first = machine.handle(Received(COORDINATOR, Due(60)))
+    first = machine.handle(Received(COORDINATOR, IntervalEnded(60)))
     (session,) = {
-        agreed.terms.session(effect.message.number, effect.message.members, effect.message.degree)
+        agreed.mpc_parameters.session(
+            effect.message.number, effect.message.members, effect.message.degree
+        )
         for effect in first
-        if isinstance(effect, Send) and isinstance(effect.message, Call)
+        if isinstance(effect, Send) and isinstance(effect.message, RoundCall)
     }
-    machine.handle(Received(COORDINATOR, Due(120)))
+    machine.handle(Received(COORDINATOR, IntervalEnded(120)))
     effects = []
-    for party_index, name in enumerate(agreed.terms.parties[:2], 1):
+    for party_index, name in enumerate(agreed.mpc_parameters.parties[:2], 1):
         verdict = signed_verdict(
             RoundVerdict(session, 1, party_index, "silent", b"", [3]), signer_of(name)
         )

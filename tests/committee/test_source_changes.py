@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.committee.messages import Joined
+from veilgrid.committee.messages import SourceKeys
 from veilgrid.committee.server import node
 from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, load_changes
 from veilgrid.committee.server.source_updates import fetch_changes
-from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError, TransportError
 from veilgrid.machine import Received
@@ -110,21 +110,25 @@ def test_an_invitation_stays_used_when_a_new_source_changes_the_encoding(tmp_pat
     invitation = read_invitation(folder / "invitations" / "a.invitation")
     coordinator, owner, impostor = settings(folder, "coordinator"), fresh_signer(), fresh_signer()
 
-    def registration_of(signer: Signer) -> Joined:
+    def registration_of(signer: Signer) -> SourceKeys:
         query = current_queries(coordinator)[""]
-        keys = [box_of(bytes.fromhex(party.verify_key)) for party in invitation.parties]
-        scope = wire.scope_of(query.name, members, 1, query.form("a"))
+        keys = [
+            derive_encryption_key(bytes.fromhex(party.verify_key)) for party in invitation.parties
+        ]
+        scope = wire.scope_of(query.name, members, 1, query.encoding("a"))
         registration, _, _ = register(scope, "a", 1, keys, signer, os.urandom)
         inviter = Signer(Secret(bytes.fromhex(invitation.key)))
-        signature = wire.sign_statement(query.name, wire.ENROLMENT, inviter, "a", signer.verify_key)
+        signature = wire.sign_statement(
+            query.name, wire.ENROLMENT_DOMAIN, inviter, "a", signer.verify_key
+        )
         enrolment = wire.Enrolment("a", signer.verify_key, signature)
-        return Joined(members=members, degree=1, enrolment=enrolment, registration=registration)
+        return SourceKeys(members=members, degree=1, enrolment=enrolment, registration=registration)
 
-    stored, old_form = registration_of(owner), current_queries(coordinator)[""].form("a")
+    stored, old_form = registration_of(owner), current_queries(coordinator)[""].encoding("a")
     veilgrid("committee", "add", folder, "x", "--tier", "household", "--lower", 0, "--upper", 1e6)
     query = current_queries(coordinator)[""]
-    assert query.form("a") != old_form
-    party = node._party(settings(folder, "party-1"), query, [stored])
+    assert query.encoding("a") != old_form
+    party = node._create_party(settings(folder, "party-1"), query, [stored])
     reasons = [
         party.handle(Received("coordinator", registration_of(signer)))[-1].message.reason
         for signer in (impostor, owner)

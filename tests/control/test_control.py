@@ -12,28 +12,28 @@ from veilgrid.backtesting.operation import operate
 from veilgrid.backtesting.planning import prepare_day, site_models
 from veilgrid.control.envelope import (
     absence_margins,
+    apply_margins,
     combine_errors,
     error_contribution,
-    narrow,
     path_positions,
     site_envelope,
 )
 from veilgrid.control.policy import day_ahead_contribution, make_policy, site_terms
-from veilgrid.control.realtime import SUM_COUNT, clearing_position
+from veilgrid.control.realtime import CURVE_LENGTH, clearing_position
 from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input, envelope_program
 from veilgrid.control.secure_sums import (
     INPUT_SCALE,
     SecureAggregator,
     SumQuery,
     VectorMailbox,
+    build_program,
     encode_input,
-    program_of,
 )
-from veilgrid.control.sums import PATH_STEPS, ClearAggregator
+from veilgrid.control.sums import PATH_RESOLUTION, CleartextAggregator
 from veilgrid.forecast.history import open_history
-from veilgrid.forecast.outlook import forecast_scenario
-from veilgrid.forecast.rolling import cut
-from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
+from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.forecast.scenario_forecast import forecast_scenario
+from veilgrid.grid.ac_power_flow import ac_flow, check_ac_limits
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.field.fields import PRIME
 from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
@@ -54,8 +54,8 @@ def evening(tmp_path_factory):
     folder = write_community(tmp_path_factory.mktemp("minutes") / "in", tables, minutes=1)
     recorded = open_history(folder).scenario
     outlook = forecast_scenario(recorded, start, start + 180)
-    policies = prepare_day(outlook, MEMBERS, "exchange", ClearAggregator(), None, 2).policies
-    actual = cut(recorded, start, start + 180)
+    policies = prepare_day(outlook, MEMBERS, "exchange", CleartextAggregator(), None, 2).policies
+    actual = slice_scenario(recorded, start, start + 180)
     return policies, site_models(actual, actual.day(), MEMBERS)
 
 
@@ -67,7 +67,7 @@ def net_kw(evening, aggregator, **options):
 
 @pytest.mark.parametrize(("steps", "delay"), [(1, 0), (6, 1), (1, 1), (1, 5)])
 def test_late_sums_and_silent_sites_cause_no_oscillation(evening, steps, delay) -> None:
-    net = net_kw(evening, ClearAggregator(), steps=steps, delay=delay, silent={6})
+    net = net_kw(evening, CleartextAggregator(), steps=steps, delay=delay, silent={6})
     exchange, late = net.sum(axis=0), delay / steps
     settled = np.delete(exchange, np.arange(20, 20 + int(np.ceil(late))))
     assert np.abs(settled).max() < 0.05
@@ -79,16 +79,16 @@ def test_late_sums_and_silent_sites_cause_no_oscillation(evening, steps, delay) 
 
 
 def test_without_sums_each_site_covers_its_own_load(evening) -> None:
-    net = net_kw(evening, ClearAggregator(min_group_size=6))
+    net = net_kw(evening, CleartextAggregator(min_group_size=6))
     np.testing.assert_allclose(net[1:], 0, atol=1e-9)
     np.testing.assert_allclose(net[0, 20:], 5.5 - 3)
 
 
 def test_the_clearing_position_is_where_the_sums_cross_zero() -> None:
-    sums = np.arange(SUM_COUNT) - 2.25
+    sums = np.arange(CURVE_LENGTH) - 2.25
     assert clearing_position(sums) == 2.25
     assert clearing_position(sums + 9) == 0
-    assert clearing_position(sums - 99) == SUM_COUNT - 1
+    assert clearing_position(sums - 99) == CURVE_LENGTH - 1
 
 
 @pytest.mark.parametrize("rating", [0.16, np.inf])
@@ -100,25 +100,28 @@ def test_the_ac_power_flow_is_safe_everywhere_within_the_envelopes(rating) -> No
     for bus in range(1, count):
         knots = np.cumsum(random.uniform(0, 0.1, (4, 20)), axis=0) * [[0], [0.02], [1], [1]]
         paths[bus] = np.stack([[knots, 0 * knots], [-knots, 0 * knots]])
-    positions = path_positions(Limits.of(network), paths, ClearAggregator())
+    positions = path_positions(Limits.of(network), paths, CleartextAggregator())
     assert 1 < np.min(positions) <= np.max(positions) < 3  # The limits bind.
     envelopes = np.array([site_envelope(path, positions) for path in paths.values()])
     lower, upper = (np.vstack([np.zeros(20), envelopes[:, side]]) for side in (0, 1))
     for share in (0.0, 1.0, random.integers(0, 2, lower.shape)):
-        assert electrical_check(network, lower + share * (upper - lower), 0 * lower).passed
-    assert not electrical_check(network, 1.4 * lower, 0 * lower).passed
+        assert check_ac_limits(network, lower + share * (upper - lower), 0 * lower).passed
+    assert not check_ac_limits(network, 1.4 * lower, 0 * lower).passed
 
 
 def test_secure_results_equal_the_cleartext_ones() -> None:
     random = np.random.default_rng(5)
     inputs = {bus: np.cumsum(random.uniform(0, 0.1, (2, 4, 5)), axis=1) for bus in (0, 2, 3)}
     weights, bounds = random.uniform(0, 1, (3, 4, 2)), np.tile([0.01, 0.3, 0.4, 0.5, 9.0], (3, 1))
-    clear, secure = ClearAggregator(), SecureAggregator((0, 1, 2, 3))  # Site 1 sends no input.
+    clear, secure = CleartextAggregator(), SecureAggregator((0, 1, 2, 3))  # Site 1 sends no input.
     np.testing.assert_allclose(secure.total(inputs), clear.total(inputs), atol=1e-6)
-    deviations = secure.deviation(inputs, weights), clear.deviation(inputs, weights)
+    deviations = secure.weighted_rms(inputs, weights), clear.weighted_rms(inputs, weights)
     np.testing.assert_allclose(*deviations, rtol=1e-3)
-    positions = secure.furthest(inputs, weights, bounds), clear.furthest(inputs, weights, bounds)
-    np.testing.assert_allclose(*positions, atol=1 / PATH_STEPS)
+    positions = (
+        secure.furthest_position(inputs, weights, bounds),
+        clear.furthest_position(inputs, weights, bounds),
+    )
+    np.testing.assert_allclose(*positions, atol=1 / PATH_RESOLUTION)
     assert (positions[0][0], positions[0][-1]) == (-1, 3)
 
 
@@ -135,10 +138,10 @@ def run_program(function, query, inputs: dict, length: int) -> dict:
 def test_a_site_beyond_its_bound_is_left_out_of_a_sum(lie: int) -> None:
     inputs = {"a": [1000, -1000], "b": [5, 7], "c": [-20, 1], "liar": [0, lie]}
     query = SumQuery(kind="total", shape=(2,), input_bounds=dict.fromkeys(inputs, 1000))
-    result = run_program(program_of, query, inputs, 2)
+    result = run_program(build_program, query, inputs, 2)
     assert result == {"counted": ["a", "b", "c"], "rejected": ["liar"], "values": [985, -992]}
     del inputs["c"]  # The malicious site must not count towards the minimum group size.
-    assert run_program(program_of, query, inputs, 2)["values"] is None
+    assert run_program(build_program, query, inputs, 2)["values"] is None
 
 
 def test_the_envelopes_of_a_deployment_equal_those_of_a_backtest() -> None:
@@ -149,9 +152,11 @@ def test_the_envelopes_of_a_deployment_equal_those_of_a_backtest() -> None:
         errors[bus] = error_contribution(*random.normal(0, 0.004, (2, 5, count)), 2)
         knots = np.cumsum(random.uniform(0, 0.1, (4, count)), axis=0) * [[0], [0.02], [1], [1]]
         paths[bus] = np.stack([[knots, 0.1 * knots], [-knots, 0 * knots]])
-    reserve = combine_errors(limits, errors, ClearAggregator(), 1.0, 2, count)
-    expected = np.ravel(path_positions(narrow(limits, reserve), paths, ClearAggregator()))
-    assert (expected < np.ravel(path_positions(limits, paths, ClearAggregator()))).all()
+    reserve = combine_errors(limits, errors, CleartextAggregator(), 1.0, 2, count)
+    expected = np.ravel(
+        path_positions(apply_margins(limits, reserve), paths, CleartextAggregator())
+    )
+    assert (expected < np.ravel(path_positions(limits, paths, CleartextAggregator()))).all()
     buses = {"a": [5, 1], "b": [2, 6]}
     inputs = {
         name: encode_input(base_mva * np.array([envelope_input(errors[n], paths[n]) for n in rows]))
@@ -163,11 +168,11 @@ def test_the_envelopes_of_a_deployment_equal_those_of_a_backtest() -> None:
         input_bounds=dict.fromkeys(buses, INPUT_SCALE),
         base_mva=base_mva,
         interval_count=count,
-        block=2,
+        block_length=2,
         sample_count=5,
     )
     result = run_program(envelope_program, query, inputs, 2 * query.bus_length)
-    np.testing.assert_allclose(result["values"], expected, atol=1 / PATH_STEPS)
+    np.testing.assert_allclose(result["values"], expected, atol=1 / PATH_RESOLUTION)
     silent = run_program(envelope_program, query, inputs | {"b": None}, 2 * query.bus_length)
     assert silent["values"] is None
 
@@ -176,7 +181,7 @@ def test_a_policy_that_is_continued_by_the_next_equals_one_over_both_horizons(tm
     recorded = open_history(write_community(tmp_path / "in", community_tables(days=2))).scenario
 
     def policy_of(start: int, stop: int, final_costs=None):
-        part = cut(recorded, start, stop)
+        part = slice_scenario(recorded, start, stop)
         day, errors = part.day(), np.zeros((1, stop - start))
         model = site_models(part, day, (2,))[2]
         sums = day_ahead_contribution(model, model.uncontrolled, errors, 1.0)
@@ -184,7 +189,7 @@ def test_a_policy_that_is_continued_by_the_next_equals_one_over_both_horizons(tm
         return make_policy(model, model.uncontrolled, errors, sums, terms, 1.0, final_costs)
 
     whole = policy_of(0, 48).values[0].marginal[:24]
-    continued = policy_of(0, 24, policy_of(24, 48).opening_costs).values[0].marginal
+    continued = policy_of(0, 24, policy_of(24, 48).initial_energy_costs).values[0].marginal
     np.testing.assert_allclose(continued, whole, atol=1e-9)
     assert whole[-1].max() > policy_of(0, 24).values[0].marginal[-1].max() == 0
 

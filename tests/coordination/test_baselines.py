@@ -19,7 +19,12 @@ from tests.support.admm_oracle import (
 from tests.support.admm_oracle import yingkou as read
 from tests.support.strategies import scenarios
 from tests.support.sweep_size import sweep_size
-from veilgrid.coordination.baselines import alone, central, least_violation, stack
+from veilgrid.coordination.baselines import (
+    least_violation,
+    plan_central,
+    plan_standalone,
+    stack_site_problems,
+)
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import InputError
 from veilgrid.grid.devices import Battery
@@ -35,7 +40,7 @@ from veilgrid.scenario.scenario import Scenario
 def test_central_is_the_optimum_of_the_explicit_formulation(scenario: Scenario) -> None:
     """Constraints in net demands must be equivalent to explicit flow and voltage variables."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = central(day, limits)
+    outcome = plan_central(day, limits)
     oracle, optimum = full_solution(scenario, scenario.network.voltage_margin_pu)
     if oracle.status is SolveStatus.INFEASIBLE:
         assert outcome.status is RunStatus.INFEASIBLE
@@ -58,7 +63,7 @@ def test_central_of_a_day_where_voltages_and_ratings_bind_is_the_explicit_optimu
     network = replace(scenario.network, branches=branches, voltage_max_pu=1.02)
     scenario = replace(scenario, network=network)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = central(day, limits)
+    outcome = plan_central(day, limits)
     excess = limits.excess(day.flows(outcome.setpoints))
     kinds = {limits.describe(int(row))[0] for row in np.flatnonzero(excess.max(axis=1) > -1e-6)}
     assert {"voltage_max", "rating"} <= kinds
@@ -71,10 +76,10 @@ def test_central_of_a_day_where_voltages_and_ratings_bind_is_the_explicit_optimu
 def test_standalone_planning_solves_each_site_separately(scenario: Scenario) -> None:
     """A stacked solve that coupled two sites would give one the other's flexibility."""
     day = scenario.day()
-    outcome = alone(day)
+    outcome = plan_standalone(day)
     assert outcome.status is RunStatus.CONVERGED
     for index, site in enumerate(day.sites):
-        program, count = stack([site]), day.interval_count
+        program, count = stack_site_problems([site]), day.interval_count
         wide = len(site.linear)
         meet = np.hstack([site.inject_p.toarray(), np.eye(count), -np.eye(count)])
         rest = np.hstack([np.zeros((2 * count, wide)), np.eye(2 * count)])
@@ -97,12 +102,12 @@ def test_standalone_planning_solves_each_site_separately(scenario: Scenario) -> 
 def test_planning_together_never_costs_more_than_alone(scenario: Scenario) -> None:
     """Without limits, the stand-alone plans are a feasible point of the central problem."""
     day = scenario.day()
-    standalone = alone(day)
+    standalone = plan_standalone(day)
     standalone_cost = sum(
         site.cost(x) + day.exchange_cost(site.demand_p(x))
         for site, x in zip(day.sites, standalone.setpoints, strict=True)
     )
-    together = day.cost(central(day, Limits.of(scenario.network)).setpoints)
+    together = day.cost(plan_central(day, Limits.of(scenario.network)).setpoints)
     assert together <= standalone_cost + 1e-6 * scale_of(scenario)
 
 
@@ -111,11 +116,11 @@ def test_published_days_cost_what_an_independent_solver_found(day: str) -> None:
     """The costs in model.md 8 are reproduced to one part in a million."""
     scenario = read(day)
     model = scenario.day()
-    together = central(model, Limits.of(scenario.network))
+    together = plan_central(model, Limits.of(scenario.network))
     assert model.cost(together.setpoints) == pytest.approx(OPTIMA[day], rel=1e-6)
     standalone_cost = sum(
         site.cost(x) + model.exchange_cost(site.demand_p(x))
-        for site, x in zip(model.sites, alone(model).setpoints, strict=True)
+        for site, x in zip(model.sites, plan_standalone(model).setpoints, strict=True)
     )
     assert standalone_cost == pytest.approx(ALONE[day], rel=1e-6)
 
@@ -123,7 +128,7 @@ def test_published_days_cost_what_an_independent_solver_found(day: str) -> None:
 def test_a_published_day_with_binding_limits_costs_what_an_independent_solver_found() -> None:
     scenario = tightened(read("09"), 3.0, 0.94, 1.05)
     day = scenario.day()
-    outcome = central(day, Limits.of(scenario.network))
+    outcome = plan_central(day, Limits.of(scenario.network))
     assert day.cost(outcome.setpoints) == pytest.approx(39016.65, rel=1e-6)
 
 
@@ -131,7 +136,7 @@ def test_an_infeasible_day_names_bus_and_interval() -> None:
     """The user must learn which limit to relax, and by how much."""
     scenario = tightened(read("09"), 3.0, 0.96, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = central(day, limits)
+    outcome = plan_central(day, limits)
     assert outcome.status is RunStatus.INFEASIBLE
     assert outcome.setpoints == []
     assert outcome.violations
@@ -145,7 +150,7 @@ def test_an_infeasible_day_names_bus_and_interval() -> None:
     deepest = max(amount for *_, amount in outcome.violations)
     assert limits.squared_min is not None
     wider = replace(limits, squared_min=limits.squared_min - deepest - 1e-6)
-    assert central(day, wider).status is RunStatus.CONVERGED
+    assert plan_central(day, wider).status is RunStatus.CONVERGED
 
 
 def test_an_infeasible_site_is_named_with_its_device() -> None:
@@ -160,7 +165,7 @@ def test_an_infeasible_site_is_named_with_its_device() -> None:
     )
     day = replace(scenario, devices=(*scenario.devices, broken)).day()
     with pytest.raises(InputError) as caught:
-        central(day, Limits.of(scenario.network))
+        plan_central(day, Limits.of(scenario.network))
     assert [f.where for f in caught.value.findings] == ["site mill, device broken"]
 
 
@@ -169,12 +174,16 @@ def test_units_do_not_change_the_optimum(currency: float, base: float) -> None:
     """A value in the wrong unit would change the cost."""
     plain = open_scenario("six-bus")
     other = in_other_units(plain, currency, base)
-    costs = [s.day().cost(central(s.day(), Limits.of(s.network)).setpoints) for s in (plain, other)]
+    costs = [
+        s.day().cost(plan_central(s.day(), Limits.of(s.network)).setpoints) for s in (plain, other)
+    ]
     assert costs[1] == pytest.approx(currency * costs[0], rel=1e-6)
 
 
 def test_the_order_of_the_tables_does_not_change_the_optimum() -> None:
     plain = open_scenario("six-bus")
     other = shuffled(plain, 3)
-    costs = [s.day().cost(central(s.day(), Limits.of(s.network)).setpoints) for s in (plain, other)]
+    costs = [
+        s.day().cost(plan_central(s.day(), Limits.of(s.network)).setpoints) for s in (plain, other)
+    ]
     assert costs[1] == pytest.approx(costs[0], rel=1e-6)

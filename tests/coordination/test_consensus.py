@@ -6,9 +6,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.neighbour.consensus import EdgeNeighbours
-from veilgrid.coordination.neighbour.scheme import EdgeCopies, EdgeSettings, plan_neighbour
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.neighbour.consensus import ConsensusAdmm
+from veilgrid.coordination.neighbour.scheme import ConsensusSettings, EdgeCopies, plan_neighbour
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import InvariantError
 from veilgrid.grid.day import Day
@@ -16,8 +16,8 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.scenario import Scenario
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios" / "yingkou-2023-11-09"
-FAST = EdgeSettings(growth=1.15, memory=30, iteration_count_max=400)
-SMALL = EdgeSettings(penalty_p=1e3, penalty_q=1e3, penalty_u=1e3, memory=20)
+FAST = ConsensusSettings(penalty_growth=1.15, memory=30, iteration_count_max=400)
+SMALL = ConsensusSettings(penalty_p=1e3, penalty_q=1e3, penalty_u=1e3, memory=20)
 """Settings for loads of about 10 kW. The published penalties suit loads of about 100 kW."""
 
 
@@ -33,7 +33,7 @@ def test_edge_by_edge_averaging_reaches_the_optimum() -> None:
     """Consensus ADMM with acceleration converges to the central optimum."""
     day, limits = six_bus()
     outcome = plan_neighbour(day, limits, SMALL)
-    optimum = day.cost(central(day, limits).setpoints)
+    optimum = day.cost(plan_central(day, limits).setpoints)
     assert outcome.status is RunStatus.CONVERGED
     assert day.cost(outcome.setpoints) == pytest.approx(optimum, rel=1e-3)
     assert outcome.history[-1].primal <= SMALL.tolerance
@@ -68,50 +68,64 @@ def test_the_published_feeder_converges_with_penalty_growth_and_acceleration() -
     outcome = plan_neighbour(day, limits, FAST)
     assert outcome.status is RunStatus.CONVERGED
     assert outcome.iteration_count <= 350
-    optimum = day.cost(central(day, limits).setpoints)
+    optimum = day.cost(plan_central(day, limits).setpoints)
     assert day.cost(outcome.setpoints) == pytest.approx(optimum, rel=1e-5)
 
 
 def test_averages_are_means_and_multipliers_of_both_ends_cancel() -> None:
     day, limits = six_bus()
-    neighbours = EdgeNeighbours(day, limits, EdgeSettings())
-    iterate = neighbours.open()
+    neighbours = ConsensusAdmm(day, limits, ConsensusSettings())
+    iterate = neighbours.flat_start()
     for _ in range(3):
         step = neighbours.step(iterate)
         assert step is not None
-        np.testing.assert_allclose(step.after.average, step.copies.mean(axis=1), atol=1e-12)
-        np.testing.assert_allclose(step.after.multiplier.sum(axis=1), 0.0, atol=1e-9)
-        moved = step.after.multiplier[:, 0] - iterate.multiplier[:, 0]
-        penalty = neighbours.agreement.penalty[:, :, np.newaxis]
-        np.testing.assert_allclose(moved, penalty * (step.copies[:, 0] - step.after.average))
+        np.testing.assert_allclose(step.next_iterate.average, step.copies.mean(axis=1), atol=1e-12)
+        np.testing.assert_allclose(step.next_iterate.multiplier.sum(axis=1), 0.0, atol=1e-9)
+        moved = step.next_iterate.multiplier[:, 0] - iterate.multiplier[:, 0]
+        penalty = neighbours.constants.penalty[:, :, np.newaxis]
+        np.testing.assert_allclose(moved, penalty * (step.copies[:, 0] - step.next_iterate.average))
         iterate = neighbours.advance(iterate, step)
 
 
 def test_information_travels_one_hop_per_iteration() -> None:
     """A leaf's message affects only its parent in the next iteration."""
     day, limits = six_bus()
-    honest = EdgeNeighbours(day, limits, EdgeSettings())
+    honest = ConsensusAdmm(day, limits, ConsensusSettings())
     edge = int(np.argmax(honest.edges.depth))
     leaf, parent = int(honest.edges.child[edge]), int(honest.edges.parent[edge])
-    tampered = EdgeNeighbours(
+    tampered = ConsensusAdmm(
         day,
         limits,
-        EdgeSettings(),
-        tamper={leaf: lambda copies: copies._replace(own=copies.own + 0.1)},
+        ConsensusSettings(),
+        tamper={leaf: lambda copies: copies._replace(to_parent=copies.to_parent + 0.1)},
     )
-    tampered_step, honest_step = tampered.step(tampered.open()), honest.step(honest.open())
+    tampered_step, honest_step = (
+        tampered.step(tampered.flat_start()),
+        honest.step(honest.flat_start()),
+    )
     assert tampered_step is not None
     assert honest_step is not None
-    differs = np.abs(tampered_step.after.average - honest_step.after.average).max(axis=(1, 2)) > 0.0
+    differs = (
+        np.abs(tampered_step.next_iterate.average - honest_step.next_iterate.average).max(
+            axis=(1, 2)
+        )
+        > 0.0
+    )
     assert np.flatnonzero(differs).tolist() == [edge]
-    tampered_step, honest_step = tampered.step(tampered_step.after), honest.step(honest_step.after)
+    tampered_step, honest_step = (
+        tampered.step(tampered_step.next_iterate),
+        honest.step(honest_step.next_iterate),
+    )
     assert tampered_step is not None
     assert honest_step is not None
     near = {int(e) for e in np.flatnonzero(honest.edges.child == parent)} | {
         int(e) for e in np.flatnonzero(honest.edges.parent == parent)
     }
     differs = (
-        np.abs(tampered_step.after.average - honest_step.after.average).max(axis=(1, 2)) > 1e-12
+        np.abs(tampered_step.next_iterate.average - honest_step.next_iterate.average).max(
+            axis=(1, 2)
+        )
+        > 1e-12
     )
     assert set(np.flatnonzero(differs).tolist()) <= near
 
@@ -119,14 +133,14 @@ def test_information_travels_one_hop_per_iteration() -> None:
 def test_a_site_that_understates_its_demand_is_not_detected() -> None:
     """Attack (a): the site reports 10 kW less than it draws, and the run still converges."""
     day, limits = six_bus()
-    edges = EdgeNeighbours(day, limits, SMALL).edges
+    edges = ConsensusAdmm(day, limits, SMALL).edges
     edge = int(np.argmax(edges.depth))
     leaf = int(edges.child[edge])
 
     def understate(copies: EdgeCopies) -> EdgeCopies:
-        understated = copies.own.copy()
+        understated = copies.to_parent.copy()
         understated[0] -= 0.01
-        return copies._replace(own=understated)
+        return copies._replace(to_parent=understated)
 
     outcome = plan_neighbour(day, limits, SMALL, tamper={leaf: understate})
     assert outcome.status is RunStatus.CONVERGED
@@ -169,6 +183,6 @@ def test_an_interrupted_run_returns_its_last_iterate() -> None:
 
 def test_the_iteration_limit_is_reported() -> None:
     day, limits = six_bus(0.95)
-    outcome = plan_neighbour(day, limits, EdgeSettings(iteration_count_max=5))
+    outcome = plan_neighbour(day, limits, ConsensusSettings(iteration_count_max=5))
     assert outcome.status is RunStatus.ITERATION_LIMIT
     assert outcome.iteration_count == 5

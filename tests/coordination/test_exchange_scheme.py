@@ -10,21 +10,21 @@ from hypothesis import strategies as st
 from tests.support.admm_oracle import OPTIMA, in_other_units, shuffled, tightened, yingkou
 from tests.support.strategies import scenarios
 from tests.support.sweep_size import sweep_size
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.coordinator import (
     BUDGET_OVERRUN_MAX,
-    Balance,
+    BalancingMode,
     Coordinator,
+    CoordinatorView,
     ExchangeSettings,
-    ExchangeState,
-    KnownDay,
-    Metric,
+    Penalties,
+    PricesAndTargets,
 )
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.optimality_gap import certify, turnover
+from veilgrid.coordination.optimality_gap import certify, reference_cost
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
-from veilgrid.coordination.site_step import SiteAnswer
-from veilgrid.coordination.stopping_rule import Retry, StopRule
+from veilgrid.coordination.site_step import SiteSolutions
+from veilgrid.coordination.stopping_rule import FailedCheck, StoppingRule
 from veilgrid.grid.devices import Battery, Wind
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
@@ -48,7 +48,7 @@ def plan_and_check(scenario: Scenario, **options):
 def test_random_networks_are_planned_at_the_optimum(scenario: Scenario) -> None:
     """The cost equals the central optimum for all device kinds, limits and base powers."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     outcome = plan_exchange(day, limits)
     if best.status is not RunStatus.CONVERGED:
         assert outcome.status is RunStatus.INFEASIBLE
@@ -57,7 +57,7 @@ def test_random_networks_are_planned_at_the_optimum(scenario: Scenario) -> None:
         return
     assert outcome.status is RunStatus.CONVERGED
     optimum, cost = day.cost(best.setpoints), day.cost(outcome.setpoints)
-    assert abs(cost - optimum) <= 2e-4 * turnover(day, optimum)
+    assert abs(cost - optimum) <= 2e-4 * reference_cost(day, optimum)
     if not limits.are_absent:
         assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
     certificate = certify(
@@ -116,7 +116,7 @@ def test_convergence_does_not_depend_on_units(currency: float, base: float) -> N
     plain = open_scenario("six-bus")
     first_cost, first = plan_and_check(plain)
     second_cost, second = plan_and_check(in_other_units(plain, currency, base))
-    best = central(plain.day(), Limits.of(plain.network))
+    best = plan_central(plain.day(), Limits.of(plain.network))
     optimum = plain.day().cost(best.setpoints)
     assert second_cost / currency == pytest.approx(first_cost, abs=1e-4 * optimum)
     # The feasibility tolerance is in per-unit, so the iteration count varies with the base.
@@ -153,27 +153,30 @@ def test_a_warm_start_matches_sites_by_name() -> None:
     """The set of flexible sites varies. A wind site, for example, is inflexible in a calm."""
     _, outcome = plan_and_check(open_scenario("six-bus"))
     last = outcome.warm
-    assert isinstance(last, ExchangeState)
-    count = len(last.members)
+    assert isinstance(last, PricesAndTargets)
+    count = len(last.site_names)
     assert count >= 2
     zeros = np.zeros_like(last.target_p)
-    opening = ExchangeState(
+    opening = PricesAndTargets(
         target_p=zeros,
         target_q=zeros,
         price_p=zeros + 1.0,
         price_q=zeros,
-        members=("newcomer", *reversed(last.members[1:])),
+        site_names=("newcomer", *reversed(last.site_names[1:])),
     )
-    adapted = last.fitted(opening)
+    adapted = last.adapt_to(opening)
     assert adapted is not None
-    assert adapted.members == opening.members
+    assert adapted.site_names == opening.site_names
     np.testing.assert_array_equal(adapted.target_p[0], opening.target_p[0])
     np.testing.assert_array_equal(adapted.price_p[0], opening.price_p[0])
     np.testing.assert_array_equal(adapted.target_p[1:], last.target_p[:0:-1])
     np.testing.assert_array_equal(adapted.price_q[1:], last.price_q[:0:-1])
     shorter = replace(last, target_p=last.target_p[:, 1:])
-    assert shorter.fitted(opening) is None
-    assert replace(last, members=tuple("?" * (k + 1) for k in range(count))).fitted(opening) is None
+    assert shorter.adapt_to(opening) is None
+    assert (
+        replace(last, site_names=tuple("?" * (k + 1) for k in range(count))).adapt_to(opening)
+        is None
+    )
 
 
 @pytest.mark.parametrize("penalty", [0.2, 20.0])
@@ -182,7 +185,9 @@ def test_residual_balancing_corrects_poor_penalties(penalty: float) -> None:
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     balanced = plan_exchange(day, limits, ExchangeSettings(penalty=penalty))
-    unbalanced = plan_exchange(day, limits, ExchangeSettings(penalty=penalty, balance=Balance.NONE))
+    unbalanced = plan_exchange(
+        day, limits, ExchangeSettings(penalty=penalty, balance=BalancingMode.NONE)
+    )
     assert balanced.status is RunStatus.CONVERGED
     assert balanced.iteration_count <= 100
     assert balanced.iteration_count < unbalanced.iteration_count
@@ -199,10 +204,10 @@ def test_the_tightening_margin_stays_small_if_revenue_cancels_cost(sell: float) 
     """A margin scaled by gross payments would exceed the gap budget and prevent convergence."""
     scenario = sunny(sell)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = day.cost(central(day, limits).setpoints)
+    best = day.cost(plan_central(day, limits).setpoints)
     cost, outcome = plan_and_check(scenario)
     assert outcome.iteration_count <= 60
-    assert cost == pytest.approx(best, abs=1e-4 * turnover(day, best))
+    assert cost == pytest.approx(best, abs=1e-4 * reference_cost(day, best))
 
 
 def sunny(sell: float) -> Scenario:
@@ -250,21 +255,24 @@ def test_a_tightening_margin_over_budget_is_updated_immediately() -> None:
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     settings = ExchangeSettings()
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
-    coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
-    coordinator.declare(*day.demands(day.load_only))
+    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
+    coordinator = Coordinator(CoordinatorView.of(day), limits, metric, settings)
+    coordinator.set_fixed_demands(*day.demands(day.load_only))
     zeros = np.zeros((len(day.flexible), day.interval_count))
     coordinator.start(
-        ExchangeState(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
+        PricesAndTargets(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
     )
     for _ in range(4):
-        offer = coordinator.offer()
-        coordinator.take(SiteAnswer([], offer.target_p + 1.0, offer.target_q))
-    coordinator.network.inner, coordinator._offers = 3.0 * coordinator.network.inner, 64
-    before = coordinator.network.inner_cost
+        offer = coordinator.update_prices()
+        coordinator.update_states(SiteSolutions([], offer.target_p + 1.0, offer.target_q))
+    coordinator.network.tightening_margin, coordinator._network_step_count = (
+        3.0 * coordinator.network.tightening_margin,
+        64,
+    )
+    before = coordinator.network.tightening_cost
     assert before > 0.0
-    coordinator.offer()
-    assert coordinator.network.inner_cost <= BUDGET_OVERRUN_MAX / 3.0 * before
+    coordinator.update_prices()
+    assert coordinator.network.tightening_cost <= BUDGET_OVERRUN_MAX / 3.0 * before
 
 
 def test_a_penalty_change_keeps_targets_and_prices() -> None:
@@ -272,23 +280,25 @@ def test_a_penalty_change_keeps_targets_and_prices() -> None:
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
     settings = ExchangeSettings(memory=1)
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
-    coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
-    coordinator.declare(*day.demands(day.load_only))
+    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
+    coordinator = Coordinator(CoordinatorView.of(day), limits, metric, settings)
+    coordinator.set_fixed_demands(*day.demands(day.load_only))
     rng = np.random.default_rng(5)
     shape = (len(day.flexible), day.interval_count)
     zeros = np.zeros(shape)
     coordinator.start(
-        ExchangeState(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
+        PricesAndTargets(target_p=zeros, target_q=zeros, price_p=zeros + day.buy, price_q=zeros)
     )
-    offer, changes = coordinator.offer(), 0
+    offer, changes = coordinator.update_prices(), 0
     for _ in range(40):
         wild = rng.normal(size=(2, *shape))
         wild -= wild.mean(axis=1, keepdims=True)  # Targets move, but prices barely do.
-        before = offer.stiffness
-        coordinator.take(SiteAnswer([], offer.target_p + wild[0], offer.target_q + wild[1]))
-        offer = coordinator.offer()
-        changes += int((offer.stiffness != before).sum())
+        before = offer.penalty_scale
+        coordinator.update_states(
+            SiteSolutions([], offer.target_p + wild[0], offer.target_q + wild[1])
+        )
+        offer = coordinator.update_prices()
+        changes += int((offer.penalty_scale != before).sum())
         again = coordinator.network.project(coordinator._state_p, coordinator._state_q)
         size, members = float(day.buy.max()), list(day.flexible)
         np.testing.assert_allclose(again.target_p[members], offer.target_p, atol=1e-8)
@@ -351,18 +361,18 @@ def test_the_optimum_does_not_depend_on_the_settings(
         memory=memory,
         mixing_interval=interval,
         relaxation=relaxation,
-        evenness=evenness,
+        penalty_uniformity=evenness,
         iteration_count_max=1000,
     )
     outcome = plan_exchange(day, limits, chosen)
     assume(outcome.status is not RunStatus.ITERATION_LIMIT)
-    optimum = day.cost(central(day, limits).setpoints)
+    optimum = day.cost(plan_central(day, limits).setpoints)
     assert outcome.status is RunStatus.CONVERGED
     assert day.cost(outcome.setpoints) == pytest.approx(optimum, rel=1e-4)
 
 
 def test_site_gaps_are_requested_again_once_the_residual_or_the_gap_has_fallen() -> None:
-    fresh, failed = Retry(), Retry(residual=0.5, site_gap=3.0)
+    fresh, failed = FailedCheck(), FailedCheck(residual=0.5, site_gap=3.0)
     assert fresh.should_retry(1e9, 0.0, 1.0)
     assert failed.should_retry(0.3, 10.0, 10.0)  # It has fallen by 40 %.
     assert failed.should_retry(0.5, 6.9, 10.0)
@@ -370,7 +380,7 @@ def test_site_gaps_are_requested_again_once_the_residual_or_the_gap_has_fallen()
     assert not failed.should_retry(
         1.0, 0.0, 10.0
     )  # Four times the optimality gap is to be expected.
-    assert not Retry(residual=0.0, site_gap=3.0).should_retry(0.1, 0.0, 10.0)
+    assert not FailedCheck(residual=0.0, site_gap=3.0).should_retry(0.1, 0.0, 10.0)
 
 
 def test_a_narrowly_failed_gap_check_is_retried_soon(
@@ -379,13 +389,13 @@ def test_a_narrowly_failed_gap_check_is_retried_soon(
     """On this day, prices close the gap while the primal residual stays constant."""
     seen: list[Progress] = []
     tried: list[tuple[int, float]] = []
-    is_met = StopRule.is_met
+    is_met = StoppingRule.is_met
 
-    def record_check(self: StopRule, gap: float, residual: float) -> bool:
+    def record_check(self: StoppingRule, gap: float, residual: float) -> bool:
         tried.append((len(seen), gap))
         return is_met(self, gap, residual)
 
-    monkeypatch.setattr(StopRule, "is_met", record_check)
+    monkeypatch.setattr(StoppingRule, "is_met", record_check)
     day = open_scenario("simbench-rural-2016-01-23").day()
     run = plan_exchange(day, Limits.of(day.network), progress=seen.append)
     assert run.status is RunStatus.CONVERGED

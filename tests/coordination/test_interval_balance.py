@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from veilgrid.coordination.anderson import BALANCE_FACTOR, IntervalBalance
-from veilgrid.coordination.coordinator import Balance, ExchangeSettings
+from veilgrid.coordination.anderson import BALANCE_FACTOR, ResidualBalancing
+from veilgrid.coordination.coordinator import BalancingMode, ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.network_step import NetworkStep
 from veilgrid.grid.lindistflow import Limits
@@ -17,20 +17,22 @@ from veilgrid.scenario.folders import open_scenario
 def test_the_signs_of_sums_over_sites_match_the_residual_ratio(seed: int) -> None:
     rng = np.random.default_rng(seed)
     price, target = np.exp(rng.normal(0.0, 3.0, (2, 5, 8)))  # (site, interval)
-    parts = np.array([IntervalBalance.excess(p, t) for p, t in zip(price, target, strict=True)])
+    parts = np.array(
+        [ResidualBalancing.excess_movement(p, t) for p, t in zip(price, target, strict=True)]
+    )
     stiffer, softer = parts.sum(axis=0) > 0.0
     ratio = np.sqrt(price.sum(axis=0) / target.sum(axis=0))
-    np.testing.assert_array_equal(stiffer, ratio > IntervalBalance.HIGH)
-    np.testing.assert_array_equal(softer, ratio < IntervalBalance.LOW)
+    np.testing.assert_array_equal(stiffer, ratio > ResidualBalancing.RATIO_MAX)
+    np.testing.assert_array_equal(softer, ratio < ResidualBalancing.RATIO_MIN)
 
 
 def test_penalty_scaling_changes_where_requested_and_stays_within_bounds() -> None:
-    balance = IntervalBalance(3)
+    balance = ResidualBalancing(3)
     stiffer, softer = np.array([True, False, False]), np.array([False, True, False])
     for count in range(1, 8):
-        assert balance.change(stiffer, softer) == (count <= 2)
-    most = BALANCE_FACTOR**IntervalBalance.POWER_MAX
-    np.testing.assert_array_equal(balance.stiffness, [most, 1.0 / most, 1.0])
+        assert balance.update(stiffer, softer) == (count <= 2)
+    most = BALANCE_FACTOR**ResidualBalancing.EXPONENT_MAX
+    np.testing.assert_array_equal(balance.penalty_scale, [most, 1.0 / most, 1.0])
 
 
 @pytest.mark.parametrize("stiffness", [0.25, 16.0])
@@ -42,7 +44,7 @@ def test_penalty_scaling_equals_a_step_with_scaled_penalties(stiffness: float) -
     state = rng.normal(size=(2, len(day.sites), day.interval_count))
     plain = NetworkStep(limits, day.buy, day.sell, *(inverse_penalty / stiffness), 1e4)
     stiff = NetworkStep(limits, day.buy, day.sell, *inverse_penalty, 1e4)
-    stiff.stiffen(np.full(day.interval_count, stiffness))
+    stiff.set_penalty_scale(np.full(day.interval_count, stiffness))
     for actual, expected in zip(stiff.project(*state), plain.project(*state), strict=True):
         np.testing.assert_allclose(actual, expected, rtol=1e-9, atol=1e-9)
 
@@ -50,7 +52,7 @@ def test_penalty_scaling_equals_a_step_with_scaled_penalties(stiffness: float) -
 def test_a_day_balanced_by_interval_costs_the_same_and_takes_no_longer() -> None:
     day = open_scenario("six-bus").day()
     limits = Limits.of(day.network)
-    fixed = plan_exchange(day, limits, ExchangeSettings(balance=Balance.NONE))
+    fixed = plan_exchange(day, limits, ExchangeSettings(balance=BalancingMode.NONE))
     balanced = plan_exchange(day, limits)
     assert balanced.status == fixed.status == "converged"
     cost = day.cost(fixed.setpoints)

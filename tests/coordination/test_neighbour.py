@@ -11,8 +11,8 @@ from scipy import optimize
 
 from tests.support.strategies import scenarios
 from tests.support.sweep_size import sweep_size
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.neighbour.local_problem import polygon, polygon_minimum
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.neighbour.local_problem import minimise_over_polygon, polygon_normals
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import Progress, RunStatus
 from veilgrid.coordination.public.float_bytes import decode_checked_doubles
@@ -64,7 +64,7 @@ def tightened(scenario: Scenario, impedance: float, low: float, high: float) -> 
 def gap(scenario: Scenario, **options: float) -> tuple[float, int]:
     """Return the relative optimality gap and the iteration count, after checking the limits."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     outcome = plan_neighbour(day, limits, NeighbourSettings(**options))
     assert outcome.status is RunStatus.CONVERGED
     assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
@@ -174,7 +174,7 @@ def test_prices_are_those_of_the_optimum() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
     outcome = plan_neighbour(day, limits, NeighbourSettings(gap_max=1e-7))
-    best = central(day, limits)
+    best = plan_central(day, limits)
     np.testing.assert_allclose(outcome.price_p, best.price_p, atol=0.01 * float(day.buy.max()))
     np.testing.assert_allclose(outcome.price_q, best.price_q, atol=0.01 * float(day.buy.max()))
 
@@ -196,10 +196,10 @@ def test_a_converged_plan_is_optimal(scenario: Scenario) -> None:
     Some days reach the iteration limit, which the status must then report.
     """
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     if best.status is not RunStatus.CONVERGED:
         return
-    settings = NeighbourSettings(apart_max=1e-4, iteration_count_max=300)
+    settings = NeighbourSettings(deviation_max=1e-4, iteration_count_max=300)
     outcome = plan_neighbour(day, limits, settings)
     if outcome.status is RunStatus.ITERATION_LIMIT:
         assert outcome.iteration_count == 300
@@ -279,8 +279,8 @@ def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
     root = rng.normal(size=(2, 2))
     hessian = root @ root.T + 0.1 * np.eye(2)
     linear = 3.0 * rng.normal(size=2)
-    minimiser = polygon_minimum(hessian[np.newaxis], linear[:, np.newaxis], reach)[:, 0]
-    sides = polygon()
+    minimiser = minimise_over_polygon(hessian[np.newaxis], linear[:, np.newaxis], reach)[:, 0]
+    sides = polygon_normals()
     assert (sides @ minimiser).max() <= reach + 1e-9
 
     def value(y: np.ndarray) -> float:

@@ -10,12 +10,12 @@ from scipy import sparse
 
 from tests.support.strategies import networks, scenarios
 from tests.support.sweep_size import sweep_size
-from veilgrid.bench.dispatch import copies
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.network_step import NetworkStep, box_dual
+from veilgrid.bench.dispatch import replicate_feeder
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.network_step import NetworkStep, solve_box_qp
 from veilgrid.coordination.optimality_gap import bound_from_prices, certify, solve_best_responses
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.grid.lindistflow import POLYGON_SIDES, Correction, Flows, Limits, flows
+from veilgrid.grid.lindistflow import POLYGON_SIDES, Flows, Limits, LimitTightening, linear_flows
 from veilgrid.grid.network import Network
 from veilgrid.qp.problem import QuadraticProgram, SolveStatus
 from veilgrid.qp.solve import SolveSettings, solve
@@ -42,7 +42,7 @@ def test_box_dual_finds_the_minimum_of_any_semidefinite_form(
     low = np.zeros(count)
     high = rng.choice([0.0, 0.5, 3.0, 100.0], count)
     start = rng.uniform(low, high)
-    dual = box_dual(gram, linear, low, high, start)
+    dual = solve_box_qp(gram, linear, low, high, start)
     assert ((low <= dual) & (dual <= high)).all()
     oracle = solve(
         QuadraticProgram(
@@ -74,7 +74,7 @@ def nearest(
     wide = 2 * count + 2
     zeros = np.zeros((count, 1))
     plain = replace(limits, correction=None)
-    known = np.isfinite(plain.excess(flows(limits.tree, zeros, zeros))[:, 0])
+    known = np.isfinite(plain.excess(linear_flows(limits.tree, zeros, zeros))[:, 0])
     rows, low, high = [], [], []
     for number in np.flatnonzero(known):
         active, reactive, bound = limits.row(int(number))
@@ -122,7 +122,7 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
     limits, count, intervals = Limits.of(network), len(network.buses), 3
     if is_corrected:
         shape = (count, intervals)
-        change = Correction(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
+        change = LimitTightening(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
         limits = replace(limits, correction=change)
     inverse_penalty = rng.uniform(0.5, 2.0, 2 * count) * (rng.random(2 * count) < 0.7) * 0.01
     sell = rng.uniform(0.0, 50.0, intervals)
@@ -133,7 +133,7 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
     )
     for _ in range(2):  # The second pass reuses the working set.
         target = step.project(state[:count], state[count:])
-        unmet = {interval for _, interval in step.unmet()}
+        unmet = {interval for _, interval in step.saturated_constraints()}
         for t in range(intervals):
             status, best = nearest(
                 network, limits, (buy[t], sell[t]), inverse_penalty, state[:, t], t
@@ -146,7 +146,7 @@ def test_the_projection_is_the_nearest_point_that_the_network_can_carry(
             projected = np.concatenate([target.target_p[:, t], target.target_q[:, t]])
             np.testing.assert_allclose(projected, best, atol=2e-5 * max(scale, 1.0))
         fine = [t for t in range(intervals) if t not in unmet]
-        excess = limits.excess(flows(limits.tree, target.target_p, target.target_q))
+        excess = limits.excess(linear_flows(limits.tree, target.target_p, target.target_q))
         assert excess[:, fine].max(initial=-np.inf) <= 1e-8
         assert ((sell - 1e-12 <= target.price) & (target.price <= buy + 1e-12)).all()
         state = state * 0.9
@@ -161,9 +161,11 @@ def test_intervals_that_are_screened_out_violate_no_limit(
     rng = np.random.default_rng(seed)
     limits, shape = Limits.of(network), (len(network.buses), 12)
     if rng.random() < 0.5:
-        change = Correction(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
+        change = LimitTightening(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
         limits = replace(limits, correction=change)
-    state = flows(limits.tree, *(rng.normal(size=(2, *shape)) * 10.0 ** rng.uniform(-2, 1, 12)))
+    state = linear_flows(
+        limits.tree, *(rng.normal(size=(2, *shape)) * 10.0 ** rng.uniform(-2, 1, 12))
+    )
     others = np.setdiff1d(np.arange(12), limits.near(state, distance))
     assert (limits.excess(state)[:, others] <= -distance + 1e-12).all()
     columns = np.array([3, 8])
@@ -190,7 +192,7 @@ def test_without_limits_one_price_clears_each_interval(network: Network, seed: i
     np.testing.assert_allclose(exchange[between], 0.0, atol=1e-9)
     assert (exchange[target.price >= buy - 1e-9] >= -1e-9).all()
     assert (exchange[target.price <= sell + 1e-9] <= 1e-9).all()
-    assert not step.unmet()
+    assert not step.saturated_constraints()
     assert not step.shadow_prices()
 
 
@@ -201,7 +203,7 @@ def test_the_dual_bound_holds_for_arbitrary_prices(
 ) -> None:
     """The certificate's bound must also hold for prices that an adversary chose."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     assume(best.status is RunStatus.CONVERGED)
     optimum = day.cost(best.setpoints)
     rng = np.random.default_rng(seed)
@@ -229,14 +231,14 @@ def test_the_dual_bound_holds_for_arbitrary_prices(
 def test_optimal_prices_certify_the_optimum(scenario: Scenario) -> None:
     """Strong duality: at the right prices the bound meets the cost."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     assume(best.status is RunStatus.CONVERGED)
     certificate = certify(day, limits, best.setpoints, best.price_p, best.price_q).certificate
     assert certificate.is_accepted, certificate
 
 
 def test_sparse_rows_of_many_feeders_give_the_same_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    day = copies(open_scenario("six-bus"), 3).day()
+    day = replicate_feeder(open_scenario("six-bus"), 3).day()
     limits, soft = Limits.of(day.network), np.full(len(day.sites), 0.01)
     states = np.random.default_rng(1).normal(1.0, 2.0, (2, len(soft), day.interval_count))
     dense = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)

@@ -10,18 +10,23 @@ from hypothesis import strategies as st
 from tests.support.admm_oracle import tightened
 from tests.support.strategies import scenarios
 from tests.support.sweep_size import sweep_size
-from veilgrid.coordination.baselines import alone, central
-from veilgrid.coordination.optimality_gap import DayCertificate, certify, certify_alone, turnover
+from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.optimality_gap import (
+    DayCertificate,
+    certify,
+    certify_standalone,
+    reference_cost,
+)
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.plan.settlement import MICRO, micro, settle, settle_alone
+from veilgrid.plan.settlement import MICRO, settle, settle_alone, to_micro_units
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
 
 def plan_and_settle(scenario: Scenario):
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best, others = central(day, limits), alone(day)
+    best, others = plan_central(day, limits), plan_standalone(day)
     if best.status is not RunStatus.CONVERGED:
         reject()
     certified = certify(day, limits, best.setpoints, best.price_p, best.price_q)
@@ -43,14 +48,14 @@ def test_payments_sum_to_zero_and_costs_sum_to_the_cost_of_the_plan(
     day, best, settlement = plan_and_settle(scenario)
     assert settlement.total == 0
     assert all(isinstance(account.payment, int) for account in settlement.accounts)
-    plan = micro(day.cost(best.setpoints))
+    plan = to_micro_units(day.cost(best.setpoints))
     assert abs(sum(account.cost for account in settlement.accounts) - plan) <= len(day.sites)
     apart = sum(account.cost_alone for account in settlement.accounts)
     standalone_cost = sum(
         site.cost(x) + day.exchange_cost(site.demand_p(x))
-        for site, x in zip(day.sites, alone(day).setpoints, strict=True)
+        for site, x in zip(day.sites, plan_standalone(day).setpoints, strict=True)
     )
-    assert abs(apart - micro(standalone_cost)) <= len(day.sites)
+    assert abs(apart - to_micro_units(standalone_cost)) <= len(day.sites)
 
 
 @given(scenario=scenarios(has_limits=True))
@@ -61,7 +66,7 @@ def test_the_congestion_rent_matches_the_shadow_prices_at_the_optimum(scenario: 
     optimum = day.cost(best.setpoints)
     rounding = len(day.sites) / MICRO
     apart = abs(settlement.rent - settlement.rent_expected) / MICRO
-    assert apart <= 1e-4 * turnover(day, optimum) + rounding
+    assert apart <= 1e-4 * reference_cost(day, optimum) + rounding
 
 
 def test_binding_limits_make_a_rent_that_the_accounts_show() -> None:
@@ -81,14 +86,14 @@ def test_without_limits_nobody_is_worse_off_than_alone(scenario: Scenario) -> No
     day, best, settlement = plan_and_settle(scenario)
     optimum = day.cost(best.setpoints)
     worst = max(account.cost - account.cost_alone for account in settlement.accounts)
-    assert worst / MICRO <= 1e-5 * turnover(day, optimum) + 0.01
+    assert worst / MICRO <= 1e-5 * reference_cost(day, optimum) + 0.01
 
 
 @given(scenario=scenarios())
 @settings(max_examples=sweep_size(5, 20))
 def test_standalone_accounts_balance(scenario: Scenario) -> None:
     day = scenario.day()
-    outcome = alone(day)
+    outcome = plan_standalone(day)
     settlement = settle_alone(day, outcome.setpoints)
     assert settlement.total == 0
     assert settlement.rent == pytest.approx(0, abs=len(day.sites))
@@ -96,14 +101,14 @@ def test_standalone_accounts_balance(scenario: Scenario) -> None:
     for index, account in enumerate(settlement.accounts):
         if index != root:
             assert abs(account.cost - account.cost_alone) <= 1
-    certificate = certify_alone(day, outcome.setpoints, outcome.price_p)
+    certificate = certify_standalone(day, outcome.setpoints, outcome.price_p)
     assert certificate.is_accepted, certificate
 
 
 @given(amount=st.floats(-1e9, 1e9))
 @settings(max_examples=sweep_size(25, 100))
 def test_micro_units_are_nearest(amount: float) -> None:
-    assert abs(micro(amount) - amount * MICRO) <= 0.5
+    assert abs(to_micro_units(amount) - amount * MICRO) <= 0.5
 
 
 @given(scenario=scenarios(has_limits=True), data=st.data())
@@ -113,7 +118,7 @@ def test_a_plan_shifted_by_one_per_cent_is_rejected_or_no_better(
 ) -> None:
     """Any change must show in the primal violation or in the gap."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     assume(best.status is RunStatus.CONVERGED and day.flexible)
     site = data.draw(st.sampled_from(day.flexible))
     wide = day.sites[site].upper - day.sites[site].lower
@@ -127,7 +132,7 @@ def test_a_plan_shifted_by_one_per_cent_is_rejected_or_no_better(
     assert certificate.cost == pytest.approx(day.cost(setpoints))
     assert certificate.bound <= optimum + 1e-6 * max(1.0, abs(optimum))
     if certificate.is_accepted:
-        assert abs(certificate.cost - optimum) <= 1e-3 * turnover(day, optimum)
+        assert abs(certificate.cost - optimum) <= 1e-3 * reference_cost(day, optimum)
         assert certificate.primal <= 1e-6
 
 
@@ -135,7 +140,7 @@ def test_a_plan_that_wastes_one_per_cent_is_rejected() -> None:
     """Scaling all schedules by one per cent must not pass as optimal."""
     scenario = open_scenario("six-bus")
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     assert certify(day, limits, best.setpoints, best.price_p, best.price_q).certificate.is_accepted
     shifted = [1.01 * x for x in best.setpoints]
     certificate = certify(day, limits, shifted, best.price_p, best.price_q).certificate
@@ -155,7 +160,7 @@ def test_false_prices_never_certify_more_than_the_optimum(claimed: float) -> Non
     """A scheme's prices are only a starting point, and the bound holds for any."""
     scenario = tightened(open_scenario("six-bus"), 1.5, 0.97, 1.03)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     optimum = day.cost(best.setpoints)
     price = np.full_like(best.price_p, claimed)
     certificate = certify(day, limits, best.setpoints, price, -price).certificate

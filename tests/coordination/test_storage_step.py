@@ -5,8 +5,8 @@ from hypothesis import assume, event, given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import devices, horizons
-from veilgrid.coordination.site_step import SiteStep
-from veilgrid.coordination.storage_step import StorageStep, form_of
+from veilgrid.coordination.site_step import GroupSolver
+from veilgrid.coordination.storage_step import StorageSolver, storage_form_of
 from veilgrid.grid.contract import Charges, add_contract_charges
 from veilgrid.grid.devices import Battery, Generator
 from veilgrid.grid.horizon import Horizon
@@ -24,7 +24,7 @@ def sites(draw: st.DrawFn) -> Site:
     kinds = [*draw(st.lists(st.sampled_from(STORES), max_size=1))]
     kinds += draw(st.lists(st.sampled_from(PRODUCERS), max_size=2, unique=True))
     site_devices = [draw(devices(kind, horizon)) for kind in kinds]
-    assume(not any(list(device.unmet(horizon)) for device in site_devices))
+    assume(not any(list(device.unmet_requirements(horizon)) for device in site_devices))
     rng = np.random.default_rng(draw(st.integers(0, 2**32 - 1)))
     count = horizon.interval_count
     load = rng.uniform(0.0, 0.5, count)
@@ -51,7 +51,7 @@ def test_the_kernel_is_feasible_and_matches_the_cost_of_the_general_solver(
 ) -> None:
     """Constraints hold to 1e-8 per-unit, and the cost agrees to 1e-6 of the payments."""
     assume(len(site.linear) > 0)
-    form = form_of(site)
+    form = storage_form_of(site)
     event(f"fits: {form is not None}")
     if form is None:
         return
@@ -60,8 +60,8 @@ def test_the_kernel_is_feasible_and_matches_the_cost_of_the_general_solver(
     price = rng.uniform([[-5.0], [-2.0]], [[40.0], [2.0]], (2, count))
     penalty = 10.0 ** rng.uniform(0.0, 3.0) if is_near else 0.0
     near = np.array([site.load_p, site.load_q]) + rng.uniform(-0.3, 0.3, (2, count))
-    step = StorageStep([form], np.full((1, count), penalty), np.full((1, count), penalty))
-    solution = step.answer(price[:1], price[1:], near[:1], near[1:])
+    step = StorageSolver([form], np.full((1, count), penalty), np.full((1, count), penalty))
+    solution = step.solve(price[:1], price[1:], near[:1], near[1:])
     event(f"answered: {solution.is_feasible[0]}")
     if not solution.is_feasible[0]:
         return
@@ -74,7 +74,9 @@ def test_the_kernel_is_feasible_and_matches_the_cost_of_the_general_solver(
     np.testing.assert_allclose(solution.demand_p[0], site.demand_p(x), atol=1e-8)
     np.testing.assert_allclose(solution.demand_q[0], site.demand_q(x), atol=1e-8)
     penalties = np.array([penalty])
-    oracle = SiteStep([site], penalties, penalties).answer(price[:1], price[1:], near[:1], near[1:])
+    oracle = GroupSolver([site], penalties, penalties).solve(
+        price[:1], price[1:], near[:1], near[1:]
+    )
     size = float(np.abs(price).sum()) * max(float(np.abs(oracle.demand_p).max()), 0.01)
     least = total(site, oracle.setpoints[0], price, penalty, near)
     assert abs(total(site, x, price, penalty, near) - least) <= 1e-6 * size
@@ -98,10 +100,10 @@ def test_a_producer_below_the_price_runs_at_full_power() -> None:
         cost, price = rng.uniform(1.0, 30.0), rng.uniform(-30.0, 40.0, (1, 4))
         oil = Generator(name="oil", bus=home, p_min_mw=0.04, p_max_mw=0.1, cost_linear=cost)
         load = np.full(4, rng.uniform(0.0, 0.05))
-        form = form_of(Site.of("home", 0, [battery, oil], horizon, 1.0, load, 0.0 * load))
+        form = storage_form_of(Site.of("home", 0, [battery, oil], horizon, 1.0, load, 0.0 * load))
         assert form is not None
-        solution = StorageStep([form], none, none).answer(price, none, none, none)
-        generation = solution.setpoints[0][form.produce[0] :][:4]
+        solution = StorageSolver([form], none, none).solve(price, none, none, none)
+        generation = solution.setpoints[0][form.generation_starts[0] :][:4]
         np.testing.assert_allclose(generation, np.where(price[0] > cost, 0.1, 0.04), rtol=1e-7)
 
 
@@ -121,10 +123,10 @@ def test_the_kernel_is_exact_where_an_idle_battery_would_see_a_negative_marginal
     )
     load, none = np.array([0.24, 0.3]), np.zeros((1, 2))
     site = Site.of("home", 0, [battery], horizon, 1.0, load, 0.0 * load)
-    form, penalty = form_of(site), np.full((1, 2), 256.0)
+    form, penalty = storage_form_of(site), np.full((1, 2), 256.0)
     assert form is not None
     question = np.array([[30.0, 35.7]]), none, np.array([[0.41, 0.26]]), none
-    answer = StorageStep([form], penalty, penalty).answer(*question)
+    answer = StorageSolver([form], penalty, penalty).solve(*question)
     assert answer.is_feasible[0]
-    oracle = SiteStep([site], penalty, penalty).answer(*question)
+    oracle = GroupSolver([site], penalty, penalty).solve(*question)
     np.testing.assert_allclose(answer.demand_p, oracle.demand_p, atol=1e-7)

@@ -9,22 +9,25 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.test_hosted import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
+from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import Community
-from veilgrid.deploy.daily.transport import serving
-from veilgrid.deploy.gate_closure import present
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer, ask_health
-from veilgrid.deploy.node.main import DailyRunner, DayRunner, Options
-from veilgrid.deploy.node.role import Work
+from veilgrid.deploy.daily.transport import serve_requests
+from veilgrid.deploy.gate_closure import current_run
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
+from veilgrid.deploy.node.main import DailyRunner, DayRunner, RunOptions
+from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.serve import serve
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
-OPTIONS = Options(wait_s=60, linger_s=0, stays=False, out=None)
+OPTIONS = RunOptions(wait_s=60, linger_s=0, keeps_serving=False, out=None)
 
 
 def test_parties_start_without_a_site_after_the_grace_period(hosts: dict[str, Path]) -> None:  # noqa: F811
     """They would otherwise wait for it until the next gate closure."""
-    day, owners = replace(part("day"), peers=frozenset({"party", "site"})), [Owner() for _ in hosts]
+    day, owners = (
+        replace(part("day"), peer_roles=frozenset({"party", "site"})),
+        [Owner() for _ in hosts],
+    )
 
     async def main() -> list[tuple[bool, bool]]:
         runs = [
@@ -44,11 +47,11 @@ def test_a_site_that_falls_silent_midway_is_named(
     board = StatusRegistry("party-1", "party")
     day = DayRunner(settings(hosts, "party-1"), OPTIONS, board)
     public = {"status": "converged", "excluded": {"1": "it sent nothing"}}
-    work = Work(replace(part("day"), is_end=lambda _: True), buses=("grid", "home"))
+    work = ProcessRole(replace(part("day"), is_result=lambda _: True), buses=("grid", "home"))
     day._on_outcome(work, SiteOutcome({}, {}, {}, {}, {}, public))
     with StatusServer(board, "127.0.0.1:0") as server:
-        _, health = ask_health(server.address)
-    assert day.found["left_out"] == health["left_out"] == {"home": "it sent nothing"}
+        _, health = query_health(server.address)
+    assert day.result["left_out"] == health["left_out"] == {"home": "it sent nothing"}
     assert "site home is left out and follows its fallback: it sent nothing" in caplog.text
 
 
@@ -56,15 +59,15 @@ def test_a_late_member_learns_that_it_was_left_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     community = Community(tmp_path)
-    turn = present(community.settings("operator").deployment, time.time())
+    turn = current_run(community.settings("operator").deployment, time.time())
     monkeypatch.setattr(signal, "signal", lambda *_: None)
-    monkeypatch.setattr("veilgrid.deploy.node.main.present", lambda *_: turn)
-    with serving(community.settings("operator"), community.service.respond):
+    monkeypatch.setattr("veilgrid.deploy.node.main.current_run", lambda *_: turn)
+    with serve_requests(community.settings("operator"), community.service.respond):
         community.open(turn, ("site-1", "anna-site"))
         days = DailyRunner(
             lambda: community.settings("ben-site"), OPTIONS, StatusRegistry("ben", "site"), 1
         )
         assert days.run() == 1
-    plan = json.loads((tmp_path / "ben" / "plans" / turn.slug / "ben-site.json").read_text())
+    plan = json.loads((tmp_path / "ben" / "plans" / turn.run_id / "ben-site.json").read_text())
     assert (plan["status"], list(plan["left_out"])) == ("left_out", ["home-6"])
     assert "estimated from the typical day: the file cannot be read" in plan["warnings"][0]

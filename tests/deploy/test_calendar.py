@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.community import veilgrid
 from veilgrid.deploy.daily.calendar import horizon_on, scenario_on
-from veilgrid.deploy.day_files import at_gate_closure, tariff_warnings
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.day_files import snapshot_at_gate_closure, tariff_warnings
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_settings
 from veilgrid.scenario.folders import open_scenario
@@ -39,10 +39,10 @@ def test_fixed_parameters_keep_prices_at_their_clock_times_and_warn(tmp_path: Pa
     veilgrid("init", tmp_path / "grid", "--scenario", "six-bus", *options)
     directory = tmp_path / "grid" / "deployment.toml"
     directory.write_text(directory.read_text().replace("bulletin_port", "# bulletin_port"))
-    turn = Turn(0.0, "2026-10-25")
+    turn = PlanningRun(0.0, "2026-10-25")
     expected = open_scenario("six-bus").day().buy[[0, 1, 2, *range(2, 23)]]
     for node in ("party-1", "site-1"):
         settings = read_settings(tmp_path / "grid" / "nodes" / f"{node}.toml")
-        known = read_sealed_inputs(at_gate_closure(settings, turn))
-        assert known.public.register.buy == pytest.approx(expected)
+        known = read_sealed_inputs(snapshot_at_gate_closure(settings, turn))
+        assert known.public.public_parameters.buy == pytest.approx(expected)
         assert "no prices were given for 2026-10-25" in tariff_warnings(settings, turn)[0]

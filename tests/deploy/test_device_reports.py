@@ -16,7 +16,13 @@ from veilgrid.deploy.devices.mqtt_topics import (
     schedule_message,
     setpoint_messages,
 )
-from veilgrid.deploy.telemetry import DeviceState, Reports, Step, apply_reports, read_reports
+from veilgrid.deploy.telemetry import (
+    DeviceState,
+    ForecastStep,
+    Reports,
+    apply_reports,
+    read_reports,
+)
 from veilgrid.deploy.telemetry import write_reports as write
 from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
@@ -56,7 +62,8 @@ POWERS = st.integers(0, 10**9).map(lambda watt: watt / 1e6)
 @given(
     states=st.dictionaries(NAMES, st.builds(DeviceState, POWERS, TIMES), max_size=3),
     forecasts=st.dictionaries(
-        NAMES, st.lists(st.builds(Step, TIMES, st.just(15.0), POWERS), min_size=1, max_size=3)
+        NAMES,
+        st.lists(st.builds(ForecastStep, TIMES, st.just(15.0), POWERS), min_size=1, max_size=3),
     ),
 )
 def test_what_was_kept_is_read_again(tmp_path_factory, states, forecasts) -> None:
@@ -92,8 +99,10 @@ def test_the_next_day_begins_with_what_is_reported() -> None:
     battery = next(one for one in scenario.devices if one.kind == "battery")
     roof = next(one for one in scenario.devices if one.kind == "pv")
     start = datetime.fromisoformat(scenario.horizon.start)
-    noon = [Step((start + timedelta(minutes=m)).isoformat(), 30.0, m / 1000) for m in (720, 750)]
-    half = [Step((start + timedelta(hours=20)).isoformat(), 30.0, 9.0)]
+    noon = [
+        ForecastStep((start + timedelta(minutes=m)).isoformat(), 30.0, m / 1000) for m in (720, 750)
+    ]
+    half = [ForecastStep((start + timedelta(hours=20)).isoformat(), 30.0, 9.0)]
     reports = Reports(
         {battery.name: DeviceState(0.7), "gone": DeviceState(1.0)}, {roof.name: [*noon, *half]}
     )

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy.devices.meter_inputs import (
-    Access,
+    HttpCredentials,
     IntervalMeter,
-    added,
     file_reader,
+    sum_reader,
     url_reader,
 )
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
@@ -64,12 +64,12 @@ def state(path: Path, value: float, unit: str, age: timedelta = timedelta(0)) ->
 def test_home_assistant_states_count_with_their_unit_and_age(tmp_path: Path) -> None:
     paths = state(tmp_path / "a", 3200, "W"), state(tmp_path / "b", 1.5, "kW")
     meters = [file_reader(path, "state") for path in paths]
-    assert added(meters, "kW")().value == pytest.approx(4.7)
-    assert "W and kW" in added(meters)().problem
-    assert "cannot be converted" in added(meters, "kWh")().problem
-    assert IntervalMeter(added(meters[:1])).at(0, 600) == 3200
+    assert sum_reader(meters, "kW")().value == pytest.approx(4.7)
+    assert "W and kW" in sum_reader(meters)().problem
+    assert "cannot be converted" in sum_reader(meters, "kWh")().problem
+    assert IntervalMeter(sum_reader(meters[:1])).reading_at(0, 600) == 3200
     state(paths[0], 3200, "W", timedelta(days=1))
-    assert IntervalMeter(added(meters[:1])).at(0, 600) is None
+    assert IntervalMeter(sum_reader(meters[:1])).reading_at(0, 600) is None
 
 
 @pytest.mark.parametrize(
@@ -85,6 +85,8 @@ def test_a_truncated_body_is_no_reading(rest: bytes) -> None:
     with socketserver.TCPServer(("127.0.0.1", 0), Meter) as server:
         thread = threading.Thread(target=server.handle_request)
         thread.start()
-        reading = url_reader(f"http://127.0.0.1:{server.server_address[1]}/", None, Access())()
+        reading = url_reader(
+            f"http://127.0.0.1:{server.server_address[1]}/", None, HttpCredentials()
+        )()
         thread.join()
     assert "truncated" in reading.problem

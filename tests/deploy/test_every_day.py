@@ -12,23 +12,23 @@ import numpy as np
 import pytest
 
 from tests.tables.test_table import workbook
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.day_files import (
-    at_gate_closure,
     last_plan,
     read_measured_energy,
     reports_folder,
+    snapshot_at_gate_closure,
     store_plan,
 )
-from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent
+from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
-from veilgrid.deploy.gate_closure import Turn, findings, following, present
+from veilgrid.deploy.gate_closure import PlanningRun, check_schedule, current_run, next_run
 from veilgrid.deploy.node.health import StatusRegistry, ThreadServer
-from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settled
-from veilgrid.deploy.node.intraday_replan import begun, fix_elapsed_intervals
-from veilgrid.deploy.node.main import DailyRunner, Options
-from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.node.imbalance_settlement import settle_day, settle_past_days
+from veilgrid.deploy.node.intraday_replan import elapsed_interval_count, fix_elapsed_intervals
+from veilgrid.deploy.node.main import DailyRunner, RunOptions
+from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
@@ -36,8 +36,8 @@ from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import open_scenario
 
-FIRST = Turn(0.0, "2026-06-01")
-SECOND = Turn(1.0, "2026-06-02")
+FIRST = PlanningRun(0.0, "2026-06-01")
+SECOND = PlanningRun(1.0, "2026-06-02")
 
 
 def deployment(**more: object) -> DeploymentFile:
@@ -52,14 +52,16 @@ def moment(text: str) -> float:
 def test_gates_close_at_local_time_also_when_clocks_change() -> None:
     """Summer time ends on 25 October 2026: the day before it lasts an hour longer."""
     told = deployment(closes="12:00", zone="Europe/Berlin", replans=("06:00",))
-    turn = present(told, moment("2026-10-24T09:59"))
+    turn = current_run(told, moment("2026-10-24T09:59"))
     assert turn.name == "2026-10-24 from 06:00"
-    turn = present(told, moment("2026-10-24T10:00"))
-    assert (turn.name, turn.slug) == ("2026-10-25", "2026-10-25")
+    turn = current_run(told, moment("2026-10-24T10:00"))
+    assert (turn.name, turn.run_id) == ("2026-10-25", "2026-10-25")
     names = []
     for _ in range(4):
-        turn = following(told, turn)
-        names.append((turn.name, datetime.fromtimestamp(turn.begins_s, UTC).strftime("%d %H:%M")))
+        turn = next_run(told, turn)
+        names.append(
+            (turn.name, datetime.fromtimestamp(turn.gate_closure_s, UTC).strftime("%d %H:%M"))
+        )
     assert names == [
         ("2026-10-25 from 06:00", "25 05:00"),
         ("2026-10-26", "25 11:00"),
@@ -67,7 +69,7 @@ def test_gates_close_at_local_time_also_when_clocks_change() -> None:
         ("2026-10-27", "26 11:00"),
     ]
     wrong = deployment(closes="25:00", zone="Berlin", replans=("6",), deviation_price=-1.0)
-    assert len(list(findings(wrong, "x"))) == 4
+    assert len(list(check_schedule(wrong, "x"))) == 4
 
 
 @pytest.fixture
@@ -76,22 +78,22 @@ def owner(tmp_path: Path) -> Settings:
     scenario = open_scenario("six-bus")
     (tmp_path / "mine").mkdir()
     scenario.write(tmp_path / "mine")
-    plan = scaffold.DeploymentPlan(
+    plan = scaffold.DeploymentSpec(
         name="grid",
         scenario="../mine",
         buses=tuple(str(site.name) for site in scenario.day().sites),
         counts={"operator": 1, "validator": 4, "worker": 1, "site": 1},
         is_software_accepted=False,
-        closes="12:00",
+        gate_closure_time="12:00",
     )
     scaffold.create(tmp_path / "grid", plan)
     return read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
 
 
 def plan_of(day: Day, base_mva: float) -> list[dict[str, object]]:
-    setpoints = central(day, Limits.of(day.network)).setpoints
+    setpoints = plan_central(day, Limits.of(day.network)).setpoints
     return [
-        planned(site, x, base_mva, payment=0.0, cost_alone=0.0)
+        site_plan_json(site, x, base_mva, payment=0.0, cost_alone=0.0)
         for site, x in zip(day.sites, setpoints, strict=True)
     ]
 
@@ -108,7 +110,7 @@ def battery(settings: Settings) -> Battery:
 
 
 def test_a_battery_begins_the_day_where_the_last_one_left_it(owner: Settings) -> None:
-    first = at_gate_closure(owner, FIRST)
+    first = snapshot_at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
     store_plan(first, sites)
@@ -119,41 +121,43 @@ def test_a_battery_begins_the_day_where_the_last_one_left_it(owner: Settings) ->
         if "energy_mwh" in device
     }
     assert set(left) == {"battery-village", "heat-village"}
-    second = at_gate_closure(owner, SECOND)
+    second = snapshot_at_gate_closure(owner, SECOND)
     begins = {
         device.name: device.energy_initial_mwh
         for device in open_scenario(second.scenario).devices
         if isinstance(device, Battery | HeatPump)
     }
     assert begins == pytest.approx(left)
-    third = Turn(2.0, "2026-06-03")
-    own = owner.own_folder / third.day
+    third = PlanningRun(2.0, "2026-06-03")
+    own = owner.owner_folder / third.day
     own.mkdir()
     (own / "energy.csv").write_text(f"device,energy_mwh\n{battery(first).name},0.4\n")
-    loads = (owner.own_folder / "load_p_mw.csv").read_text().replace("0.12", "0.13")
+    loads = (owner.owner_folder / "load_p_mw.csv").read_text().replace("0.12", "0.13")
     (own / "load_p_mw.csv").write_text(loads)
-    measured = at_gate_closure(owner, third)
+    measured = snapshot_at_gate_closure(owner, third)
     assert battery(measured).energy_initial_mwh == 0.4
     assert opened(measured)[0].sites[1].load_p[0] > day.sites[1].load_p[0]
     (own / "energy.csv").write_text(f"device,energy_mwh\n{battery(first).name},0.9\n")
-    assert battery(at_gate_closure(owner, third)).energy_initial_mwh == 0.4, "its gate has closed"
+    assert battery(snapshot_at_gate_closure(owner, third)).energy_initial_mwh == 0.4, (
+        "its gate has closed"
+    )
 
 
 def test_the_rest_of_a_day_is_planned_from_what_was_measured(owner: Settings) -> None:
     """Elapsed intervals are fixed, and a battery starts from its measured state of charge."""
-    first = at_gate_closure(owner, FIRST)
+    first = snapshot_at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
     store_plan(first, sites)
-    again = Turn(3.0, FIRST.day, "14:00")
+    again = PlanningRun(3.0, FIRST.day, "14:00")
     name = battery(first).name
     (before,) = [d for s in sites for d in s["devices"] if d["device"] == name]  # type: ignore[attr-defined]
     held = max(before["energy_mwh"][13] - 0.1, 0.0)
-    own = owner.own_folder / FIRST.day
+    own = owner.owner_folder / FIRST.day
     own.mkdir()
     (own / "energy.csv").write_text(f"device,energy_mwh\n{name},{held}\n")
-    rest, _ = opened(at_gate_closure(owner, again))
-    assert begun(rest.horizon, "14:00") == 14
+    rest, _ = opened(snapshot_at_gate_closure(owner, again))
+    assert elapsed_interval_count(rest.horizon, "14:00") == 14
     later = plan_of(rest, base_mva)
     (after,) = [d for s in later for d in s["devices"] if d["device"] == name]  # type: ignore[attr-defined]
     assert after["p_mw"][:14] == pytest.approx(before["p_mw"][:14], abs=1e-6)
@@ -169,11 +173,11 @@ def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
     owner: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A short outage of one party must not cost the plan of a whole day."""
-    options = Options(wait_s=1, linger_s=0, stays=True, out=None)
+    options = RunOptions(wait_s=1, linger_s=0, keeps_serving=True, out=None)
     days = DailyRunner(lambda: read_settings(owner.path), options, StatusRegistry("site-1", "site"))
     planned: list[tuple[str, int]] = []
 
-    def plan(turn: Turn) -> int:
+    def plan(turn: PlanningRun) -> int:
         planned.append((turn.day, read_settings(owner.path).deployment.run))
         if len(planned) == 2:
             days._stopped.set()
@@ -189,7 +193,7 @@ def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
 
 
 def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: Settings) -> None:
-    first = at_gate_closure(owner, FIRST)
+    first = snapshot_at_gate_closure(owner, FIRST)
     day, base_mva = opened(first)
     sites = plan_of(day, base_mva)
     store_plan(first, sites)
@@ -199,13 +203,13 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
         * base_mva
         for name, one, site in zip(buses, sites, day.sites, strict=True)
     }
-    exact = settled(day, sites, flowed, base_mva, 10.0)
+    exact = settle_day(day, sites, flowed, base_mva, 10.0)
     assert [one["deviation_payment"] for one in exact["sites"]] == [0.0] * len(buses)
     flowed["farm"][3] += 0.2
     flowed["mill"][3] -= 0.1
     rows = ["interval," + ",".join(buses)]
     rows += [f"{t}," + ",".join(repr(float(flowed[b][t])) for b in buses) for t in range(24)]
-    own = owner.own_folder / FIRST.day
+    own = owner.owner_folder / FIRST.day
     own.mkdir()
     (own / "readings.csv").write_text("\n".join(rows))
     stated = msgspec.structs.replace(owner.deployment, deviation_price=10.0)
@@ -223,8 +227,8 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
         settle_past_days(priced, out / "other")
 
 
-def _agreed(owner: Settings, turn: Turn) -> list[dict[str, object]]:
-    settings = at_gate_closure(owner, turn)
+def _agreed(owner: Settings, turn: PlanningRun) -> list[dict[str, object]]:
+    settings = snapshot_at_gate_closure(owner, turn)
     sites = plan_of(*opened(settings))
     store_plan(settings, sites)
     return sites
@@ -232,7 +236,7 @@ def _agreed(owner: Settings, turn: Turn) -> list[dict[str, object]]:
 
 def test_files_of_a_day_are_read_as_meters_and_spreadsheets_write_them(owner: Settings) -> None:
     """They have that day's dates, kW in their names, and rows in any order."""
-    own, buses = owner.own_folder / FIRST.day, owner.me.buses
+    own, buses = owner.owner_folder / FIRST.day, owner.me.buses
     own.mkdir()
 
     def table(minutes: range) -> str:
@@ -244,7 +248,7 @@ def test_files_of_a_day_are_read_as_meters_and_spreadsheets_write_them(owner: Se
     (own / "load_p_kw.csv").write_text(table(range(0, 1440, 60)), encoding="utf-16")
     (own / "energy.csv").write_text("Device;Energy (kWh)\nbattery-village;412,5\n")
     (own / "readings_kwh.csv").write_text(table(range(0, 1440, 15)))
-    first = at_gate_closure(owner, FIRST)
+    first = snapshot_at_gate_closure(owner, FIRST)
     assert open_scenario(first.scenario).load_p_mw[1, :2] == pytest.approx([0.0005, 0.0015])
     assert battery(first).energy_initial_mwh == 0.4125
     _agreed(owner, FIRST)
@@ -258,10 +262,10 @@ def test_files_of_a_day_are_read_as_meters_and_spreadsheets_write_them(owner: Se
 def test_stored_energy_is_found_under_any_name_of_its_table(
     owner: Settings, name: str, column: str
 ) -> None:
-    own = owner.own_folder / FIRST.day
+    own = owner.owner_folder / FIRST.day
     own.mkdir()
     (own / name).write_bytes(workbook({"Data": [["device", column], ["battery-village", 412.5]]}))
-    assert battery(at_gate_closure(owner, FIRST)).energy_initial_mwh == 0.4125
+    assert battery(snapshot_at_gate_closure(owner, FIRST)).energy_initial_mwh == 0.4125
 
 
 def test_remarks_about_reports_reach_the_log(
@@ -271,13 +275,13 @@ def test_remarks_about_reports_reach_the_log(
     folder.mkdir(parents=True)
     (folder / "states.csv").write_text("device,energy_mwh,colour\nbattery-village,0.4,red\n")
     with caplog.at_level("INFO", "veilgrid.node"):
-        at_gate_closure(owner, FIRST)
+        snapshot_at_gate_closure(owner, FIRST)
     assert "colour" in caplog.text
 
 
 def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner: Settings) -> None:
     """Over HTTP. The plan from 14:00 replaces that of the day before, also for the next day."""
-    plans, name = AgreedPlans(owner, ()), "battery-village"
+    plans, name = StoredPlans(owner, ()), "battery-village"
     evening = datetime.fromisoformat("2026-06-01T18:00+02:00")
     assert plans(evening) == []
     _agreed(owner, FIRST)
@@ -298,14 +302,14 @@ def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner
         assert device.post(f"/{name}/energy/set", content="321").text == "yes\n"
         forecast = {"start": "2026-06-02T12:00+02:00", "minutes": 60, "kw": [77]}
         assert device.post(f"/{sun}/forecast/set", json=forecast).status_code == 200
-    again = Turn(3.0, FIRST.day, "14:00")
-    assert read_measured_energy(at_gate_closure(owner, again).data_folder) == {name: 0.321}
+    again = PlanningRun(3.0, FIRST.day, "14:00")
+    assert read_measured_energy(snapshot_at_gate_closure(owner, again).data_folder) == {name: 0.321}
     newest = _agreed(owner, again)
     assert last_plan(owner, FIRST.day, SECOND) == newest
     _agreed(owner, SECOND)
     assert plans(evening) != before
     assert plans(evening)[0].interval(evening) == 18
     village = next(site for site in plans.signals() if site.label == "village")
-    assert len(village.slots) == 48, "today and tomorrow"
-    devices = open_scenario(at_gate_closure(owner, SECOND).scenario).devices
+    assert len(village.intervals) == 48, "today and tomorrow"
+    devices = open_scenario(snapshot_at_gate_closure(owner, SECOND).scenario).devices
     assert next(one for one in devices if one.name == sun).available_mw[12] == pytest.approx(0.077)

@@ -5,11 +5,14 @@ from dataclasses import replace
 import numpy as np
 
 from tests.support.households import home, series
-from veilgrid.coordination.baselines import central as solve_convex
-from veilgrid.coordination.baselines import fix_rule_decisions, plan_site_alone
-from veilgrid.coordination.integer_choices import violates_decisions
-from veilgrid.deploy.daily.calendar import moved
-from veilgrid.deploy.node.intraday_replan import fixed
+from veilgrid.coordination.baselines import (
+    fix_run_time_and_conditional_decisions,
+    plan_standalone_site,
+)
+from veilgrid.coordination.baselines import plan_central as solve_convex
+from veilgrid.coordination.integer_decisions import violates_decisions
+from veilgrid.deploy.daily.calendar import move_to_horizon
+from veilgrid.deploy.node.intraday_replan import fix_site_intervals
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.carry_over import start_after_day
 
@@ -20,7 +23,7 @@ CAR = {"device": "car", "kind": "battery", **SIZES, "window_start": "18:00", "wi
 def test_an_overnight_window_keeps_its_times_on_another_date() -> None:
     typical = home([CAR])
     horizon = replace(typical.horizon, start="2026-03-29T00:00:00+01:00", interval_count=23)
-    windows = moved(typical, horizon).devices[0].windows(horizon)
+    windows = move_to_horizon(typical, horizon).devices[0].windows(horizon)
     assert [(window.start, window.end) for window in windows] == [(0, 6), (17, 23)]
 
 
@@ -35,7 +38,7 @@ def test_a_single_convex_run_keeps_a_minimum_run() -> None:
     cells = {"window_start": 0, "window_end": 4, "min_run_minutes": 120}
     tariff = series(buy=[0.1, 0.3, 0.1, 0.4], sell=[0.0] * 4)
     day = home([dryer | cells], 4, tariff=tariff).day()
-    for problem, is_kept in ((day, False), (fix_rule_decisions(day), True)):
+    for problem, is_kept in ((day, False), (fix_run_time_and_conditional_decisions(day), True)):
         setpoints = solve_convex(problem, Limits.of(day.network)).setpoints
         assert violates_decisions(day.sites[1], setpoints[1]) is not is_kept
 
@@ -46,9 +49,9 @@ def test_a_new_forecast_does_not_make_past_charging_break_the_grid_rule() -> Non
     sun = series(roof=[1.0, 0.0, 0.0, 0.0])
     before = home(devices, 4, available_kw=sun).day()
     site = before.sites[1]
-    x = plan_site_alone(before, site)
+    x = plan_standalone_site(before, site)
     assert x[4] > 0.0
     after = home(devices, 4, available_kw=sun, load_p_kw=series(home=[2.0] * 4)).day()
     kept = {"x": x, "load_p": site.load_p, "load_q": site.load_q}
-    again = plan_site_alone(after, fixed(after.sites[1], kept, 1, {}, 1.0))
+    again = plan_standalone_site(after, fix_site_intervals(after.sites[1], kept, 1, {}, 1.0))
     np.testing.assert_allclose(again[4], x[4])

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.day_files import at_gate_closure, store_plan
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node import imbalance_settlement
 from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settling_in_background
-from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.plan.settlement import deviation_payment
@@ -35,20 +35,22 @@ def site(tmp_path):
     (tmp_path / "mine").mkdir()
     scenario.write(tmp_path / "mine")
     day = scenario.day()
-    plan = scaffold.DeploymentPlan(
+    plan = scaffold.DeploymentSpec(
         name="grid",
         scenario="../mine",
         buses=tuple(str(site.name) for site in day.sites),
         counts={"operator": 1, "validator": 4, "worker": 1, "site": 1},
         is_software_accepted=False,
-        closes="12:00",
+        gate_closure_time="12:00",
     )
     scaffold.create(tmp_path / "grid", plan)
     settings = read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
     base_mva = scenario.network.base_mva
-    sites = [planned(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites]
-    store_plan(at_gate_closure(settings, Turn(0.0, DAY)), sites)
-    (settings.own_folder / DAY).mkdir()
+    sites = [
+        site_plan_json(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites
+    ]
+    store_plan(snapshot_at_gate_closure(settings, PlanningRun(0.0, DAY)), sites)
+    (settings.owner_folder / DAY).mkdir()
     return settings
 
 
@@ -56,7 +58,7 @@ def write_readings(site, name, value_at):
     """Write a column for each customer, and none for the buses without a meter."""
     buses = [str(b.name) for b in open_scenario("six-bus").network.buses if b.kind == "customer"]
     rows = [f"{hour:02}:00" + f",{value_at(hour)}" * len(buses) for hour in range(24)]
-    (site.own_folder / DAY / name).write_text("\n".join([",".join(["time", *buses]), *rows]))
+    (site.owner_folder / DAY / name).write_text("\n".join([",".join(["time", *buses]), *rows]))
 
 
 @pytest.mark.parametrize(

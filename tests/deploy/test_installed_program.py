@@ -8,11 +8,13 @@ import pytest
 from veilgrid.attest.evidence import binding, encode
 from veilgrid.attest.policy import development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import HERE, PolicyAssessor
+from veilgrid.deploy.attestation import DEVELOPMENT_SUFFIX, PolicyVerifier
 from veilgrid.secret import SystemRandomness
 
 
-@pytest.mark.parametrize(("name", "is_accepted"), [(f"veilgrid 0.0.9, {HERE}", True), ("x", False)])
+@pytest.mark.parametrize(
+    ("name", "is_accepted"), [(f"veilgrid 0.0.9, {DEVELOPMENT_SUFFIX}", True), ("x", False)]
+)
 def test_a_program_that_was_brought_up_to_date_is_accepted_where_the_policy_says_installed(
     tmp_path: Path, name: str, is_accepted: bool
 ) -> None:
@@ -20,10 +22,10 @@ def test_a_program_that_was_brought_up_to_date_is_accepted_where_the_policy_says
     provider = SoftwareProvider.create(tmp_path / "root")
     path, key = tmp_path / "attestation.toml", bytes(32)
     path.write_text(development_policy(provider.root_key, bytes(48), name))
-    assessor = PolicyAssessor(path, SystemRandomness(), time.time)
-    nonce = assessor.ask("worker-1", key)
+    assessor = PolicyVerifier(path, SystemRandomness(), time.time)
+    nonce = assessor.challenge("worker-1", key)
     assert nonce is not None
     evidence = encode(provider.quote(binding(key, nonce), time.time()))
-    judgement = assessor.judge("worker-1", nonce, evidence)
+    judgement = assessor.appraise("worker-1", nonce, evidence)
     assert judgement is not None
     assert judgement.is_accepted is is_accepted

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from tests.support.community import Community, veilgrid
-from veilgrid.deploy.daily.bulletin import Request
-from veilgrid.deploy.daily.transport import call_with_invitation, serving
+from veilgrid.deploy.daily.messages import Request
+from veilgrid.deploy.daily.transport import call_with_invitation, serve_requests
 from veilgrid.deploy.enrolment import make_request
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
 from veilgrid.deploy.members.membership import invite_members
 from veilgrid.deploy.preflight import check_files
@@ -32,7 +32,7 @@ def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def community(founded: Path, tmp_path: Path) -> Iterator[Community]:
     community = Community(shutil.copytree(founded, tmp_path / "copy"), is_new=False)
-    with serving(community.settings("operator"), community.service.respond):
+    with serve_requests(community.settings("operator"), community.service.respond):
         yield community
 
 
@@ -58,9 +58,9 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     assert settings[0].file.status != settings[1].file.status
     assert not list(community.dso.glob("keys/home-*"))
     assert json.loads(veilgrid("key", "show", "dso", "--json"))["sound"]
-    turn = Turn(1.0, "2026-10-26")
+    turn = PlanningRun(1.0, "2026-10-26")
     bulletin = community.open(turn, ("site-1", "anna-site", "ben-site", *joined))
-    assert bulletin.left_out == {}
+    assert bulletin.excluded == {}
     assert len(community.known("home-3-site", turn, bulletin).sites) == 1
     veilgrid("key", "rotate", "dso")
     veilgrid("join", "home-2", "dso/bundles/home-2.bundle")
@@ -124,7 +124,7 @@ def test_an_invitation_permits_nothing_beyond_its_terms(community: Community) ->
         path = make_request(home / "greedy", organisation, roles, buses, "127.0.0.1", 5000)
         request = Request(kind="join", application=path.read_bytes())
         assert call_with_invitation(invitation, request).error
-    response = call_with_invitation(invitation, Request(kind="day", turn="2026-10-26"))
+    response = call_with_invitation(invitation, Request(kind="day", run_id="2026-10-26"))
     assert (bool(response.error), response.inputs, response.bundle) == (True, None, b"")
     (expired,) = invite_members(community.dso, {"late": ("home-3",)}, time.time() - 1)
     with pytest.raises(InputError, match="has expired"):

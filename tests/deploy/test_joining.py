@@ -56,7 +56,7 @@ def test_nobody_ever_has_the_private_keys_of_another(hosts: dict[str, Path]) -> 
 def test_every_host_is_ready_from_one_file(hosts: dict[str, Path]) -> None:
     """A process checks its files before it waits for anybody; here none is missing."""
     deployment = read_deployment(hosts["dso"] / "deployment.toml")
-    assert (deployment.closes, deployment.attested) == ("12:00", False)
+    assert (deployment.gate_closure_time, deployment.attested) == ("12:00", False)
     nodes = {
         "coop": ("coop-party", "coop-site"),
         "third": ("third-party",),
@@ -81,10 +81,13 @@ def test_missing_and_foreign_files_are_reported_at_once(
     with pytest.raises(SetupError, match="the keys of third-party were not made here"):
         veilgrid("join", hosts["coop"], hosts["dso"] / "bundles" / "third.bundle")
     path = hosts["third"] / "nodes" / "third-party.toml"
-    key, register = hosts["third"] / "keys" / "third-party.key", hosts["third"] / "register.day"
-    originals = key.read_bytes(), register.read_bytes()
+    key, public_parameters = (
+        hosts["third"] / "keys" / "third-party.key",
+        hosts["third"] / "register.day",
+    )
+    originals = key.read_bytes(), public_parameters.read_bytes()
     key.unlink()
-    register.write_bytes(b"yesterday's")
+    public_parameters.write_bytes(b"yesterday's")
     with pytest.raises(SetupError) as caught:
         check_files(read_settings(path), time.time())
     assert "third-party.key is missing" in str(caught.value)
@@ -93,7 +96,7 @@ def test_missing_and_foreign_files_are_reported_at_once(
         veilgrid("up", hosts["third"])
     key.write_bytes(originals[0])
     key.chmod(0o600)
-    register.write_bytes(originals[1])
+    public_parameters.write_bytes(originals[1])
     changed = json.loads((hosts["third"] / "third.request").read_text())
     changed["processes"][0]["entry"]["verify_key"] = "00" * 32
     (tmp_path / "third.request").write_text(json.dumps(changed))
@@ -243,5 +246,5 @@ def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path
         output = veilgrid("join", coop, dso / "bundles" / "coop.bundle")
         assert {path: path.read_bytes() for path in (*own.rglob("*.*"), config)} == before
     assert "was not changed" in output
-    register = read_sealed_inputs(read_settings(config)).public.register
-    assert register.buy == pytest.approx(open_scenario(dearer).day().buy)
+    public_parameters = read_sealed_inputs(read_settings(config)).public.public_parameters
+    assert public_parameters.buy == pytest.approx(open_scenario(dearer).day().buy)

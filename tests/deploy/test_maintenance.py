@@ -15,11 +15,11 @@ from prometheus_client import CollectorRegistry
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
 from veilgrid.committee.server.node import current_queries
-from veilgrid.deploy.daily.operator import BulletinService
-from veilgrid.deploy.daily.transport import serving
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.daily.operator import DailyInputsService
+from veilgrid.deploy.daily.transport import serve_requests
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.maintenance import background_maintenance, prune
-from veilgrid.deploy.next_day import with_keys
+from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_settings
@@ -54,8 +54,8 @@ def test_old_journals_are_pruned_and_plans_stay_for_settlement(tmp_path: Path) -
 def test_a_backup_made_as_the_manual_says_restores_a_community(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "operator.md").read_text()
     backup, restore = re.findall(r"^    (.*tar .*)$", page, re.MULTILINE)
-    community, first = Community(tmp_path), Turn(0.0, "2026-06-01")
-    with serving(community.settings("operator"), community.service.respond):
+    community, first = Community(tmp_path), PlanningRun(0.0, "2026-06-01")
+    with serve_requests(community.settings("operator"), community.service.respond):
         bulletin = community.open(first, SITES)
     for name in ("dso", "anna"):
         subprocess.run(["sh", "-ec", backup.replace("DIR", name)], cwd=tmp_path, check=True)
@@ -63,9 +63,9 @@ def test_a_backup_made_as_the_manual_says_restores_a_community(tmp_path: Path) -
         subprocess.run(["sh", "-ec", restore.replace("DIR", name)], cwd=tmp_path, check=True)
     for node in ("operator", "party-1", "anna-site"):
         assert check_files(community.settings(node), time.time()) == []
-    with serving(community.settings("operator"), community.service.respond):
+    with serve_requests(community.settings("operator"), community.service.respond):
         assert community.open(first, SITES) == bulletin
-        assert community.open(Turn(1.0, "2026-06-02"), SITES).left_out == {}
+        assert community.open(PlanningRun(1.0, "2026-06-02"), SITES).excluded == {}
 
 
 def test_a_released_deployment_is_upgraded_to_daily_inputs(tmp_path: Path) -> None:
@@ -73,20 +73,22 @@ def test_a_released_deployment_is_upgraded_to_daily_inputs(tmp_path: Path) -> No
         archive.extractall(tmp_path, filter="data")
     folder = (tmp_path / "sealed").rename(tmp_path / "dso")
     directory = folder / "deployment.toml"
-    directory.write_text(with_keys(directory.read_text(), {"closes": '"13:30"'}))
+    directory.write_text(set_toml_keys(directory.read_text(), {"closes": '"13:30"'}))
     before = {path: path.read_bytes() for path in folder.glob("sites/*/*")}
     scenario = read_settings(folder / "nodes" / "operator.toml").scenario
     veilgrid("init", folder, "--next-day", "--scenario", scenario, "--prices", "prices.json")
     assert {path: path.read_bytes() for path in before} == before
-    directory.write_text(with_keys(directory.read_text(), {"bulletin_port": str(free_ports(1))}))
-    community, turn = Community(tmp_path, is_new=False), Turn(0.0, "2026-10-25")
+    directory.write_text(
+        set_toml_keys(directory.read_text(), {"bulletin_port": str(free_ports(1))})
+    )
+    community, turn = Community(tmp_path, is_new=False), PlanningRun(0.0, "2026-10-25")
     processes = community.settings("operator").deployment.process
     Authority.create().save(folder / "authority")  # The archive has none.
     veilgrid("key", "rotate", folder)
     sites = [entry.node for entry in processes if entry.role == "site"]
-    with serving(community.settings("operator"), community.service.respond):
+    with serve_requests(community.settings("operator"), community.service.respond):
         bulletin = community.open(turn, sites)
-    assert bulletin.left_out == {}
+    assert bulletin.excluded == {}
     assert all(community.known(node, turn, bulletin).sites for node in sites)
 
 
@@ -101,23 +103,25 @@ def test_a_community_of_the_second_release_is_upgraded_and_takes_new_members(
     Authority.create().save(dso / "authority")  # The archive has no key of an authority.
     veilgrid("init", dso, "--next-day", "--scenario", "six-bus", "--prices", "prices.json")
     membership = dso / "deployment.toml"
-    membership.write_text(with_keys(membership.read_text(), {"bulletin_port": str(free_ports(1))}))
+    membership.write_text(
+        set_toml_keys(membership.read_text(), {"bulletin_port": str(free_ports(1))})
+    )
     veilgrid("key", "rotate", dso)
     veilgrid("join", anna, dso / "bundles" / "anna.bundle")
     assert devices.read_text() == own_devices
     invitation = veilgrid("member", "invite", dso, "village").split()[-2]
-    community, turn = Community(tmp_path, is_new=False), Turn(0.0, "2026-10-25")
-    with serving(community.settings("operator"), community.service.respond):
+    community, turn = Community(tmp_path, is_new=False), PlanningRun(0.0, "2026-10-25")
+    with serve_requests(community.settings("operator"), community.service.respond):
         veilgrid("join", tmp_path / "village", "--invitation", invitation)
         bulletin = community.open(turn, ("site-1", "anna-site", "village-site"))
-    assert bulletin.left_out == {}
+    assert bulletin.excluded == {}
     assert community.known("anna-site", turn, bulletin).sites
 
     committee, source = tmp_path / "committee", ("d", "--tier", "dso", "--lower", 0, "--upper", 9)
     with pytest.raises(InputError, match="set changing_sources = true"):
         veilgrid("committee", "add", committee, *source)
     membership = committee / "deployment.toml"
-    membership.write_text(with_keys(membership.read_text(), {"changing_sources": "true"}))
+    membership.write_text(set_toml_keys(membership.read_text(), {"changing_sources": "true"}))
     veilgrid("committee", "add", committee, *source)
     assert list(
         current_queries(read_settings(committee / "nodes" / "coordinator.toml"))[""].rows
@@ -169,7 +173,7 @@ def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Pat
                     assert not volume.get("read_only"), "Docker creates only folders"
             assert check_files(read_settings(root / service["command"][2][1:]), time.time()) == []
     operator = read_settings(tmp_path / "containers/operator/grid/nodes/operator.toml")
-    with serving(operator, BulletinService(lambda: operator).respond):
+    with serve_requests(operator, DailyInputsService(lambda: operator).respond):
         veilgrid("join", tmp_path / "home-2", "--invitation", invitation)
     assert check_files(community.settings("home-2-site"), time.time()) == []
 

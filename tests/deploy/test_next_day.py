@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 import veilgrid
 from veilgrid.cli import cli
 from veilgrid.deploy import next_day
-from veilgrid.deploy.node.role import day_of
+from veilgrid.deploy.node.role import run_name
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
@@ -56,15 +56,15 @@ def test_a_sealed_day_follows_another_with_the_same_keys(tmp_path: Path, tomorro
     assert "tomorrow run 2" in done.output
     after = read_deployment(directory)
     assert after.process == before.process
-    assert (after.patience_s, after.run, after.scenario) == (7, 2, "../tomorrow")
+    assert (after.timeout_s, after.run, after.scenario) == (7, 2, "../tomorrow")
     assert "# slow line" in directory.read_text()
     assert [path.read_bytes() for path in sorted((folder / "keys").iterdir())] == octets
     whole = veilgrid.open_scenario(tomorrow).day()
     for node in ("party-2", "operator", "site-1", "site-2", "site-3"):
         settings = read_settings(folder / "nodes" / f"{node}.toml")
         known = read_sealed_inputs(settings)
-        assert day_of(settings, known.day) == "tomorrow run 2"
-        assert known.public.register.buy == pytest.approx(whole.buy)
+        assert run_name(settings, known.day) == "tomorrow run 2"
+        assert known.public.public_parameters.buy == pytest.approx(whole.buy)
         expected = veilgrid.open_scenario("six-bus").day() if node == "site-2" else whole
         for bus, site in known.sites.items():
             assert site.upper == pytest.approx(expected.sites[bus].upper)
@@ -78,7 +78,7 @@ def test_a_masked_day_follows_another(tmp_path: Path, tomorrow: Path) -> None:
     folder = made(tmp_path)
     assert invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow)).exit_code == 0
     after = read_deployment(folder / "deployment.toml")
-    assert (after.scenario, after.run, after.register) == ("../tomorrow", 2, "")
+    assert (after.scenario, after.run, after.public_parameters_file) == ("../tomorrow", 2, "")
     assert not (folder / "register.day").exists()
     assert not (folder / "sites").exists()
 
@@ -110,7 +110,7 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     def fail(*_: object) -> str:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(next_day, "with_keys", fail)
+    monkeypatch.setattr(next_day, "set_toml_keys", fail)
     done = invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow))
     assert "No space left" in str(done.exception)
     with pytest.raises(SetupError, match="does not hold the public parameters"):
@@ -130,4 +130,4 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     ],
 )
 def test_keys_are_set_where_they_stand(text: str, expected: str) -> None:
-    assert next_day.with_keys(text, {"run": "5"}) == expected
+    assert next_day.set_toml_keys(text, {"run": "5"}) == expected

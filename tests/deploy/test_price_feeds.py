@@ -42,7 +42,7 @@ class Server:
         token = request.headers.get("Authorization", "")
         self.exchanges.append((request.command.lower(), url.path, query, token, page))
         body = page if isinstance(page, str) else json.dumps(page)
-        request.answer(404 if page is None else 200, "application/json", body.encode())
+        request.respond(404 if page is None else 200, "application/json", body.encode())
 
 
 @pytest.fixture(scope="module")

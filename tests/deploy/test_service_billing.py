@@ -24,13 +24,13 @@ from tests.support.community import veilgrid
 from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_revisions
 from veilgrid.deploy.daily import member
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.service.bill_tables import SubstationMeter, agreed_shares
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.service.bill_tables import SubstationMeter, read_member_shares
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.periods import make_job, objection, period_of
+from veilgrid.deploy.service.periods import make_bill_job, period_of, site_rejection_reason
 from veilgrid.errors import InputError, Unreachable
-from veilgrid.tables.reader import Notes
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.tables.reader import Diagnostics
+from veilgrid.web.processes import ProcessMonitor
 
 DAYS = [date(2026, 10, 22) + timedelta(number) for number in range(4)]
 """Thursday to Sunday. The Sunday has 25 hours, and the operator misses it."""
@@ -202,7 +202,7 @@ def test_the_status_says_what_a_run_waits_for(week):
 def test_the_pages_show_what_the_services_have_written(week):
     def show(host, page):
         folder = week.street.home / host
-        app = application(folder, watch=ProcessWatch(folder), clock=lambda: week.street.now_s)
+        app = application(folder, watch=ProcessMonitor(folder), clock=lambda: week.street.now_s)
         view, html = get(app, f"/api/{page}", f"/{page}")
         assert (html.status_code, view.json()["problems"]) == (200, [])
         return app, view.json(), html.text
@@ -247,8 +247,8 @@ def anna(week, tmp_path):
 
 def objection_of(week, settings):
     operator = Directory(week.street.settings("operator"))
-    job = make_job(operator, period_of(settings.deployment, DAYS[0]))
-    return objection(Directory(settings), job, week.street.now_s)
+    job = make_bill_job(operator, period_of(settings.deployment, DAYS[0]))
+    return site_rejection_reason(Directory(settings), job, week.street.now_s)
 
 
 def test_a_member_rejects_shares_that_differ_from_its_own_copy(week, anna):
@@ -261,17 +261,19 @@ def test_a_member_rejects_shares_that_differ_from_its_own_copy(week, anna):
 
 
 def test_unlisted_unknown_and_unused_shares_are_reported(week, anna):
-    job = make_job(Directory(anna), period_of(anna.deployment, DAYS[0]))
-    table, notes = anna.deployment_path.with_name("shares.csv"), Notes()
+    job = make_bill_job(Directory(anna), period_of(anna.deployment, DAYS[0]))
+    table, diagnostics = anna.deployment_path.with_name("shares.csv"), Diagnostics()
     table.write_text("member,share\nhome-1,2\nhome2,1\n")
-    assert list(agreed_shares(anna, job.accounts, notes).values()) == [2, 0, 0, 0, 0]
+    assert list(read_member_shares(anna, job.accounts, diagnostics).values()) == [2, 0, 0, 0, 0]
     pro_rata = replace_field(anna, deployment=replace(anna.deployment, sharing_key="pro-rata"))
-    assert set(agreed_shares(pro_rata, job.accounts, notes).values()) == {1}
+    assert set(read_member_shares(pro_rata, job.accounts, diagnostics).values()) == {1}
     problems = ("home2 is not a member", "has no row for home-2", "is not used by the pro-rata")
-    assert all(text in str(warning) for text, warning in zip(problems, notes.remarks, strict=True))
+    assert all(
+        text in str(warning) for text, warning in zip(problems, diagnostics.warnings, strict=True)
+    )
     table.write_text("member,share\nanna,1\n")
     with pytest.raises(InputError, match="gives no member a share"):
-        agreed_shares(anna, job.accounts, notes)
+        read_member_shares(anna, job.accounts, diagnostics)
 
 
 def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
@@ -283,7 +285,7 @@ def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
     monkeypatch.setattr(member, "call_operator", call_operator)
     shutil.rmtree(anna.state_folder / "bulletins" / str(DAYS[2]))
     impatient = replace_field(anna, deployment=replace(anna.deployment, patience_s=0))
-    bulletin = member.fetch_bulletin(impatient, Turn(0.0, str(DAYS[2])), lambda *_: None)
+    bulletin = member.fetch_daily_inputs(impatient, PlanningRun(0.0, str(DAYS[2])), lambda *_: None)
     assert bulletin.inputs.buy == pytest.approx(1e3 * buying_prices(DAYS[1]))
     assert objection_of(week, anna) == ""
 
@@ -292,11 +294,11 @@ def test_prices_are_not_carried_over_more_than_a_week(anna):
     directory, later = Directory(anna), MONDAY + timedelta(9)
     inputs, sites = recorded = directory.days[MONDAY]
     directory.days[later] = type(recorded)(replace(inputs, horizon=horizon_of(later)), sites)
-    notes = Notes()
-    assert make_job(directory, period_of(anna.deployment, MONDAY), notes).terms.period()
-    assert sum("no published prices" in str(warning) for warning in notes.remarks) == 6
+    diagnostics = Diagnostics()
+    assert make_bill_job(directory, period_of(anna.deployment, MONDAY), diagnostics).terms.period()
+    assert sum("no published prices" in str(warning) for warning in diagnostics.warnings) == 6
     with pytest.raises(InputError, match="2026-11-03: has no published prices"):
-        make_job(directory, period_of(anna.deployment, later))
+        make_bill_job(directory, period_of(anna.deployment, later))
 
 
 @pytest.mark.parametrize(
@@ -315,14 +317,14 @@ def test_the_substation_is_compared_only_if_its_files_cover_the_period(week, ann
     for name, (first, end) in files.items():
         table = readings_table("meter", DAYS[first // 24], week.net.sum(axis=0)[first:end])
         (folder / f"substation_{name}.csv").write_text(table)
-    meter, notes = SubstationMeter(anna), Notes()
+    meter, diagnostics = SubstationMeter(anna), Diagnostics()
     meter.refresh()
-    reconciliation = meter.reconcile(week.bills[1], notes)
+    reconciliation = meter.reconcile(week.bills[1], diagnostics)
     if problem:
         assert reconciliation is None
-        assert problem in str(notes.remarks[0])
+        assert problem in str(diagnostics.warnings[0])
     else:
-        assert (reconciliation.difference, notes.remarks) == (0, [])
+        assert (reconciliation.difference, diagnostics.warnings) == (0, [])
 
 
 def test_a_run_with_too_few_members_fails_visibly_and_is_repeated_with_new_readings(tmp_path):

@@ -14,16 +14,21 @@ from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.terms import Member
 from veilgrid.deploy.service import bill_runs
 from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
-from veilgrid.deploy.service.bill_messages import Account, Delivery
+from veilgrid.deploy.service.bill_messages import Account, StatementDelivery
 from veilgrid.deploy.service.bills import Archive, PeriodRecord, PeriodRecords, check_delivery
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import SiteStatus
 from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.periods import make_job, objection, party_objection, period_of
+from veilgrid.deploy.service.periods import (
+    make_bill_job,
+    party_rejection_reason,
+    period_of,
+    site_rejection_reason,
+)
 from veilgrid.errors import SetupError
 from veilgrid.machine import Send
 from veilgrid.mpc import Submission
-from veilgrid.mpc.session.messages import Call, signed_call
+from veilgrid.mpc.session.messages import RoundCall, signed_call
 
 DAY, NEXT = date(2026, 10, 22), date(2026, 10, 23)
 LATER_S = 2e9
@@ -59,7 +64,7 @@ def weekly(street, node):
 
 def weekly_job(street):
     operator = weekly(street, "operator")
-    return make_job(operator, period_of(operator.settings.deployment, DAY))
+    return make_bill_job(operator, period_of(operator.settings.deployment, DAY))
 
 
 def with_terms(job, **changes):
@@ -116,7 +121,7 @@ ANNA, PHANTOM = Account("anna-site", "home-1"), Account("site-1", "nowhere")
 )
 def test_sites_and_parties_reject_terms_that_single_out_readings(template, forge, reason):
     job = replace(forge(weekly_job(template)), issued_s=101.0)
-    assert reason in objection(weekly(template, "anna-site"), job, LATER_S)
+    assert reason in site_rejection_reason(weekly(template, "anna-site"), job, LATER_S)
     clock = iter([100.0])
     party = PartyService(weekly(template, PARTIES[0]), set, lambda: next(clock, 101.0))
     party.on_message("operator", job)
@@ -127,23 +132,26 @@ def test_sites_and_parties_reject_terms_that_single_out_readings(template, forge
 def test_missed_daily_inputs_block_no_bill_and_the_other_checks_remain(template):
     job = weekly_job(template)
     site, party = weekly(template, "anna-site"), weekly(template, PARTIES[0])
-    assert (objection(site, job, LATER_S), party_objection(party, job)) == ("", "")
+    assert (site_rejection_reason(site, job, LATER_S), party_rejection_reason(party, job)) == (
+        "",
+        "",
+    )
     del site.days[NEXT]
-    assert objection(site, job, LATER_S) == ""
+    assert site_rejection_reason(site, job, LATER_S) == ""
     alias = with_member(job, Account("anna-site", "HOME-1"), 24, 48)
-    assert "never had" in objection(site, alias, LATER_S)
+    assert "never had" in site_rejection_reason(site, alias, LATER_S)
     for day in (DAY, NEXT):
         del party.days[day]
-        assert party_objection(party, job) == ""
-        assert party_objection(party, with_member(job, PHANTOM, 5, 6))
+        assert party_rejection_reason(party, job) == ""
+        assert party_rejection_reason(party, with_member(job, PHANTOM, 5, 6))
 
 
 def test_a_party_that_missed_a_replan_accepts_its_prices(template):
     party, job = weekly(template, PARTIES[0]), with_terms(weekly_job(template), sell=(0.0,) * 48)
-    assert "prices of 2026-10-22" in party_objection(party, job)
+    assert "prices of 2026-10-22" in party_rejection_reason(party, job)
     deployment = replace(party.settings.deployment, replans=("12:00",))
     party.settings = replace_field(party.settings, deployment=deployment)
-    assert party_objection(party, job) == ""
+    assert party_rejection_reason(party, job) == ""
 
 
 def revisions(street, host, day=DAY):
@@ -167,7 +175,7 @@ def test_a_version_that_is_not_a_number_leaves_the_records_readable(street):
     report_versions(street, lambda: math.nan)
     street.run(10)
     record = PeriodRecords(street.settings("operator")).by_label[str(DAY)]
-    assert record.billed.keys() == {"ben-site", "cara-site", "dora-site"}
+    assert record.billed_versions.keys() == {"ben-site", "cara-site", "dora-site"}
 
 
 def test_ever_changing_readings_cause_few_runs_and_delay_no_later_bill(street):
@@ -211,14 +219,16 @@ def test_a_site_submits_in_at_most_four_rounds_of_one_run(street):
     directory = Directory(street.settings("operator"))
     street.start("operator", "anna-site")
     operator, site = street.machines["operator"], street.machines["anna-site"]
-    job = make_job(directory, period_of(directory.settings.deployment, DAY))
+    job = make_bill_job(directory, period_of(directory.settings.deployment, DAY))
     job = replace(job, issued_s=street.now_s + 1)
     site.on_message("operator", job)
     ((_, gateway),) = site.jobs.values()
     committee = operator.roster(job).committee()
     submitted = []
     for number in range(1, 7):
-        call = signed_call(Call(committee.committee, number, 0, [1, 2, 3], 1, []), operator.signer)
+        call = signed_call(
+            RoundCall(committee.committee, number, 0, [1, 2, 3], 1, []), operator.signer
+        )
         submitted.append(any(isinstance(e.message, Submission) for e in gateway.answer(call)))
     assert submitted == [True] * 4 + [False] * 2
 
@@ -266,7 +276,9 @@ def test_a_site_rejects_false_statements_and_warns_of_an_estimate_of_its_reading
     assert metered.member == BUSES["anna"]
 
     def check(statement, revision):
-        return check_delivery(Directory(settings), archive, Delivery(job, (statement,), revision))
+        return check_delivery(
+            Directory(settings), archive, StatementDelivery(job, (statement,), revision)
+        )
 
     for statement, revision in ((estimate, 0), (metered, 1)):
         with pytest.raises(SetupError, match="amount billed before"):

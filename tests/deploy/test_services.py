@@ -10,15 +10,15 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import at_gate_closure, read_forecast_errors, store_plan
-from veilgrid.deploy.devices.agent import AgreedPlans
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
+from veilgrid.deploy.devices.agent import StoredPlans
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.node.role import planned
-from veilgrid.deploy.service.bills import Archive, own_readings
+from veilgrid.deploy.node.role import site_plan_json
+from veilgrid.deploy.service.bills import Archive, load_local_readings
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
@@ -26,15 +26,20 @@ from veilgrid.deploy.service.messages import SiteStatus, SumJob
 from veilgrid.deploy.service.meters import DeviceReading, MeterHistory, MeterReading
 from veilgrid.deploy.service.operator import OperatorService
 from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.periods import ended_periods, make_job, objection, period_of
+from veilgrid.deploy.service.periods import (
+    ended_periods,
+    make_bill_job,
+    period_of,
+    site_rejection_reason,
+)
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
-from veilgrid.forecast.rolling import extend
+from veilgrid.forecast.rolling import extend_scenario
 from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.scenario.folders import open_scenario, save_scenario
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
 DAY = date(2026, 10, 25)
 """It has 25 hours in Berlin."""
@@ -54,19 +59,19 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def site(folder: Path, tmp_path: Path) -> Settings:
     """Return the settings of the site process, with a state and data of its own."""
     settings = read_settings(folder / "nodes" / "site-1.toml")
-    data = save_scenario(open_scenario(settings.own_folder), tmp_path / "data")
+    data = save_scenario(open_scenario(settings.owner_folder), tmp_path / "data")
     file = replace(settings.file, state=str(tmp_path / "state"), data=str(data))
     return replaced(settings, file=file)
 
 
-def inputs_of(site: Settings, day: date) -> DayInputs:
-    typical = open_scenario(site.own_folder)
+def inputs_of(site: Settings, day: date) -> OperatorInputs:
+    typical = open_scenario(site.owner_folder)
     horizon = horizon_on(typical.horizon, str(day), "Europe/Berlin")
     count = horizon.interval_count
-    return DayInputs(
-        turn=str(day),
+    return OperatorInputs(
+        run_id=str(day),
         name=typical.name,
-        directory=site.deployment_path.read_text(),
+        membership_text=site.deployment_path.read_text(),
         horizon=horizon,
         buy=(300.0 + day.day,) * count,
         sell=(80.0,) * count,
@@ -77,7 +82,7 @@ def inputs_of(site: Settings, day: date) -> DayInputs:
 
 
 def bid(site: Settings, day: date = DAY) -> Settings:
-    return at_gate_closure(site, Turn(0.0, str(day)), inputs_of(site, day))
+    return snapshot_at_gate_closure(site, PlanningRun(0.0, str(day)), inputs_of(site, day))
 
 
 def record(site: Settings, day: date, reading: MeterReading) -> None:
@@ -92,21 +97,21 @@ def test_without_history_the_typical_day_is_bid_with_a_warning(
     site: Settings, caplog: pytest.LogCaptureFixture
 ) -> None:
     closed = bid(site, DAY + timedelta(1))
-    typical = open_scenario(site.own_folder)
+    typical = open_scenario(site.owner_folder)
     assert open_scenario(closed.data_folder).load_p_mw == pytest.approx(typical.load_p_mw)
     assert "uses the typical day instead of a forecast" in caplog.text
 
 
 def test_the_bid_is_the_forecast_that_the_history_folder_gives(site: Settings) -> None:
-    typical = open_scenario(site.own_folder)
-    days = extend(typical, 72)
+    typical = open_scenario(site.owner_folder)
+    days = extend_scenario(typical, 72)
     loads = np.tile(typical.load_p_mw, 3) * np.repeat([0.5, 2.0, 1.2], 24)
     start = horizon_on(typical.horizon, "2026-10-22", "Europe/Berlin").start
     days = replaced(
         days, horizon=replaced(days.horizon, start=start), load_p_mw=loads, load_q_mvar=0.3 * loads
     )
-    history = save_scenario(days, site.own_folder / "history")
-    closed, expected = bid(site), forecast_day(history, DAY, hours=25).outlook
+    history = save_scenario(days, site.owner_folder / "history")
+    closed, expected = bid(site), forecast_day(history, DAY, hours=25).scenario_forecast
     loads = open_scenario(closed.data_folder).load_p_mw
     assert loads == pytest.approx(expected.scenario.load_p_mw)
     row = [bus.name for bus in typical.network.buses].index("home-2")
@@ -123,23 +128,23 @@ def test_recorded_readings_become_the_forecast_and_the_billed_energy(site: Setti
     assert scenario.load_p_mw[row] == pytest.approx(0.0025)
     assert scenario.devices[0].available_mw == pytest.approx(0.0015)
 
-    directory, notes = with_bulletins(site, [DAY, DAY + timedelta(1)]), Notes()
-    job = make_job(directory, period_of(site.deployment, DAY))
+    directory, diagnostics = with_bulletins(site, [DAY, DAY + timedelta(1)]), Diagnostics()
+    job = make_bill_job(directory, period_of(site.deployment, DAY))
     rows = "".join(f"{hour:02}:00,0.25\n" for hour in range(24))
-    dated = site.own_folder / str(DAY + timedelta(1))
+    dated = site.owner_folder / str(DAY + timedelta(1))
     dated.mkdir()
     (dated / "readings_kwh.csv").write_text(f"time,home-1\n{rows}")
-    series = own_readings(directory, job, notes)
-    assert (list(series), notes.findings) == (["home-1"], [])
+    series = load_local_readings(directory, job, diagnostics)
+    assert (list(series), diagnostics.errors) == (["home-1"], [])
     assert series["home-1"].net_kwh == pytest.approx([2.0] * 25 + [0.25] * 24)
     (dated / "readings_kwh.csv").rename(dated / "readings.csv")
-    assert own_readings(directory, job, notes)["home-1"].estimated_intervals == 24
-    assert "does not state its unit" in str(notes.findings[0])
+    assert load_local_readings(directory, job, diagnostics)["home-1"].estimated_intervals == 24
+    assert "does not state its unit" in str(diagnostics.errors[0])
 
 
 def with_bulletins(site: Settings, days: list[date]) -> Directory:
     for day in days:
-        bulletin = Bulletin(inputs=inputs_of(site, day), register=b"", left_out={})
+        bulletin = DailyInputs(inputs=inputs_of(site, day), encoded_parameters=b"", excluded={})
         save_record(site, str(day), bulletin)
     return Directory(site)
 
@@ -147,12 +152,14 @@ def with_bulletins(site: Settings, days: list[date]) -> Directory:
 def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Settings) -> None:
     directory = with_bulletins(site, [DAY - timedelta(1), DAY, DAY + timedelta(1)])
     period = ended_periods(directory, LATER_S)[0]
-    job = make_job(directory, period)
+    job = make_bill_job(directory, period)
     terms = job.terms
     assert (terms.period(), terms.horizon.interval_count) == ("2026-10-24_2026-10-26", 73)
     assert (terms.community_price, terms.buy[24], len(terms.members)) == (0.15, 0.325, 6)
-    assert not objection(directory, job, LATER_S)
-    assert "has not ended" in objection(directory, job, terms.horizon.local_time(73).timestamp())
+    assert not site_rejection_reason(directory, job, LATER_S)
+    assert "has not ended" in site_rejection_reason(
+        directory, job, terms.horizon.local_time(73).timestamp()
+    )
     one_hour = replaced(terms.horizon, interval_count=1)
     changes = [
         ({"buy": (1000.0, *terms.buy[1:])}, "prices of 2026-10-24"),
@@ -162,7 +169,9 @@ def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Setting
         ({"party_keys": terms.party_keys[::-1]}, "other parties"),
     ]
     for change, reason in changes:
-        assert reason in objection(directory, replace(job, terms=replace(terms, **change)), LATER_S)
+        assert reason in site_rejection_reason(
+            directory, replace(job, terms=replace(terms, **change)), LATER_S
+        )
 
 
 def test_a_party_takes_no_job_twice_and_none_for_a_small_group(folder: Path) -> None:
@@ -190,7 +199,7 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     scenario = open_scenario(closed.data_folder)
     home = next(one for one in scenario.day().sites if one.name == "home-1")
     base_mva = scenario.network.base_mva
-    store_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     now_s = [scenario.horizon.local_time(3).timestamp()]
     status = ServiceStatus()
     controller = Controller(site, lambda: now_s[0], status)
@@ -198,7 +207,7 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
 
     def send(devices: dict) -> str:
         payload = json.dumps({"grid_kw": 0.4, "devices": devices}).encode()
-        problem = controller.take_reading("home-1", payload)
+        problem = controller.on_reading("home-1", payload)
         controller.step()
         return problem
 
@@ -206,7 +215,7 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     assert "battery-1, roof-1" in send(roof)
     assert "lacks kwh" in send(roof | {"battery-1": {"kw": 0}})
     assert "holds 10 at most" in send(roof | {"battery-1": {"kw": 0, "kwh": 80}})
-    assert "is not a meter reading" in controller.take_reading("home-1", b"3200 W")
+    assert "is not a meter reading" in controller.on_reading("home-1", b"3200 W")
     assert not controller.setpoints()
     assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}})
     assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
@@ -258,7 +267,7 @@ def test_failing_live_sums_make_the_operator_unhealthy(folder: Path, tmp_path: P
         operator.on_tick()  # No party answers.
     assert "timed out" in board.status.service_failures["live_sums"]
     assert not board.status.is_healthy
-    metrics = {metric.name: metric.samples for metric in board.collect()}
+    metrics = {metric.name: metric.sample_count for metric in board.collect()}
     (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
     assert problem.labels == {"service": "live_sums", "severity": "failure"}
     assert (failed.labels, failed.value) == ({"result": "failed"}, 5)
@@ -273,20 +282,20 @@ def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -
     scenario = open_scenario(closed.data_folder)
     home = next(model for model in scenario.day().sites if model.name == "home-1")
     base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(13).timestamp()
-    store_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     controller = Controller(site, lambda: now_s)
     controller.step()
     # Import may grow to the end of its path, and export to half of the plan.
     controller.take_envelope_summand(str(DAY)).on_sum(np.repeat([[3.0], [0.5]], 25, axis=1), 3)
     planned_kw = 1e3 * (scenario.devices[0].available_mw[13] - home.load_p[13] * base_mva)
-    (signals,) = AgreedPlans(site, ()).signals()
-    assert signals.slots[13].export_max_kw == pytest.approx(planned_kw / 2, abs=1e-5)
+    (signals,) = StoredPlans(site, ()).signals()
+    assert signals.intervals[13].export_max_kw == pytest.approx(planned_kw / 2, abs=1e-5)
 
     restarted = Controller(site, lambda: now_s)
     restarted.step()
     assert restarted.take_envelope_summand(str(DAY)) is None
     devices = {"roof-1": {"kw": 7, "available_kw": 7}, "battery-1": {"kw": 0, "kwh": 10}}
-    restarted.take_reading("home-1", json.dumps({"grid_kw": -7, "devices": devices}).encode())
+    restarted.on_reading("home-1", json.dumps({"grid_kw": -7, "devices": devices}).encode())
     restarted.step()
     export_kw = sum(setpoint.kw for setpoint in restarted.setpoints().values())
     assert export_kw == pytest.approx(planned_kw / 2, abs=1e-3)

@@ -28,9 +28,9 @@ from veilgrid.report.summary import record_of, summary_of
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 from veilgrid.secret import Secret
-from veilgrid.web.app import Planning, create_app
-from veilgrid.web.middleware import Bounds, Token
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.web.app import PlanningSettings, create_app
+from veilgrid.web.middleware import ServerLimits, Token
+from veilgrid.web.processes import ProcessMonitor
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 SCREENS = ((1280, 800), (390, 844))
@@ -149,7 +149,9 @@ def user(browser: Chrome, tmp_path: Path) -> Iterator[User]:
 def test_from_tables_to_the_schedule_of_a_site(user: User, server: Server, tmp_path: Path) -> None:
     """The user types the token once and presses all buttons on a phone."""
     (tmp_path / "served").mkdir()
-    planning = Planning(token=Token(Secret(TOKEN)), schemes=tuple(SCHEMES), command=job_command)
+    planning = PlanningSettings(
+        token=Token(Secret(TOKEN)), schemes=tuple(SCHEMES), command=job_command
+    )
     server.show(tmp_path / "served", planning=planning)
     name = "our-street"
     tables = tmp_path / "tables"
@@ -197,7 +199,7 @@ def test_a_rejected_page_connects_when_others_have_closed(
     """Closed pages release their streams, and nobody has to reload."""
     server.show(tmp_path)
     with httpx.Client(base_url=server.url, trust_env=False) as client, ExitStack() as pages:
-        for _ in range(Bounds().stream_count + 1):
+        for _ in range(ServerLimits().stream_count + 1):
             last = pages.enter_context(client.stream("GET", "/api/events"))
         assert last.status_code == 503
         user.browser.get(str(client.base_url.join("/live")))
@@ -227,7 +229,7 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     community = RunningCommunity(tmp_path)
     community.store_setpoints(NOW_S)
     community.store_billing_status(state="failed", detail="shares.csv gives no member a share.")
-    server.show(community.anna, watch=ProcessWatch(community.anna), clock=lambda: NOW_S)
+    server.show(community.anna, watch=ProcessMonitor(community.anna), clock=lambda: NOW_S)
     user.browser.get(server.url)
     assert "Now and today" in user.field("devices").text
     assert "Discharging 0.8 kW" in user.field("devices").text
@@ -240,7 +242,7 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     total = abs(community.bill.statements[0].total_cents) / 100
     assert user.field("due").text == f"{total:.2f} EUR"
 
-    server.show(community.dso, watch=ProcessWatch(community.dso), clock=lambda: NOW_S)
+    server.show(community.dso, watch=ProcessMonitor(community.dso), clock=lambda: NOW_S)
     user.browser.get(server.url)
     user.check_page()
     assert "home-6" in user.field("plan").text

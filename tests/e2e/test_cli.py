@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 
@@ -65,7 +65,7 @@ def test_the_default_day_converges_passes_ac_and_is_reported(tmp_path: Path) -> 
     assert json.loads((target / "run.json").read_text()) == found
     scenario = open_scenario()
     day = scenario.day()
-    assert not electrical_check(scenario.network, *day.demands(day.uncontrolled)).passed
+    assert not check_ac_limits(scenario.network, *day.demands(day.uncontrolled)).passed
     code, out, err = finished("run", "--scheme", "central", "--json")
     assert code == 0, err
     optimum = json.loads(out)["cost"]

@@ -6,14 +6,16 @@ import pytest
 
 from tests.support.cometbft_day import DAY, GENESIS, SIGNERS, coordination_of, course
 from veilgrid.deploy.cometbft import engine as module
-from veilgrid.deploy.cometbft.engine import HOW, LocalNet, configured, find_engine
+from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, LocalNet, find_engine, override_config
 from veilgrid.errors import RunAborted, SetupError
-from veilgrid.ledger.day.operations import Done, Refused, decode_result
-from veilgrid.ledger.pbft.messages import Batch, Notary, Request, encode, signed_request
+from veilgrid.ledger.day.operations import Done, Rejected, decode_result
+from veilgrid.ledger.pbft.messages import Batch, Request, SigningContext, encode, signed_request
 from veilgrid.ledger.pbft.service import Service
 
-NEEDS = pytest.mark.skipif(find_engine() is None, reason=f"CometBFT is not installed: {HOW}")
-NOTARY = Notary(GENESIS.digest())
+NEEDS = pytest.mark.skipif(
+    find_engine() is None, reason=f"CometBFT is not installed: {INSTALL_ADVICE}"
+)
+NOTARY = SigningContext(GENESIS.digest())
 
 
 def requests() -> list[Request]:
@@ -41,20 +43,21 @@ def test_a_day_ends_the_same_with_a_validator_killed_on_the_way(
             if number == 5:
                 engine.kill(3)
             if number == 12:
-                engine.revive(3)
+                engine.start_validator(3)
             with engine.client(number % 3) as client:
                 data = client.commit(encode(request))
             reference.execute(reference.sequence + 1, Batch((request,)))
-            results = reference.cached(request.client, request.number)
+            results = reference.cached_results(request.client, request.number)
             assert results is not None
             assert data == encode(results), "what the engine's validators found is what we find"
-        summary = encode(reference.summary(reference.moment()))
+        summary = encode(reference.summary(reference.current_version()))
         for index in range(4):
             engine.wait_for(index, "summary", summary)
     results_ = [
-        decode_result(reference.cached(request.client, request.number)[0]) for request in day
+        decode_result(reference.cached_results(request.client, request.number)[0])
+        for request in day
     ]  # type: ignore[index]
-    assert isinstance(results_[3], Refused)
+    assert isinstance(results_[3], Rejected)
     assert results_[-1] == Done()
     assert reference.state.closed[DAY]
 
@@ -79,7 +82,7 @@ def test_without_the_engine_the_reason_names_the_command(monkeypatch: pytest.Mon
 def test_settings_are_replaced_where_they_stand_and_missing_ones_are_named() -> None:
     """A key that another version does not know would be lost silently."""
     text = 'a = 1\n[p2p]\na = 2\nb = "x"\n[rpc]\na = 3\n'
-    result = configured(text, {"p2p": {"a": "9"}, "": {"a": "8"}})
+    result = override_config(text, {"p2p": {"a": "9"}, "": {"a": "8"}})
     assert result == 'a = 8\n[p2p]\na = 9\nb = "x"\n[rpc]\na = 3\n'
     with pytest.raises(SetupError, match=r"rpc\.c"):
-        configured(text, {"rpc": {"c": "1"}})
+        override_config(text, {"rpc": {"c": "1"}})

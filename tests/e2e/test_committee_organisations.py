@@ -29,14 +29,14 @@ from click.testing import CliRunner
 from tests.support.free_ports import free_ports
 from veilgrid.cli import cli
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
-from veilgrid.deploy.node.health import ask_health
+from veilgrid.deploy.node.health import query_health
 from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import ConfigError, SetupError
-from veilgrid.pki import trusting
+from veilgrid.pki import anonymous_client_context
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.source.sender import Result, Sender, leave_committee, read_invitation
 
 COUNT = 30
@@ -150,9 +150,9 @@ def send_readings(
         for index, value in enumerate(values):
             result = None
             while result is None:
-                offer = sender.offer(240)
+                offer = sender.wait_for_round(240)
                 if index == late_in:
-                    street.wait(lambda last=offer.opening.number: street.last() >= last)
+                    street.wait(lambda last=offer.announcement.number: street.last() >= last)
                 result = sender.send(offer, value)
             results.append((value, result))
     return results
@@ -308,7 +308,11 @@ def test_a_reading_is_found_in_no_file_but_its_sources(street: Street, tmp_path:
     result = json.loads(done.stdout)
     assert (done.returncode, result["is_counted"]) == (0, True), done.stderr
     steps = round(MARKED * 1e6)
-    forms = [*canary_forms(MARKED), *canary_forms(steps), *canary_forms(steps + 5 * 10**6)]
+    forms = [
+        *canary_encodings(MARKED),
+        *canary_encodings(steps),
+        *canary_encodings(steps + 5 * 10**6),
+    ]
     assert any(form in meter.read_bytes() for form in forms), "the search finds what is there"
     files = [path for path in street.folder.rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".jsonl", ".log", ".source", ".key"}
@@ -336,7 +340,7 @@ def test_anybody_can_check_and_watch_the_figures(street: Street) -> None:
     assert done.return_value == 1
     assert "line 1: is signed by nobody" in done.stdout
     status = read_settings(street.folder / "dso" / "nodes" / "party-1.toml").file.status
-    street.wait(lambda: ask_health(status)[0])
+    street.wait(lambda: query_health(status)[0])
     with urllib.request.urlopen(f"http://{status}/figures") as answer:
         shown = answer.read().splitlines()
     assert shown == path.read_bytes().splitlines()[: len(shown)]
@@ -352,7 +356,7 @@ def test_an_unknown_source_is_rejected_at_once(street: Street, tmp_path: Path) -
         Sender(other, tmp_path / "other.source", lambda _: None) as sender,
         pytest.raises(Exception, match="meter-99 is not a source of this committee"),
     ):
-        sender.offer(30)
+        sender.wait_for_round(30)
     with (
         Sender(invitation, tmp_path / "one.source", lambda _: None),
         pytest.raises(SetupError, match="in use by another process"),
@@ -364,7 +368,7 @@ def test_a_connection_with_endless_headers_is_closed(street: Street) -> None:
     street.wait(lambda: bool(street.figures()))
     invitation = read_invitation(street.invitation(0))
     plain = socket.create_connection((invitation.host, invitation.port), timeout=60)
-    with trusting(invitation.authority).wrap_socket(plain) as line:
+    with anonymous_client_context(invitation.authority).wrap_socket(plain) as line:
         line.sendall(b"GET /questions HTTP/1.1\r\nLong: ")
         with pytest.raises((ConnectionError, ssl.SSLError)):
             line.sendall(b"x" * (32 << 20))

@@ -10,7 +10,7 @@ import pytest
 from tests.support.committee_sum import LAYOUT, mailbox_of, program_of
 from veilgrid.analytics.aggregate import program
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
-from veilgrid.analytics.local_committee import Gateways, portable_program
+from veilgrid.analytics.local_committee import Gateways, make_portable_program
 from veilgrid.errors import InputError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs.gateways import gateways_of
@@ -21,20 +21,20 @@ from veilgrid.mpc.session.run_local import (
     PROCESSES,
     Committee,
     NamedProgram,
+    RoundTimeouts,
     SecureResult,
-    Timing,
     _result,
     round_specs,
     secure_round,
 )
-from veilgrid.runtime.journal import _FILE_HEADER as EMPTY_JOURNAL
-from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.journal import _FILE_HEADER_LENGTH as EMPTY_JOURNAL
+from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessSpec
 
 PATHS = [Path(__file__).parents[2]]
 SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}
-TIMING = Timing(patience_ns=2_000_000_000, patience_count=1)
+TIMING = RoundTimeouts(timeout_ns=2_000_000_000, retry_count=1)
 P2 = NodeId("party-2")
 
 Disturbance = Callable[[Deployment], None]
@@ -92,7 +92,7 @@ def test_four_parties_reach_a_triple_without_the_one_that_deviates(
     assert report.rounds[-1].members == ["party-1", "party-3", "party-4"]
     assert outcome.result["sum"] == str(sum(SECRETS.values()))
     assert outcome.excluded == failures[0][1]
-    forms = [form for value in SECRETS.values() for form in canary_forms(value)]
+    forms = [form for value in SECRETS.values() for form in canary_encodings(value)]
     files = [path for path in (tmp_path / "deployment").rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".stderr", ".key", ".pem"}
     for path in files:
@@ -131,8 +131,8 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
 
 def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     sources = tuple(Source(name, "household", 0, 10) for name in SECRETS)
-    arguments = program.AggregateRound(question=AggregateSpec(function="variance"), sources=sources)
-    task = portable_program(arguments, Gateways(tuple(SECRETS)))
+    arguments = program.AggregateRound(spec=AggregateSpec(function="variance"), sources=sources)
+    task = make_portable_program(arguments, Gateways(tuple(SECRETS)))
     plan = arguments.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)
     names, inputs = [gateway], {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}
@@ -142,7 +142,7 @@ def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     )
     assert apart.result == together.result
     assert (apart.mode, together.mode) == (PROCESSES, "one process")
-    assert 0 < apart.octets < 2 * together.octets
+    assert 0 < apart.bytes_sent < 2 * together.bytes_sent
     seeded = Committee.fresh(3, 1, b"e2e", 7)
     with pytest.raises(InputError, match="one process only"):
         secure_round(seeded, names, inputs, task, processes=True)

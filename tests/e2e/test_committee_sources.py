@@ -31,14 +31,14 @@ from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import clear_round
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
-from veilgrid.committee.multiplexer import QuestionRecord
-from veilgrid.deploy.node.health import ask_health
+from veilgrid.committee.multiplexer import QueryRecord
+from veilgrid.deploy.node.health import query_health
 from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.simulator import canary_encodings
 
 BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-m", "veilgrid"]
@@ -195,8 +195,8 @@ def journals(folder: Path, copy: Path) -> bytes:
         settings = read_settings(path)
         shutil.copy(journal_path(settings, settings.deployment.name), copy)
         kinds = CoordinatorRecord if path.stem == "coordinator" else PartyRecord
-        journal = Journal.open(copy, Codec((kinds, QuestionRecord)), settings.journal_key())
-        assert all(isinstance(record, QuestionRecord) for record in journal.records)
+        journal = Journal.open(copy, Codec((kinds, QueryRecord)), settings.journal_key())
+        assert all(isinstance(record, QueryRecord) for record in journal.records)
         content += b"".join(msgspec.msgpack.encode(record) for record in journal.records)
         journal.close()
         copy.unlink()
@@ -247,7 +247,7 @@ def test_readings_from_meters_and_orders_serve_two_questions(
         running.send_signal(signal.SIGINT)
         running.wait(TIMEOUT_S)
     steps = round(MARKED * 1e6)
-    forms = [*canary_forms(MARKED), *canary_forms(steps + 5 * 10**6)]
+    forms = [*canary_encodings(MARKED), *canary_encodings(steps + 5 * 10**6)]
     files = [path for path in folder.rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".jsonl", ".source"}
     inputs = {path.name: path.read_bytes() for path in [*files, log]}
@@ -265,7 +265,7 @@ def ask(folder: Path, question: str) -> str:
 def state_at(status: str) -> str:
     """Return the state of a process; empty before it answers."""
     try:
-        return str(ask_health(status)[1]["state"])
+        return str(query_health(status)[1]["state"])
     except SetupError:
         return ""
 

@@ -14,7 +14,7 @@ import pytest
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
-from veilgrid.deploy.next_day import with_keys
+from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.scenario.folders import save_scenario
 
 pytestmark = pytest.mark.slow
@@ -70,7 +70,7 @@ def test_a_day_is_planned_with_the_days_inputs_and_without_an_offline_member(
     with (dso / "inputs.toml").open("a") as file:
         file.write('[limit]\nsource = "../limit.json"\nunit = "kW"\n')
     keys = {"bulletin_port": str(free_ports(1)), "patience_s": "25"}
-    (dso / "deployment.toml").write_text(with_keys((dso / "deployment.toml").read_text(), keys))
+    (dso / "deployment.toml").write_text(set_toml_keys((dso / "deployment.toml").read_text(), keys))
     veilgrid("key", "rotate", dso)
     for name in members:
         veilgrid("join", tmp_path / name, dso / "bundles" / f"{name}.bundle")

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.node_machines import MESSAGES, Vote
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.keys import KeyFolder, Step
+from veilgrid.deploy.keys import KeyFolder, RotationStep
 from veilgrid.deploy.settings import read_settings
 from veilgrid.machine import NodeId
 from veilgrid.runtime.codec import Codec
@@ -19,7 +19,7 @@ from veilgrid.runtime.link import LinkLimits
 from veilgrid.runtime.transport import Endpoint
 
 NAMES = (NodeId("party-1"), NodeId("party-2"))
-STEPS: tuple[Step, ...] = ("introduce", "switch", "retire")
+STEPS: tuple[RotationStep, ...] = ("introduce", "switch", "retire")
 FAST = LinkLimits(backoff_min_s=0.002, backoff_max_s=0.02)
 
 
@@ -85,7 +85,7 @@ async def _replace_authority(folder: Path) -> tuple[list[int], list[int], int]:
 def test_messages_flow_at_every_step_of_a_new_authority(tmp_path: Path, is_sealed: bool) -> None:
     """The keys are in plain files, or sealed under a root key in another folder."""
     counts: dict[Any, int] = {"operator": 1, "site": 1, "party": 3}
-    plan = scaffold.DeploymentPlan(
+    plan = scaffold.DeploymentSpec(
         name="d",
         scenario="six-bus",
         buses=("a",),

@@ -173,7 +173,7 @@ def test_a_denied_publish_is_an_error(broker: Broker, tmp_path: Path) -> None:
 def test_a_wrong_authority_is_named(broker: Broker, tmp_path: Path) -> None:
     keys = Authority.create().issue(tmp_path, "broker", "party")
     Authority.create("another").save(tmp_path / "other")
-    broker = replace(broker, authority=tmp_path / "other" / "ca.pem")
+    broker = replace(broker, ca_file=tmp_path / "other" / "ca.pem")
     with mosquitto(broker, tmp_path, f"certfile {keys.certificate}\nkeyfile {keys.key}\n"):
         with pytest.raises(TransportError, match="certificate that is not trusted"):
             publish_once(broker, tmp_path, battery("a"))

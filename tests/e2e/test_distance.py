@@ -16,7 +16,7 @@ import pytest
 from tests.e2e.test_node import MACHINES, agreeing, spec
 from tests.support.sealed_days import small
 from veilgrid.bench.latency import check_model, predict_seconds
-from veilgrid.bench.network_namespaces import Namespaces, apart
+from veilgrid.bench.network_namespaces import Namespaces, create_delayed_network
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
 from veilgrid.runtime.supervisor.deployment import Deployment, run_processes
@@ -30,11 +30,11 @@ NOBODY = 65534
 def kept_apart(by: str, names: list[str], delay_s: float) -> Namespaces | Relays:
     """Return links; where this machine has no namespaces for us, say so and skip."""
     try:
-        with apart(by, [NodeId("a"), NodeId("b")], 0.0):
+        with create_delayed_network(by, [NodeId("a"), NodeId("b")], 0.0):
             pass
     except SetupError as error:
         pytest.skip(str(error))
-    return apart(by, [NodeId(name) for name in names], delay_s)
+    return create_delayed_network(by, [NodeId(name) for name in names], delay_s)
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_a_link_holds_each_message_for_half_a_round_trip(by: str, holds: list[fl
     with kept_apart(by, ["answerer", "client"], 0.02) as wiring:
         results = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
     assert results[1].outcomes == [20]
-    if "netem" in wiring.what:
+    if "netem" in wiring.description:
         pytest.skip("the kernel holds the packets here, so the delays cannot be observed")
     assert len(holds) >= 40
     assert max(holds) == pytest.approx(0.015, abs=0.005 + 1e-9), "between 10 and 20 ms"
@@ -77,7 +77,7 @@ def test_much_on_its_way_arrives_whole_and_in_order(by: str) -> None:
     with kept_apart(by, ["p0", "p1", "p2"], 0.01) as wiring:
         results = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
     assert [item.outcomes for item in results] == [item.outcomes for item in run_in_process(specs)]
-    assert all(item.octets_sent > 8 * 2 * 3_000_000 for item in results)
+    assert all(item.bytes_sent > 8 * 2 * 3_000_000 for item in results)
 
 
 @pytest.mark.parametrize("by", WAYS)
@@ -98,7 +98,7 @@ def test_nothing_of_a_namespace_is_left() -> None:
     with kept_apart("namespaces", ["a", "b"], 0.0) as wiring:
         assert isinstance(wiring, Namespaces)
         before = Path("/proc/thread-self/ns/net").readlink()
-        with wiring.inside(NodeId("a")), socket.create_server(("10.77.0.1", 0)):
+        with wiring.launch_context(NodeId("a")), socket.create_server(("10.77.0.1", 0)):
             assert Path("/proc/thread-self/ns/net").readlink() != before
         assert Path("/proc/thread-self/ns/net").readlink() == before
     with pytest.raises(OSError, match="annot assign"):
@@ -129,7 +129,7 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
     with kept_apart(by, ["a", "b"], 0.0):
         pass
     rows = check_model(
-        day, parties=3, round_trips_ms=(20.0,), by=by, timeout_s=120.0, progress=print
+        day, parties=3, round_trips_ms=(20.0,), delay_by=by, timeout_s=120.0, progress=print
     )
     [row] = rows
     assert row["status"] == "converged"

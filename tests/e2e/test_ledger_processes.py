@@ -5,14 +5,20 @@ from typing import Any
 import msgspec
 
 from veilgrid.ledger.pbft.export import Archive, check_export
-from veilgrid.ledger.pbft.messages import Accusation, Anchored, CaughtUp, Confirmed, Diverged
+from veilgrid.ledger.pbft.messages import (
+    Accusation,
+    BatchExecuted,
+    CheckpointCertified,
+    Diverged,
+    SnapshotInstalled,
+)
 from veilgrid.ledger.workload import Load, configuration_of
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import load_signer
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessSpec
 
-OUTCOMES = Confirmed | Anchored | CaughtUp | Accusation | Diverged
+OUTCOMES = BatchExecuted | CheckpointCertified | SnapshotInstalled | Accusation | Diverged
 VALIDATORS = [NodeId(f"validator-{index}") for index in range(1, 5)]
 CLIENT = NodeId("client-1")
 COUNT = 300
@@ -61,7 +67,9 @@ def test_killing_the_primary_and_a_backup_in_turn_loses_nothing() -> None:
         assert sorted(answers) == list(range(1, COUNT + 1))
 
         def anchors(node: NodeId) -> int:
-            return sum(isinstance(o, Anchored) for o in deployment.outcomes(node, OUTCOMES))
+            return sum(
+                isinstance(o, CheckpointCertified) for o in deployment.outcomes(node, OUTCOMES)
+            )
 
         assert deployment.wait_until(lambda: all(anchors(node) for node in VALIDATORS[1:2]), 30)
         keys = {
@@ -74,7 +82,7 @@ def test_killing_the_primary_and_a_backup_in_turn_loses_nothing() -> None:
     for result in results[:4]:
         assert not [o for o in result.outcomes if isinstance(o, Accusation | Diverged)]
         for outcome in result.outcomes:
-            if isinstance(outcome, Confirmed):
+            if isinstance(outcome, BatchExecuted):
                 value = msgspec.msgpack.encode((outcome.digest, outcome.records))
                 assert chosen.setdefault(outcome.sequence, value) == value
     archive = Archive(configuration_of(keys))

@@ -69,11 +69,11 @@ def test_machines_decide_the_same_in_processes_and_in_one_process() -> None:
     assert len(apart[0].outcomes) == 1
     for result in apart:
         assert (result.exit_code, result.stderr) == (0, "")
-        assert result.octets_sent >= 25 * 2 * 1000
-        assert 10 << 20 < result.peak_memory_octets < 500 << 20
+        assert result.bytes_sent >= 25 * 2 * 1000
+        assert 10 << 20 < result.peak_memory_bytes < 500 << 20
         assert result.processor_seconds > 0
-    sent = sum(result.octets_sent for result in apart)
-    received = sum(result.octets_received for result in apart)
+    sent = sum(result.bytes_sent for result in apart)
+    received = sum(result.bytes_received for result in apart)
     assert 0 <= sent - received < 1000, "all but the last goodbyes"
 
 
@@ -279,14 +279,14 @@ def test_a_process_that_is_asked_to_terminate_ends_in_good_order(tmp_path: Path)
         assert deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), 10)
         results = deployment.stop()
     assert [(result.exit_code, result.stderr) for result in results] == [(0, ""), (0, "")]
-    assert results[0].octets_sent > 0
+    assert results[0].bytes_sent > 0
 
 
 def test_a_kernel_that_runs_on_does_not_keep_its_process_alive() -> None:
     """The kernel never returns, so the run ends only if the process does not wait for it."""
     [result] = run_processes([spec("p0", "stubborn")], import_paths=[MACHINES])
     assert result.outcomes == [0]
-    assert result.peak_memory_octets > 10 << 20
+    assert result.peak_memory_bytes > 10 << 20
 
 
 def test_a_message_from_the_supervisor_is_validated_like_any_other() -> None:

@@ -13,7 +13,7 @@ from veilgrid.machine import Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.pki import Authority
 from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_in_process
 from veilgrid.runtime.supervisor.spec import ProcessSpec
@@ -23,7 +23,7 @@ from veilgrid.secret import Secret, SystemRandomness
 MACHINES = Path(__file__).parents[2]
 READINGS = [771_234_567_891, 772_345_678_912, 773_456_789_123]
 NODES = [NodeId(f"p{index}") for index in range(3)]
-FORMS = [form for reading in READINGS for form in canary_forms(reading)]
+FORMS = [form for reading in READINGS for form in canary_encodings(reading)]
 
 
 def found_in(data: bytes) -> bool:
@@ -81,7 +81,7 @@ async def add_up(folder: Path, codec: Codec, *, is_leaky: bool) -> tuple[list[An
             Peer(node=other, role="party", port=endpoints[other].port) for other in NODES
         )
     for node in NODES:
-        await endpoints[node].connected(10)
+        await endpoints[node].wait_connected(10)
     for node in NODES:
         step(node, TimerFired("start"))
     async with asyncio.timeout(10):

@@ -17,13 +17,13 @@ import msgspec
 import pytest
 
 from tests.support.node_machines import MESSAGES, Ping, Vote
-from veilgrid.errors import FrameTooLarge, HandshakeFailed, OtherRun, SetupError, Unreachable
+from veilgrid.errors import FrameTooLarge, HandshakeFailed, RunMismatch, SetupError, Unreachable
 from veilgrid.machine import NodeId
 from veilgrid.pki import Authority, Credentials
 from veilgrid.runtime import codec
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.runtime.codec import Codec, pack_header
-from veilgrid.runtime.link import LinkLimits, Run
+from veilgrid.runtime.link import LinkLimits, RunIdentity
 from veilgrid.runtime.transport import Endpoint, Peer
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
@@ -141,8 +141,8 @@ async def pair(
     if proxied is not None:
         proxied._target, port = port, proxied.port
     first.endpoint.update_peers([peer(B, port)])
-    await first.endpoint.connected(5)
-    await other.endpoint.connected(5)
+    await first.endpoint.wait_connected(5)
+    await other.endpoint.wait_connected(5)
     return first, other
 
 
@@ -157,7 +157,7 @@ async def refusal(node: Node) -> HandshakeFailed:
     async with asyncio.timeout(10):
         while True:
             try:
-                await node.endpoint.connected(0.02)
+                await node.endpoint.wait_connected(0.02)
             except HandshakeFailed as error:
                 return error
             except Unreachable:
@@ -180,8 +180,8 @@ def test_messages_arrive_in_order_both_ways_and_are_acknowledged(tmp_path: Path)
             for number in range(500):
                 first.endpoint.send(B, Vote(number, 0))
                 other.endpoint.send(A, Vote(-number, 0))
-            assert await first.endpoint.drained(5)
-            assert await other.endpoint.drained(5)
+            assert await first.endpoint.wait_drained(5)
+            assert await other.endpoint.wait_drained(5)
             assert other.numbers == list(range(500))
             assert first.numbers == [-number for number in range(500)]
             assert first.endpoint.metrics.octets_sent >= 500 * 22
@@ -232,7 +232,7 @@ def test_keys_are_rotated_while_messages_flow(tmp_path: Path) -> None:
                     for node, name in ((first, A), (other, B)):
                         node.endpoint.rotate(AUTHORITY.issue(tmp_path, name, "party"))
                 if number % 100 == 99:
-                    await first.endpoint.connected(5)
+                    await first.endpoint.wait_connected(5)
                 await asyncio.sleep(0)
             await until(lambda: len(first.received) >= 400 and len(other.received) >= 400)
             assert first.numbers == other.numbers == list(range(400))
@@ -250,7 +250,7 @@ def test_a_frame_is_kept_until_its_step_is_done_and_given_to_the_next_life(
         first, other = await pair(tmp_path, LinkLimits(**FAST))
         async with nodes(first):
             first.say(B, 0)
-            assert await first.endpoint.drained(5)
+            assert await first.endpoint.wait_drained(5)
             other.is_acknowledging = False
             first.say(B, 1)
             first.say(B, 2)
@@ -316,7 +316,7 @@ def test_the_certificate_authority_cannot_take_over_a_link(tmp_path: Path, proof
         directory = [peer(B, receiver.endpoint.listen())]
         claim = {"verify_key": signer.verify_key, "peers": directory}
         honest = Node(A, tmp_path, signer=signer, **claim)
-        await receiver.endpoint.connected(20)
+        await receiver.endpoint.wait_connected(20)
         own_signer = fresh_signer() if proof == "own key" else None
         attacker = Node(A, tmp_path / "attacker", signer=own_signer, **claim)
         if proof == "replayed":
@@ -335,17 +335,17 @@ def test_the_certificate_authority_cannot_take_over_a_link(tmp_path: Path, proof
 @pytest.mark.parametrize(
     ("theirs", "reason"),
     [
-        (Run("day run 2", b"f"), "b takes part in 'day run 2'"),
-        (Run("day", b"g"), "b has other files"),
+        (RunIdentity("day run 2", b"f"), "b takes part in 'day run 2'"),
+        (RunIdentity("day", b"g"), "b and this process have different files"),
     ],
 )
 def test_a_peer_in_another_run_is_refused_and_named_on_both_sides(
-    tmp_path: Path, theirs: Run, reason: str
+    tmp_path: Path, theirs: RunIdentity, reason: str
 ) -> None:
     """Otherwise each waits for ever for what the other will never say."""
 
     async def main() -> None:
-        first = Node(A, tmp_path, run=Run("day", b"f"))
+        first = Node(A, tmp_path, run=RunIdentity("day", b"f"))
         other = Node(B, tmp_path, run=theirs, peers=[peer(A)])
         other.endpoint.clock = lambda: time.time() - 3600
         port = other.endpoint.listen()
@@ -354,7 +354,7 @@ def test_a_peer_in_another_run_is_refused_and_named_on_both_sides(
             message = str(await refusal(first))
             assert reason in message
             assert re.search(r"its clock is 36\d\d s behind", message)
-            assert isinstance(other.endpoint.failures()[A], OtherRun)
+            assert isinstance(other.endpoint.failures()[A], RunMismatch)
             assert other.received == []
 
     real(main())
@@ -369,10 +369,10 @@ def test_whose_clock_differs_is_known(tmp_path: Path) -> None:
         port = other.endpoint.listen()
         first.endpoint.update_peers([peer(B, port)])
         async with nodes(first, other):
-            await first.endpoint.connected(10)
-            await other.endpoint.connected(10)
-            assert first.endpoint.clocks_ahead_s()[B] == pytest.approx(3600, abs=60)
-            assert other.endpoint.clocks_ahead_s()[A] == pytest.approx(-3600, abs=60)
+            await first.endpoint.wait_connected(10)
+            await other.endpoint.wait_connected(10)
+            assert first.endpoint.clock_offsets_s()[B] == pytest.approx(3600, abs=60)
+            assert other.endpoint.clock_offsets_s()[A] == pytest.approx(-3600, abs=60)
 
     real(main())
 
@@ -384,7 +384,7 @@ def test_a_peer_that_is_not_there_is_named(tmp_path: Path) -> None:
             first = Node(A, tmp_path, peers=[peer(B, unused.getsockname()[1])])
             async with nodes(first):
                 with pytest.raises(Unreachable, match="no connection to b"):
-                    await first.endpoint.connected(0.2)
+                    await first.endpoint.wait_connected(0.2)
 
     real(main())
 
@@ -478,7 +478,7 @@ def test_a_frame_above_the_limit_is_neither_sent_nor_accepted(tmp_path: Path) ->
         other = Node(B, tmp_path, limits=LinkLimits(frame_length_max=1000), peers=[peer(A)])
         first.endpoint.update_peers([peer(B, other.endpoint.listen())])
         async with nodes(first, other):
-            await first.endpoint.connected(5)
+            await first.endpoint.wait_connected(5)
             with pytest.raises(FrameTooLarge, match="split it"):
                 other.endpoint.send(A, Ping(1, bytes(1000)))
             first.endpoint.send(B, Ping(1, bytes(100_000)))
@@ -519,12 +519,12 @@ def test_a_peer_that_does_not_read_fills_only_its_own_queue(tmp_path: Path) -> N
 
     async def main() -> None:
         async with Proxy(0) as proxy:
-            limits = LinkLimits(queue_octets_max=2_000_000, **FAST)
+            limits = LinkLimits(queue_bytes_max=2_000_000, **FAST)
             first, other = await pair(tmp_path, limits, proxy)
             third = Node(C, tmp_path, peers=[peer(A, first.endpoint.port)])
             first.endpoint.update_peers([peer(B, proxy.port), peer(C)])
             async with nodes(first, other, third):
-                await third.endpoint.connected(5)
+                await third.endpoint.wait_connected(5)
                 proxy.stall()
                 for number in range(400):
                     first.endpoint.send(B, Ping(number, bytes(50_000)))
@@ -564,7 +564,7 @@ def test_a_fast_peer_is_slowed_down_and_loses_nothing(tmp_path: Path) -> None:
         other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=2000.0), peers=[peer(A)])
         first.endpoint.update_peers([peer(B, other.endpoint.listen())])
         async with nodes(first, other):
-            await first.endpoint.connected(5)
+            await first.endpoint.wait_connected(5)
             began = other.endpoint.now()
             for number in range(5000):
                 first.endpoint.send(B, Vote(number, 0))
@@ -589,7 +589,7 @@ def test_a_flood_of_connections_is_closed_before_the_handshake_and_then_forgiven
             sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
             await until(lambda: node.endpoint.metrics.refused >= 80)
             late.endpoint.update_peers([peer(B, port)])
-            await late.endpoint.connected(10)
+            await late.endpoint.wait_connected(10)
             for first in sockets:
                 first.close()
 
@@ -606,7 +606,7 @@ def test_guests_are_admitted_by_role_up_to_a_number(tmp_path: Path) -> None:
         async with nodes(party, *sites):
             for site in sites[:2]:
                 site.endpoint.update_peers([peer(B, port)])
-                await site.endpoint.connected(5)
+                await site.endpoint.wait_connected(5)
                 site.say(B, 1)
             await until(lambda: len(party.received) == 2)
             party.say(NodeId("s0"), 5)
@@ -614,7 +614,7 @@ def test_guests_are_admitted_by_role_up_to_a_number(tmp_path: Path) -> None:
             sites[2].endpoint.update_peers([peer(B, port)])
             await refusal(sites[2])
             await sites[0].endpoint.close()
-            await sites[2].endpoint.connected(5)
+            await sites[2].endpoint.wait_connected(5)
             intruder = Node(C, tmp_path, peers=[peer(B, port)])
             async with nodes(intruder):
                 await refusal(intruder)

@@ -17,8 +17,8 @@ from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.coordination.baselines import central
-from veilgrid.deploy.cometbft.engine import HOW, find_engine
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.grid.lindistflow import Limits
 
 pytestmark = pytest.mark.slow
@@ -126,7 +126,7 @@ def test_a_day_from_files_resumes_after_kill_9_of_half_of_it(grid: Nodes, tmp_pa
     assert "the day resumes" in grid.log("operator")
     day = small_day()
     result = json.loads((tmp_path / "out" / "operator.json").read_text())
-    optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
+    optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     assert result["status"] == "converged"
     assert result["cost"] == pytest.approx(optimum, rel=2e-4)
     assert result["excluded"] == []
@@ -173,7 +173,7 @@ def test_a_sealed_day_from_files_resumes_after_kill_9_and_is_recorded(
     plans = [json.loads((tmp_path / "out" / f"site-{n}.json").read_text()) for n in (1, 2)]
     assert {plan["status"] for plan in plans} == {"converged"}
     sites = [site for plan in plans for site in plan["sites"]]
-    plan = central(day, Limits.of(day.network)).setpoints
+    plan = plan_central(day, Limits.of(day.network)).setpoints
     costs = sum(site.cost(x) for site, x in zip(day.sites, plan, strict=True))
     assert sum(site["cost"] for site in sites) == pytest.approx(costs, rel=2e-2)
     assert {site["site"] for site in sites} == {str(site.name) for site in day.sites}
@@ -205,7 +205,7 @@ def test_a_sealed_day_ends_though_one_of_four_parties_is_never_started(
     assert [path.read_text() for path in grid.folder.rglob("*.spare")] == ["party-1"] * 3
 
 
-@pytest.mark.skipif(find_engine() is None, reason=f"CometBFT is not installed: {HOW}")
+@pytest.mark.skipif(find_engine() is None, reason=f"CometBFT is not installed: {INSTALL_ADVICE}")
 def test_a_sealed_day_is_recorded_on_cometbft_though_a_validator_is_killed(
     grid: Nodes, tmp_path: Path
 ) -> None:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.command import call, parsed
 from tests.support.forked_command import TIMEOUT_S, ForkedCommand
 from tests.support.small_day import LIGHT, small_day, small_scenario
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import save_scenario
 
@@ -74,7 +74,7 @@ def test_a_killed_day_resumes_from_its_committed_bids(capsys, tmp_path: Path) ->
     assert summary["status"] == "converged"
     assert summary["iterations"] < ITERATIONS_MAX
     day = small_day()
-    optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
+    optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     assert summary["cost"] == pytest.approx(optimum, rel=1e-4)
     assert json.loads((target / "run.json").read_text()) == summary
     assert (target / "ledger.json").is_file()

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.command import call
 from tests.support.sealed_days import small
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import Interrupted, Progress
 from veilgrid.deploy.local.sealed import ProcessSolver
 from veilgrid.grid.lindistflow import Limits
@@ -44,8 +44,8 @@ def test_processes_that_see_their_own_data_alone_plan_the_best_day(
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
     day, messages, seen = SCENARIO.day(), list[str](), list[Progress]()
-    plan = plan_day(day, "sealed", progress=seen.append, drive=ProcessSolver(tell=messages.append))
-    optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
+    plan = plan_day(day, "sealed", progress=seen.append, drive=ProcessSolver(log=messages.append))
+    optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     assert plan.is_as_wanted
     assert plan.cost == pytest.approx(optimum, rel=1e-4)
     assert [step.iteration for step in seen] == [step.iteration for step in plan.outcome.history]
@@ -69,7 +69,7 @@ def test_a_day_that_is_stopped_ends_its_processes(tmp_path: Path) -> None:
         raise Interrupted
 
     plan = plan_day(
-        SCENARIO.day(), "sealed", progress=stop, drive=ProcessSolver(tell=messages.append)
+        SCENARIO.day(), "sealed", progress=stop, drive=ProcessSolver(log=messages.append)
     )
     assert (str(plan.outcome.status), plan.outcome.setpoints) == ("aborted", [])
     assert not any(is_alive(pid) for pid in pids(messages[-1]))

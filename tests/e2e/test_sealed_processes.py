@@ -13,7 +13,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.runtime.supervisor.deployment import Deployment
-from veilgrid.sealed.messages import Collected, DayEnded, Stopped
+from veilgrid.sealed.messages import AbortNotice, AgentOutcome, PartyOutcome
 from veilgrid.sealed.scheme import SITES
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
@@ -23,7 +23,7 @@ VICTIM = NodeId("party-2")
 
 
 DAY = small(2).day()
-ENDS = DayEnded | Stopped | SiteOutcome | Collected | ProgressEvent
+ENDS = PartyOutcome | AbortNotice | SiteOutcome | AgentOutcome | ProgressEvent
 
 
 def deployed(day: Day, factory: str = "", *, parties: int = 3, **options: Any) -> Deployment:
@@ -76,16 +76,16 @@ def test_a_day_resumes_after_a_party_and_the_sites_were_killed_at_once() -> None
 
 def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -> None:
     with deployed(
-        DAY, "tests.support.sealed_liar:build_liar", patience_ns=4_000_000_000
+        DAY, "tests.support.sealed_liar:build_liar", timeout_ns=4_000_000_000
     ) as deployment:
         deployment.start()
         result = site_result(deployment)
-    assert isinstance(result, Stopped)
+    assert isinstance(result, AbortNotice)
     assert (result.culprits, "party-2" in result.reason) == ([], True)
 
 
 def test_four_parties_finish_the_day_when_one_is_killed_midway() -> None:
-    with deployed(DAY, parties=4, patience_ns=4_000_000_000) as deployment:
+    with deployed(DAY, parties=4, timeout_ns=4_000_000_000) as deployment:
         deployment.start()
         assert deployment.wait_until(lambda: have_bids(deployment), 60)
         assert not is_over(deployment)

@@ -9,7 +9,7 @@ from tests.e2e.test_device_link import PROGRAM
 from tests.support.service_days import CLOCK_CHANGE, Programme, Street
 from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_period
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.web.processes import ProcessMonitor
 
 pytestmark = [
     pytest.mark.slow,
@@ -50,7 +50,7 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
     assert (closed.bill.revision, closed.bill.terms.horizon.interval_count) == (1, 23)
     assert len(list(closed.folder.glob("statements/*.html"))) == 1
     for host, page, bills in (("dso", "operator", "periods"), ("third", "member", "statements")):
-        app = application(tmp_path / host, watch=ProcessWatch(tmp_path / host))
+        app = application(tmp_path / host, watch=ProcessMonitor(tmp_path / host))
         api, html = get(app, *(f"{prefix}/{page}?day={CLOCK_CHANGE}" for prefix in ("/api", "")))
         view = api.json()
         assert (html.status_code, view["problems"]) == (200, [])

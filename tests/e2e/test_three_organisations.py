@@ -71,7 +71,7 @@ class Organisations:
         environment["PYTHONPATH"] = os.pathsep.join(
             filter(None, [paths, os.environ.get("PYTHONPATH")])
         )
-        with self.network.inside(name), (self.folder / f"{name}.log").open("ab") as log:
+        with self.network.launch_context(name), (self.folder / f"{name}.log").open("ab") as log:
             self.running[name] = subprocess.Popen(
                 [*COMMAND, "up", str(self.home(name)), "--rehearse", str(days)],
                 stdin=subprocess.DEVNULL,
@@ -218,11 +218,11 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
         crowd.kill(dso, "validator-1")
         crowd.wait(lambda: crowd.log(third).count(begun) == 2)
         reports_before, cut_at = crowd.missed(dso, "coop-party"), time.monotonic()
-        crowd.network.cut(coop)
+        crowd.network.isolate(coop)
         crowd.wait(lambda: crowd.missed(dso, "coop-party") > reports_before)
         named_s = time.monotonic() - cut_at
         print(f"\na lost host is named after {named_s:.1f} s")
-        crowd.network.cut()
+        crowd.network.isolate()
         crowd.wait(lambda: crowd.log(third).count(begun) == 3)
         fill(True)
         crowd.wait(lambda: "No space left" in crowd.log(third))

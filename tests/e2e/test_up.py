@@ -16,25 +16,25 @@ import pytest
 from tests.support.forked_command import ForkedCommand
 from tests.support.sealed_days import small
 from tests.support.small_day import small_day
-from veilgrid.coordination.baselines import central
-from veilgrid.deploy.local.masked import Size, deployed
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.deploy.local.masked import ProcessCounts, running_processes
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import Patience
+from veilgrid.ledger.day.client import Timeouts
 from veilgrid.machine import NodeId
 from veilgrid.masked.messages import DayResult
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
-QUICK = Patience(worker_ns=1_000_000_000, again_ns=500_000_000, view_ns=1_500_000_000)
+QUICK = Timeouts(worker_ns=1_000_000_000, retry_ns=500_000_000, view_ns=1_500_000_000)
 
 
 DAY = os.environ.get("VEILGRID_DAY", "")
 
 
-def killed(day: Day, patience: Patience, site_processes: int) -> DayResult:
+def killed(day: Day, patience: Timeouts, site_processes: int) -> DayResult:
     """Run a day, kill a validator and a worker after its first step, return how it ended."""
-    size = Size(site_processes=site_processes)
-    with deployed(day, size, patience=patience) as running:
+    size = ProcessCounts(site_processes=site_processes)
+    with running_processes(day, size, timeouts=patience) as running:
         assert running.wait_for_step(1, 180)
         for name in ("validator-1", "worker-1"):
             running.deployment.kill(NodeId(name))
@@ -49,7 +49,7 @@ def killed(day: Day, patience: Patience, site_processes: int) -> DayResult:
 def check(day: Day, result: DayResult) -> None:
     assert result.status == "converged"
     assert result.excluded == ()
-    optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
+    optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     assert result.cost == pytest.approx(optimum, rel=2e-4)
     assert sum(amount for _, amount in result.payments) == 0
 
@@ -89,7 +89,7 @@ def test_a_day_of_the_paper_ends_the_same_after_kill_9() -> None:
     day = open_scenario(DAY).day()
     began = time.monotonic()
     # No site is lost here; on a busy machine masks of sixty take longer than sites usually get.
-    result = killed(day, Patience(worker_ns=4_000_000_000, site_ns=240_000_000_000), 3)
+    result = killed(day, Timeouts(worker_ns=4_000_000_000, site_ns=240_000_000_000), 3)
     seconds = time.monotonic() - began
     print(f"{DAY}: cost {result.cost:.2f}, {result.iterations} iterations, {seconds:.1f} s")
     print(f"replaced: {', '.join(result.dropped_workers)}")

@@ -48,7 +48,9 @@ def test_an_external_forecast_is_used_with_its_own_past_errors(tmp_path) -> None
     (tmp_path / "weather").mkdir()
     (tables["available_kw"][["pv-1"]] + 0.1).to_csv(tmp_path / "weather" / "available_kw.csv")
     folder = write_community(tmp_path / "in", tables)
-    series = forecast_day(folder, "2024-05-04", forecasts=tmp_path / "weather").outlook.series
+    series = forecast_day(
+        folder, "2024-05-04", forecasts=tmp_path / "weather"
+    ).scenario_forecast.series
     forecast = series["available_mw", "pv-1"]
     np.testing.assert_allclose(1e3 * forecast.mean, tables["available_kw"]["pv-1"][72:108] + 0.1)
     np.testing.assert_allclose(1e3 * forecast.errors, -0.1)
@@ -88,7 +90,7 @@ def test_a_daily_window_is_split_and_a_device_left_out_is_named(tmp_path, hours,
         car | {"device": "guest", "window_start": "30", "window_end": "40"},
     )
     result = forecast_day(write_community(tmp_path / "in", tables), "2024-05-04", hours=hours)
-    scenario = Scenario.from_files(result.outlook.scenario.files())
+    scenario = Scenario.from_files(result.scenario_forecast.scenario.files())
     assert [window[:2] for window in scenario.devices[-1].windows(scenario.horizon)] == expected
     warnings = "\n".join(map(str, result.warnings))
     assert "device car: the horizon cuts its daily window" in warnings

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from tests.support.strategies import networks
 from tests.support.sweep_size import sweep_size
-from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
-from veilgrid.grid.lindistflow import flows
+from veilgrid.grid.ac_power_flow import ac_flow, check_ac_limits
+from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.grid.network import Network
 
 
@@ -158,7 +158,7 @@ def test_small_demands_agree_with_lindistflow(network: Network, seed: int) -> No
         network, branches=tuple(dataclasses.replace(b, charging_pu=0) for b in network.branches)
     )
     exact = ac_flow(network.tree, demand_p, demand_q).magnitude
-    linear = np.sqrt(flows(network.tree, demand_p, demand_q).voltage_squared)
+    linear = np.sqrt(linear_flows(network.tree, demand_p, demand_q).voltage_squared)
     assert np.abs(exact - linear).max() < 1e-8
 
 
@@ -174,7 +174,7 @@ def test_a_collapse_is_an_outcome_that_names_the_interval() -> None:
     demand[2, 1] = 60.0
     state = ac_flow(network.tree, demand, 0.0 * demand)
     assert state.is_converged.tolist() == [True, False, True]
-    check = electrical_check(network, demand, 0.0 * demand)
+    check = check_ac_limits(network, demand, 0.0 * demand)
     assert not check.passed
     assert "interval 1" in check.findings[0].where
     assert check.vm_max_pu == pytest.approx(1.0)
@@ -183,7 +183,7 @@ def test_a_collapse_is_an_outcome_that_names_the_interval() -> None:
 def test_the_check_fails_if_no_interval_converges() -> None:
     network = _feeder()
     demand = np.full((3, 2), 60.0)
-    check = electrical_check(network, demand, demand)
+    check = check_ac_limits(network, demand, demand)
     assert not check.passed
     assert check.loading_max is None
 
@@ -193,15 +193,15 @@ def test_limits_and_ratings_are_checked_without_the_margin() -> None:
     magnitude = ac_flow(_feeder().tree, demand, 0.0 * demand).magnitude
     low, high = float(magnitude.min()), float(magnitude.max())
     exact = _feeder(voltage_min_pu=low, voltage_max_pu=high, voltage_margin_pu=0.01)
-    check = electrical_check(exact, demand, 0.0 * demand)
+    check = check_ac_limits(exact, demand, 0.0 * demand)
     assert check.passed
     assert (check.vm_min_pu, check.vm_max_pu) == (low, high)
     tight = _feeder(voltage_min_pu=low + 1e-5, voltage_max_pu=high - 1e-5)
-    wheres = [finding.where for finding in electrical_check(tight, demand, 0.0 * demand).findings]
+    wheres = [finding.where for finding in check_ac_limits(tight, demand, 0.0 * demand).findings]
     assert wheres == ["bus c, interval 0", "bus c, interval 1"]
     rated = dataclasses.replace(tight.branches[1], rating_mva=0.9)
     network = _feeder(branches=(tight.branches[0], rated))
-    check = electrical_check(network, demand, 0.0 * demand)
+    check = check_ac_limits(network, demand, 0.0 * demand)
     assert [finding.where for finding in check.findings] == ["branch b->c, interval 0"]
     assert check.loading_max == pytest.approx(1.0 / 0.9, rel=0.05)
 
@@ -226,8 +226,8 @@ def test_the_check_separates_a_tiny_violation_from_a_tiny_margin(network, seed, 
     flow = ac_flow(rated(huge).tree, demand_p, demand_q).loading[child].max() * huge
     magnitude = state.magnitude[child].max()
     for factor, is_kept in ((1.0 + 1e-5, True), (1.0 - 1e-5, False)):
-        assert electrical_check(rated(flow * factor), demand_p, demand_q).passed == is_kept
+        assert check_ac_limits(rated(flow * factor), demand_p, demand_q).passed == is_kept
         limited = dataclasses.replace(network, voltage_max_pu=magnitude * factor)
-        findings = electrical_check(limited, demand_p, demand_q).findings
+        findings = check_ac_limits(limited, demand_p, demand_q).findings
         here = f"bus {names[child]}, "
         assert any(finding.where.startswith(here) for finding in findings) != is_kept

@@ -153,7 +153,7 @@ def test_a_battery_below_its_reserve_is_filled_first() -> None:
         energy_initial_mwh=0.05,
         energy_min_mwh=0.2,
     )
-    assert not [*battery.findings(HOURLY), *battery.unmet(HOURLY)]
+    assert not [*battery.validate(HOURLY), *battery.unmet_requirements(HOURLY)]
     floor = battery.block(HOURLY, 1.0).lower[8:]
     np.testing.assert_allclose(floor, [0.149, 0.2, 0.2, 0.2])
     np.testing.assert_allclose(battery.uncontrolled(HOURLY, 1.0)[:4], [0.1, 0.05, 0.0, 0.0])
@@ -170,7 +170,7 @@ def test_a_window_across_midnight_gets_the_advice_to_start_at_noon() -> None:
             window_start=18,
             window_end=stop,
         )
-        (finding,) = car.findings(day)
+        (finding,) = car.validate(day)
         assert "window_start is 6, window_end 19" in finding.advice
 
 
@@ -208,15 +208,15 @@ def test_a_heat_pump_fills_its_store_before_a_peak_that_it_cannot_follow() -> No
     pump = HeatPump(
         name="h", bus=BUS, p_max_mw=0.1, heat_mw=np.array([0, 0, 0.3, 0.5]), energy_max_mwh=0.3
     )
-    assert not list(pump.findings(HOURLY))
+    assert not list(pump.validate(HOURLY))
     power = pump.uncontrolled(HOURLY, 1.0)[:4]
     np.testing.assert_allclose(power, [0.0, 0.2 / 3, 0.1, 0.1], atol=1e-12)
 
 
 def test_a_heat_pump_that_is_too_small_is_found() -> None:
     pump = HeatPump(name="h", bus=BUS, p_max_mw=0.1, heat_mw=np.array([0, 0, 0.3, 0.5]))
-    assert not list(pump.findings(HOURLY))
-    (finding,) = pump.unmet(HOURLY)
+    assert not list(pump.validate(HOURLY))
+    (finding,) = pump.unmet_requirements(HOURLY)
     assert finding.where == "p_max_mw"
     assert "interval 3" in finding.problem
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.strategies import networks
 from tests.support.sweep_size import sweep_size
-from veilgrid.grid.lindistflow import Correction, Limits, charging_injection, flows
+from veilgrid.grid.lindistflow import Limits, LimitTightening, charging_injection, linear_flows
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 
 
@@ -22,7 +22,7 @@ def _demands(network: Network, seed: int, interval_count: int = 3):
 @settings(max_examples=sweep_size(25, 100))
 def test_the_substation_exchanges_the_sum_of_all_demands(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
-    state = flows(network.tree, demand_p, demand_q)
+    state = linear_flows(network.tree, demand_p, demand_q)
     root = network.tree.root
     np.testing.assert_allclose(state.active[root], demand_p.sum(axis=0), atol=1e-12)
     charging = charging_injection(network.tree).sum()
@@ -33,7 +33,7 @@ def test_the_substation_exchanges_the_sum_of_all_demands(network: Network, seed:
 @settings(max_examples=sweep_size(25, 100))
 def test_voltages_are_the_drops_along_the_path(network: Network, seed: int) -> None:
     demand_p, demand_q = _demands(network, seed)
-    state, tree = flows(network.tree, demand_p, demand_q), network.tree
+    state, tree = linear_flows(network.tree, demand_p, demand_q), network.tree
 
     def fed(bus: int) -> list[int]:
         below = [child for child in range(len(tree)) if tree.parent[child] == bus]
@@ -60,7 +60,11 @@ def test_each_bus_keeps_its_own_limits_per_unit_of_nominal(network: Network, see
     branches = tuple(replace(b, ratio=float(rng.uniform(0.95, 1.05))) for b in network.branches)
     network = replace(network, buses=buses, branches=branches)
     demand_p, demand_q = _demands(network, seed)
-    state, tree, limits = flows(network.tree, demand_p, demand_q), network.tree, Limits.of(network)
+    state, tree, limits = (
+        linear_flows(network.tree, demand_p, demand_q),
+        network.tree,
+        Limits.of(network),
+    )
     shown = np.sqrt(state.voltage_squared) * tree.base_pu[:, np.newaxis]
     excess, margin = limits.excess(state), network.voltage_margin_pu
     np.testing.assert_array_equal(limits.by_interval(3).excess(state), excess)
@@ -80,11 +84,11 @@ def test_a_constraint_row_matches_the_excess_computed_from_flows(
 ) -> None:
     demand_p, demand_q = _demands(network, seed)
     rng = np.random.default_rng(seed)
-    change = Correction(*(rng.uniform(0.0, 0.02, demand_p.shape) for _ in range(3)))
+    change = LimitTightening(*(rng.uniform(0.0, 0.02, demand_p.shape) for _ in range(3)))
     limits = replace(
         Limits.of(network), correction=data.draw(st.sampled_from([None, change]), label="corrected")
     )
-    state = flows(network.tree, demand_p, demand_q)
+    state = linear_flows(network.tree, demand_p, demand_q)
     excess = limits.excess(state)
     numbers = np.flatnonzero(np.isfinite(excess).all(axis=1))
     number = int(data.draw(st.sampled_from(numbers.tolist())))
@@ -94,7 +98,9 @@ def test_a_constraint_row_matches_the_excess_computed_from_flows(
     np.testing.assert_allclose(by_row, excess[number], atol=1e-12)
     # A subset of the intervals gives the same result.
     columns = np.array([2, 0])
-    part = limits.excess(flows(network.tree, demand_p[:, columns], demand_q[:, columns]), columns)
+    part = limits.excess(
+        linear_flows(network.tree, demand_p[:, columns], demand_q[:, columns]), columns
+    )
     np.testing.assert_allclose(part, excess[:, columns], atol=1e-12)
     assert limits.describe(number)[1] != network.tree.root
 

@@ -9,8 +9,13 @@ from hypothesis import strategies as st
 
 from tests.support.strategies import networks
 from veilgrid.grid.ac_power_flow import ac_flow
-from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.grid.loss_margins import margin_pu, rating_share, tighten_limits, with_whole_ratings
+from veilgrid.grid.lindistflow import Limits, linear_flows
+from veilgrid.grid.loss_margins import (
+    margin_pu,
+    smallest_rating_fraction,
+    tighten_limits,
+    with_full_ratings,
+)
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 
 seeds = st.integers(0, 2**32 - 1)
@@ -33,7 +38,7 @@ def test_a_plan_that_fails_the_ac_check_violates_the_tightened_limits(
     network = replace(network, voltage_margin_pu=0.0)
     demand_p, demand_q, exact = random_demands(network, seed, scale)
     limits = tighten_limits(network, Limits.of(network), demand_p, demand_q)
-    excess = limits.excess(flows(network.tree, demand_p, demand_q))
+    excess = limits.excess(linear_flows(network.tree, demand_p, demand_q))
     count = len(network.buses)
     others = np.arange(count) != network.tree.root
     low, high = network.voltage_min_pu, network.voltage_max_pu
@@ -57,8 +62,10 @@ def test_limits_only_become_narrower(network: Network, seed: int, scale: float) 
         assert (part >= 0.0).all()
         assert (later >= part).all()
     assert margin_pu(network, first) >= network.voltage_margin_pu - 1e-9
-    assert 0.0 < rating_share(network, Limits.of(network)) == 1.0
-    assert rating_share(network, second) <= rating_share(network, first) <= 1.0
+    assert 0.0 < smallest_rating_fraction(network, Limits.of(network)) == 1.0
+    assert (
+        smallest_rating_fraction(network, second) <= smallest_rating_fraction(network, first) <= 1.0
+    )
 
 
 @given(network=networks(has_limits=True), seed=seeds)
@@ -71,8 +78,8 @@ def test_a_plan_on_its_limit_by_ac_is_on_the_corrected_limit(network: Network, s
         network, voltage_min_pu=float(exact.magnitude[bus, interval]), voltage_margin_pu=0.0
     )
     limits = tighten_limits(touched, Limits.of(touched), demand_p, demand_q)
-    excess = limits.excess(flows(touched.tree, demand_p, demand_q))
-    linear = flows(touched.tree, demand_p, demand_q).voltage_squared[bus, interval]
+    excess = limits.excess(linear_flows(touched.tree, demand_p, demand_q))
+    linear = linear_flows(touched.tree, demand_p, demand_q).voltage_squared[bus, interval]
     assume(linear > exact.magnitude[bus, interval] ** 2)  # Else LinDistFlow is the stricter one.
     assert 0.0 < excess[bus, interval] <= 1e-5
 
@@ -101,8 +108,8 @@ def test_a_branch_may_carry_its_whole_rating_in_ac_and_no_more(share: float, ang
     carried = float(ac_flow(network.tree, *demand).loading.max())
     rated = replace(network.branches[0], rating_mva=carried / share)
     touched = replace(network, branches=(rated,))
-    limits = tighten_limits(touched, with_whole_ratings(Limits.of(touched)), *demand)
-    excess = float(limits.excess(flows(touched.tree, *demand)).max())
+    limits = tighten_limits(touched, with_full_ratings(Limits.of(touched)), *demand)
+    excess = float(limits.excess(linear_flows(touched.tree, *demand)).max())
     wide = carried / share * (share - 1.0)
     assert excess == pytest.approx(wide, abs=0.005 * abs(wide) + 3e-6)
     assert excess > 0.0 or share < 1.0

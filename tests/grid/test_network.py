@@ -38,20 +38,20 @@ def _network(*pairs: tuple[str, str]) -> Network:
 )
 def test_each_topology_error_is_reported(pairs, problem) -> None:
     network = _network(*pairs)
-    assert any(problem in finding.problem for finding in network.findings())
+    assert any(problem in finding.problem for finding in network.validate())
     with pytest.raises(InvariantError):
         _ = network.tree
 
 
 def test_an_unknown_slack_bus_is_reported() -> None:
     network = dataclasses.replace(_network(("a", "b")), slack_bus=BusId("z"))
-    assert [finding.where for finding in network.findings()] == ["slack_bus"]
+    assert [finding.where for finding in network.validate()] == ["slack_bus"]
 
 
 @given(network=networks())
 def test_every_parent_comes_before_its_children(network: Network) -> None:
     tree = network.tree
-    assert not list(network.findings())
+    assert not list(network.validate())
     position = np.empty(len(tree), dtype=int)
     position[tree.order] = np.arange(len(tree))
     for bus in range(len(tree)):

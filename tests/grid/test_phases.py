@@ -11,7 +11,7 @@ from veilgrid.grid import phase_flow
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.horizon import Horizon
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.scenario.importers.pandapower import ImportChoices, from_pandapower
+from veilgrid.scenario.importers.pandapower import ImportOptions, from_pandapower
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import SeededRandomness
 
@@ -48,10 +48,10 @@ def test_phase_voltages_agree_with_pandapower_on_the_european_feeder() -> None:
 
         net = pandapower.networks.ieee_european_lv_asymmetric("on_peak_566")
         horizon = Horizon(start="2026-05-04T00:00:00+02:00", interval_minutes=60, interval_count=1)
-        scenario = from_pandapower(net, ImportChoices(name="feeder", horizon=horizon))
+        scenario = from_pandapower(net, ImportOptions(name="feeder", horizon=horizon))
         pandapower.runpp_3ph(net, numba=False)
     day = scenario.day()
-    state = phase_flow.planned_phases(day, day.uncontrolled)
+    state = phase_flow.phase_flow_of_plan(day, day.uncontrolled)
     assert state is not None
     expected = net.res_bus_3ph[["vm_a_pu", "vm_b_pu", "vm_c_pu"]].to_numpy()
     assert len(expected) == 907

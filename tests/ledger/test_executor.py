@@ -7,17 +7,17 @@ from typing import Any
 import msgspec
 
 from veilgrid.ledger.pbft.executor import ENGINE, Executor
-from veilgrid.ledger.pbft.export import check_export, exported
+from veilgrid.ledger.pbft.export import check_export, encode_export
 from veilgrid.ledger.pbft.messages import (
     Batch,
     Checkpoint,
     Configuration,
     Member,
-    Notary,
+    SigningContext,
     signed_request,
 )
 from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION
-from veilgrid.ledger.pbft.wal_records import Ordered
+from veilgrid.ledger.pbft.wal_records import BatchOrdered
 from veilgrid.ledger.workload import tally_of
 from veilgrid.machine import NodeId, Persist, Received, Send
 from veilgrid.secret import Secret
@@ -35,8 +35,10 @@ def validator(name: str, records: Sequence[Any] = ()) -> Executor:
 
 def block(text: bytes = b"true") -> Received:
     operations = (text, CHECKPOINT_OPERATION)
-    request = signed_request(Notary(GENESIS.digest()), SIGNERS["client"], "client", 1, operations)
-    return Received(ENGINE, Ordered(1, Batch((request,))))
+    request = signed_request(
+        SigningContext(GENESIS.digest()), SIGNERS["client"], "client", 1, operations
+    )
+    return Received(ENGINE, BatchOrdered(1, Batch((request,))))
 
 
 def vote(name: str, text: bytes = b"true") -> Received:
@@ -60,7 +62,9 @@ def test_votes_that_differ_or_are_forged_certify_nothing() -> None:
     assert executor.lineage is None
     executor.handle(vote("d"))
     assert (
-        check_export(exported(GENESIS, executor.lineage, executor.service.records), "").problems
+        check_export(
+            encode_export(GENESIS, executor.lineage, executor.service.records), ""
+        ).problems
         == ()
     )
 

@@ -13,42 +13,42 @@ from hypothesis import strategies as st
 from tests.support.ledger_world import GENESIS, REPLICAS, SIGNERS, cheap_verify
 from veilgrid.ledger.day.application import DayApplication
 from veilgrid.ledger.day.operations import (
-    Absent,
     Admit,
     Announce,
     Approve,
-    Assigned,
+    BeaconFinal,
     Bid,
     CloseBids,
     CloseDay,
-    Counted,
+    CommitBeacon,
     Done,
     Equivocation,
-    Fixed,
-    Late,
     OpenDay,
     Operation,
     ProposeIteration,
     ProposeSettlement,
-    Refused,
+    QuorumReached,
+    Rejected,
+    ReportAbsent,
+    ReportLate,
     RevealBeacon,
-    SealBeacon,
-    Settled,
     Solve,
     Verdict,
+    VoteCounted,
+    WorkersAssigned,
+    beacon_commitment_of,
     decode_result,
-    seal_of,
-    subject_of,
+    proposal_digest_of,
 )
 from veilgrid.ledger.day.state import SCORE_MAX, LedgerState, Roles
-from veilgrid.ledger.pbft.messages import Accusation, Notary, encode
+from veilgrid.ledger.pbft.messages import Accusation, SigningContext, encode
 from veilgrid.ledger.pbft.service import Context
 
 DAY = "2026-06-01"
 VALIDATORS = tuple(map(str, REPLICAS))
 WORKERS = ("w0", "w1", "w2", "w3")
 SITES = ("s0", "s1", "s2")
-NOTARY = Notary(GENESIS.digest(), cheap_verify)
+NOTARY = SigningContext(GENESIS.digest(), cheap_verify)
 KEYS = {name: SIGNERS[name].verify_key for name in REPLICAS}
 APPLICATION = DayApplication(Roles("operator", VALIDATORS, WORKERS), NOTARY, KEYS)
 
@@ -85,7 +85,7 @@ class Ledger:
             result,
         )
         decoded = decode_result(result)
-        if isinstance(decoded, Refused):
+        if isinstance(decoded, Rejected):
             assert self.application.encode(following) == before, "a refusal changes nothing"
         self.state, self.position = following, self.position + 1
         return decoded
@@ -109,34 +109,37 @@ class Ledger:
         self.opened()
         values = {validator: digest("value" + validator) for validator in VALIDATORS[:3]}
         for validator, value in values.items():
-            assert self.do(validator, SealBeacon(DAY, seal_of(value, validator, DAY))) == Done()
+            assert (
+                self.do(validator, CommitBeacon(DAY, beacon_commitment_of(value, validator, DAY)))
+                == Done()
+            )
         assert self.do("operator", CloseBids(DAY)) == Done()
         for validator, value in values.items():
             result = self.do(validator, RevealBeacon(DAY, value))
-        assert isinstance(result, Fixed)
+        assert isinstance(result, BeaconFinal)
         return self
 
     def announced(self, iteration: int = 1) -> "Ledger":
-        for site in self.day.present:
+        for site in self.day.active_sites:
             result = self.do(site, Announce(DAY, iteration, digest(f"{site} {iteration}")))
-            assert isinstance(result, Assigned), result
+            assert isinstance(result, WorkersAssigned), result
         return self
 
     def solved(self, iteration: int = 1) -> "Ledger":
-        for site in self.day.present:
+        for site in self.day.active_sites:
             for worker in self.day.tasks[site].workers:
                 problem, solution = digest(f"{site} {iteration}"), digest(f"x {site} {worker}")
                 operation = Solve(DAY, iteration, site, problem, solution)
                 assert self.do(worker, operation) == Done()
                 verdict = Verdict(DAY, iteration, site, worker, solution, True, 20)
-                assert isinstance(self.all_vote(verdict), Settled)
+                assert isinstance(self.all_vote(verdict), QuorumReached)
         return self
 
     def iterated(self, *, is_last: bool, iteration: int = 1) -> "Ledger":
         proposal = ProposeIteration(DAY, iteration, digest("average"), 10, 20, is_last)
         assert self.do("operator", proposal) == Done()
-        result = self.all_vote(Approve(DAY, subject_of(proposal), True))
-        assert result == Settled("iteration", subject_of(proposal).hex(), True)
+        result = self.all_vote(Approve(DAY, proposal_digest_of(proposal), True))
+        assert result == QuorumReached("iteration", proposal_digest_of(proposal).hex(), True)
         return self
 
 
@@ -153,16 +156,16 @@ def test_a_day_from_opening_to_closing(redundancy: int) -> None:
         ledger.iterated(is_last=iteration == 2, iteration=iteration)
     settlement = ProposeSettlement(DAY, PAYMENTS)
     assert ledger.do("operator", settlement) == Done()
-    assert ledger.all_vote(Approve(DAY, subject_of(settlement), True)).what == "settlement"
+    assert ledger.all_vote(Approve(DAY, proposal_digest_of(settlement), True)).what == "settlement"
     assert ledger.do("operator", CloseDay(DAY)) == Done()
     assert ledger.state.days == {}
-    assert ledger.state.closed == {DAY: subject_of(settlement)}
-    assert isinstance(ledger.do("operator", OpenDay(DAY, SITES)), Refused)
+    assert ledger.state.closed == {DAY: proposal_digest_of(settlement)}
+    assert isinstance(ledger.do("operator", OpenDay(DAY, SITES)), Rejected)
 
 
 def refusal(ledger: Ledger, client: str, operation: Operation) -> str:
     result = ledger.do(client, operation)
-    assert isinstance(result, Refused), result
+    assert isinstance(result, Rejected), result
     return result.reason
 
 
@@ -181,7 +184,7 @@ def test_a_site_without_a_bid_is_excluded() -> None:
     ledger.do("operator", OpenDay(DAY, SITES))
     ledger.do("s0", Bid(DAY, digest("s0")))
     ledger.do("operator", CloseBids(DAY))
-    assert ledger.day.present == ("s0",)
+    assert ledger.day.active_sites == ("s0",)
 
 
 @pytest.mark.parametrize(
@@ -216,17 +219,19 @@ def test_values_are_revealed_only_after_a_quorum_has_sealed() -> None:
     ledger = Ledger().opened()
     values = {validator: digest(validator) for validator in VALIDATORS}
     for validator in VALIDATORS[:2]:
-        ledger.do(validator, SealBeacon(DAY, seal_of(values[validator], validator, DAY)))
+        ledger.do(
+            validator, CommitBeacon(DAY, beacon_commitment_of(values[validator], validator, DAY))
+        )
     ledger.do("operator", CloseBids(DAY))
     assert refusal(ledger, VALIDATORS[0], RevealBeacon(DAY, values[VALIDATORS[0]]))
     third = VALIDATORS[2]
-    ledger.do(third, SealBeacon(DAY, seal_of(values[third], third, DAY)))
+    ledger.do(third, CommitBeacon(DAY, beacon_commitment_of(values[third], third, DAY)))
     assert "not what was sealed" in refusal(
         ledger, VALIDATORS[0], RevealBeacon(DAY, digest("other"))
     )
     assert ledger.do(VALIDATORS[0], RevealBeacon(DAY, values[VALIDATORS[0]])) == Done()
     fourth = VALIDATORS[3]
-    late = SealBeacon(DAY, seal_of(values[fourth], fourth, DAY))
+    late = CommitBeacon(DAY, beacon_commitment_of(values[fourth], fourth, DAY))
     assert "before any value" in refusal(ledger, fourth, late)
 
 
@@ -235,13 +240,13 @@ def test_a_withheld_value_is_given_up_and_its_owner_named() -> None:
     ledger = Ledger().opened()
     values = {validator: digest(validator) for validator in VALIDATORS[:3]}
     for validator, value in values.items():
-        ledger.do(validator, SealBeacon(DAY, seal_of(value, validator, DAY)))
+        ledger.do(validator, CommitBeacon(DAY, beacon_commitment_of(value, validator, DAY)))
     ledger.do("operator", CloseBids(DAY))
     for validator in VALIDATORS[:2]:
         ledger.do(validator, RevealBeacon(DAY, values[validator]))
-    missing = Absent(DAY, VALIDATORS[2])
-    assert isinstance(ledger.all_vote(missing, VALIDATORS[:2]), Counted)
-    assert isinstance(ledger.do(VALIDATORS[3], missing), Fixed)
+    missing = ReportAbsent(DAY, VALIDATORS[2])
+    assert isinstance(ledger.all_vote(missing, VALIDATORS[:2]), VoteCounted)
+    assert isinstance(ledger.do(VALIDATORS[3], missing), BeaconFinal)
     assert ledger.day.missing == (VALIDATORS[2],)
 
 
@@ -295,8 +300,8 @@ def test_a_refused_solution_never_counts_and_its_worker_is_replaced() -> None:
     assert refusal(ledger, worker, Solve(DAY, 1, site, problem, digest("second thought")))
     verdict = Verdict(DAY, 1, site, worker, solution, False)
     assert refusal(ledger, "w3", verdict), "workers do not judge"
-    assert isinstance(ledger.all_vote(verdict, VALIDATORS[:2]), Counted)
-    assert isinstance(ledger.do(VALIDATORS[0], verdict), Counted), "one vote each"
+    assert isinstance(ledger.all_vote(verdict, VALIDATORS[:2]), VoteCounted)
+    assert isinstance(ledger.do(VALIDATORS[0], verdict), VoteCounted), "one vote each"
     result = ledger.do(VALIDATORS[3], verdict)
     assert result.what == "wrong"
     assert worker not in result.workers
@@ -315,17 +320,17 @@ def test_one_lying_validator_decides_nothing(liar: int) -> None:
     solution = digest("x")
     ledger.do(worker, Solve(DAY, 1, "s0", digest("s0 1"), solution))
     lie = Verdict(DAY, 1, "s0", worker, solution, False)
-    assert isinstance(ledger.do(VALIDATORS[liar], lie), Counted)
+    assert isinstance(ledger.do(VALIDATORS[liar], lie), VoteCounted)
     honest = [validator for n, validator in enumerate(VALIDATORS) if n != liar]
     result = ledger.all_vote(msgspec.structs.replace(lie, is_accepted=True), honest)
-    assert result == Settled("solution", worker, True)
+    assert result == QuorumReached("solution", worker, True)
 
 
 def test_a_late_worker_is_replaced_and_loses_reputation() -> None:
     ledger = Ledger().with_beacon().announced()
     (worker,) = ledger.day.tasks["s1"].workers
     score = ledger.state.performance[worker].score
-    result = ledger.all_vote(Late(DAY, 1, "s1", worker))
+    result = ledger.all_vote(ReportLate(DAY, 1, "s1", worker))
     assert result.what == "late"
     assert worker not in result.workers
     assert ledger.state.performance[worker].score == score // 2
@@ -349,7 +354,7 @@ def test_when_all_were_late_one_of_them_is_drawn_again() -> None:
     for _ in range(2 * len(WORKERS)):
         task = ledger.day.tasks["s0"]
         assigned += task.workers
-        ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
+        ledger.all_vote(ReportLate(DAY, 1, "s0", task.workers[0], task.attempt))
     assert set(assigned[: len(WORKERS)]) == set(WORKERS)
     assert assigned[len(WORKERS)] in set(WORKERS) - {assigned[len(WORKERS) - 1]}
 
@@ -359,7 +364,7 @@ def test_workers_that_are_late_for_ever_leave_the_site_without_one() -> None:
     ledger = Ledger().with_beacon().announced()
     for _ in range(4 * len(WORKERS)):
         task = ledger.day.tasks["s0"]
-        result = ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
+        result = ledger.all_vote(ReportLate(DAY, 1, "s0", task.workers[0], task.attempt))
     assert result.workers == ()
 
 
@@ -370,7 +375,7 @@ def test_a_late_worker_is_drawn_again_when_the_other_was_wrong() -> None:
     while len(late) < len(WORKERS) - 1:
         task = ledger.day.tasks["s0"]
         late += task.workers
-        ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
+        ledger.all_vote(ReportLate(DAY, 1, "s0", task.workers[0], task.attempt))
     (culprit,) = ledger.day.tasks["s0"].workers
     ledger.do(culprit, Solve(DAY, 1, "s0", digest("s0 1"), digest("x")))
     result = ledger.all_vote(Verdict(DAY, 1, "s0", culprit, digest("x"), False))
@@ -387,7 +392,7 @@ def test_ballots_on_a_withdrawn_solution_do_not_count_for_the_next_one() -> None
         ledger.do(validator, Verdict(DAY, 1, "s0", worker, digest("x"), True))
     while worker not in ledger.day.tasks["s0"].workers or ledger.day.tasks["s0"].solutions:
         task = ledger.day.tasks["s0"]
-        ledger.all_vote(Late(DAY, 1, "s0", task.workers[0], task.attempt))
+        ledger.all_vote(ReportLate(DAY, 1, "s0", task.workers[0], task.attempt))
     ledger.do(worker, Solve(DAY, 1, "s0", digest("s0 1"), digest("y")))
     ledger.do(VALIDATORS[3], Verdict(DAY, 1, "s0", worker, digest("y"), True))
     assert ledger.day.tasks["s0"].accepted == ()
@@ -397,29 +402,35 @@ def test_ballots_on_a_proposal_that_is_repeated_stand() -> None:
     """Validators vote once per proposal, so a restarted operator must not reset the votes."""
     ledger = Ledger().with_beacon().announced().solved()
     proposal = ProposeIteration(DAY, 1, digest("step"), 0, 0, False)
-    approve = Approve(DAY, subject_of(proposal), True)
+    approve = Approve(DAY, proposal_digest_of(proposal), True)
     ledger.do("operator", proposal)
     for validator in VALIDATORS[:2]:
         ledger.do(validator, approve)
     assert ledger.do("operator", proposal) == Done()
-    assert ledger.do(VALIDATORS[2], approve) == Settled("iteration", approve.subject.hex(), True)
+    assert ledger.do(VALIDATORS[2], approve) == QuorumReached(
+        "iteration", approve.proposal_digest.hex(), True
+    )
 
 
 def test_a_ballot_on_an_earlier_draw_is_refused() -> None:
     """Otherwise a ballot in flight would shorten the timeout of the next worker."""
     ledger = Ledger().with_beacon().announced()
     task = ledger.day.tasks["s0"]
-    assert refusal(ledger, VALIDATORS[0], Late(DAY, 1, "s0", task.workers[0], task.attempt + 1))
-    assert refusal(ledger, VALIDATORS[0], Late(DAY, 1, "s0", task.workers[0], task.attempt - 1))
+    assert refusal(
+        ledger, VALIDATORS[0], ReportLate(DAY, 1, "s0", task.workers[0], task.attempt + 1)
+    )
+    assert refusal(
+        ledger, VALIDATORS[0], ReportLate(DAY, 1, "s0", task.workers[0], task.attempt - 1)
+    )
 
 
 def test_an_absent_site_is_excluded_and_what_was_under_way_begins_again() -> None:
     ledger = Ledger().with_beacon().announced().solved()
     proposal = ProposeIteration(DAY, 1, digest("with s2"), 0, 0, False)
     ledger.do("operator", proposal)
-    assert ledger.all_vote(Absent(DAY, "s2")) == Settled("site", "s2", False)
-    assert ledger.day.present == ("s0", "s1")
-    assert refusal(ledger, VALIDATORS[0], Approve(DAY, subject_of(proposal), True))
+    assert ledger.all_vote(ReportAbsent(DAY, "s2")) == QuorumReached("site", "s2", False)
+    assert ledger.day.active_sites == ("s0", "s1")
+    assert refusal(ledger, VALIDATORS[0], Approve(DAY, proposal_digest_of(proposal), True))
     assert refusal(ledger, "s2", Announce(DAY, 1, digest("back")))
     ledger.iterated(is_last=True)
     assert refusal(ledger, "operator", ProposeSettlement(DAY, (("s0", 1), ("s1", 0))))
@@ -458,13 +469,15 @@ def test_a_validator_is_convicted_by_its_own_signatures_only() -> None:
     culprit = VALIDATORS[1]
     assert refusal(ledger, "s0", Equivocation(accusation(culprit, VALIDATORS[0])))
     assert refusal(ledger, "s0", Equivocation(accusation(culprit, culprit, same=True)))
-    assert ledger.do("s0", Equivocation(accusation(culprit, culprit))) == Settled(
+    assert ledger.do("s0", Equivocation(accusation(culprit, culprit))) == QuorumReached(
         "evidence", culprit, True
     )
     (worker,) = ledger.day.tasks["s0"].workers
-    assert refusal(ledger, culprit, Late(DAY, 1, "s0", worker))
+    assert refusal(ledger, culprit, ReportLate(DAY, 1, "s0", worker))
     assert (
-        ledger.all_vote(Late(DAY, 1, "s0", worker), [v for v in VALIDATORS if v != culprit]).what
+        ledger.all_vote(
+            ReportLate(DAY, 1, "s0", worker), [v for v in VALIDATORS if v != culprit]
+        ).what
         == "late"
     )
 
@@ -481,18 +494,18 @@ OPERATIONS: list[Operation] = [
     OpenDay(DAY, SITES),
     Bid(DAY, digest("b")),
     CloseBids(DAY),
-    SealBeacon(DAY, digest("s")),
+    CommitBeacon(DAY, digest("s")),
     RevealBeacon(DAY, digest("r")),
     Announce(DAY, 1, digest("p")),
     Solve(DAY, 1, "s0", digest("s0 1"), digest("x")),
     Verdict(DAY, 1, "s0", "w0", digest("x"), True, 5),
     Verdict(DAY, 1, "s0", "w0", digest("x"), False, -5),
-    Late(DAY, 1, "s0", "w1"),
-    Absent(DAY, "s1"),
-    Absent(DAY, VALIDATORS[0]),
+    ReportLate(DAY, 1, "s0", "w1"),
+    ReportAbsent(DAY, "s1"),
+    ReportAbsent(DAY, VALIDATORS[0]),
     ProposeIteration(DAY, 1, digest("a"), 1, 1, True),
     ProposeSettlement(DAY, PAYMENTS),
-    Approve(DAY, subject_of(ProposeSettlement(DAY, PAYMENTS)), True),
+    Approve(DAY, proposal_digest_of(ProposeSettlement(DAY, PAYMENTS)), True),
     Equivocation(accusation(VALIDATORS[0], VALIDATORS[0])),
     CloseDay(DAY),
 ]
@@ -510,7 +523,7 @@ def test_any_order_of_operations_by_anybody_keeps_the_invariants(seed: int) -> N
             assert set(day.bids) <= set(day.sites)
             for task in day.tasks.values():
                 assert set(task.accepted) <= set(task.solutions)
-                assert not set(task.workers) & set(task.dropped)
+                assert not set(task.workers) & set(task.replaced_workers)
             if day.settlement is not None:
                 assert sum(amount for _, amount in day.settlement.payments) == 0
         assert APPLICATION.decode(APPLICATION.encode(ledger.state)) == ledger.state
@@ -531,14 +544,19 @@ class AttestedLedger(Ledger):
         assert self.do("operator", OpenDay(DAY, SITES, 1)) == Done()
         for participant in (*SITES, *WORKERS):
             if participant not in without:
-                assert self.all_vote(admit(participant)) == Settled("admission", participant, True)
+                assert self.all_vote(admit(participant)) == QuorumReached(
+                    "admission", participant, True
+                )
 
     def bidding_done(self) -> "AttestedLedger":
-        for site in self.day.present:
+        for site in self.day.active_sites:
             self.do(site, Bid(DAY, digest(site)))
         values = {validator: digest("value" + validator) for validator in VALIDATORS[:3]}
         for validator, value in values.items():
-            assert self.do(validator, SealBeacon(DAY, seal_of(value, validator, DAY))) == Done()
+            assert (
+                self.do(validator, CommitBeacon(DAY, beacon_commitment_of(value, validator, DAY)))
+                == Done()
+            )
         assert self.do("operator", CloseBids(DAY)) == Done()
         for validator, value in values.items():
             self.do(validator, RevealBeacon(DAY, value))
@@ -548,13 +566,13 @@ class AttestedLedger(Ledger):
 def test_a_site_bids_only_with_evidence_that_a_quorum_accepts() -> None:
     """f Byzantine validators can neither admit nor exclude a participant."""
     ledger = AttestedLedger(without=("s0",))
-    refusal = Refused("no accepted evidence of attestation")
+    refusal = Rejected("no accepted evidence of attestation")
     assert ledger.do("s0", Bid(DAY, digest("s0"))) == refusal
     for count, validator in enumerate(VALIDATORS[:2], 1):
-        assert ledger.do(validator, admit("s0")) == Counted(count, 3)
+        assert ledger.do(validator, admit("s0")) == VoteCounted(count, 3)
         assert ledger.do("s0", Bid(DAY, digest("s0"))) == refusal
-    assert ledger.do(VALIDATORS[0], admit("s0")) == Refused("said before")
-    assert ledger.do(VALIDATORS[2], admit("s0")) == Settled("admission", "s0", True)
+    assert ledger.do(VALIDATORS[0], admit("s0")) == Rejected("said before")
+    assert ledger.do(VALIDATORS[2], admit("s0")) == QuorumReached("admission", "s0", True)
     assert ledger.do("s0", Bid(DAY, digest("s0"))) == Done()
 
 
@@ -562,13 +580,13 @@ def test_refused_evidence_excludes_a_site_with_its_reason() -> None:
     """The ledger records each rejected participant and the reason."""
     ledger = AttestedLedger(without=("s1",))
     refusal = admit("s1", is_accepted=False, reason="bound to another nonce")
-    assert ledger.all_vote(refusal) == Settled("admission", "s1", False)
+    assert ledger.all_vote(refusal) == QuorumReached("admission", "s1", False)
     assert ledger.day.excluded == {"s1": "evidence refused"}
     assert ledger.day.admissions["s1"].reason == "bound to another nonce"
     ledger.bidding_done()
-    assert ledger.day.present == ("s0", "s2")
+    assert ledger.day.active_sites == ("s0", "s2")
     assert ledger.day.excluded["s1"] == "evidence refused"
-    assert ledger.do(VALIDATORS[3], admit("s1")) == Refused("nobody whose evidence is asked for")
+    assert ledger.do(VALIDATORS[3], admit("s1")) == Rejected("nobody whose evidence is asked for")
 
 
 def test_evidence_that_is_revoked_excludes_a_site_in_the_middle_of_a_day() -> None:
@@ -576,10 +594,10 @@ def test_evidence_that_is_revoked_excludes_a_site_in_the_middle_of_a_day() -> No
     ledger = AttestedLedger().bidding_done()
     assert isinstance(ledger.announced(), Ledger)
     revoked = admit("s2", is_accepted=False, reason="measurement is revoked")
-    assert ledger.all_vote(revoked) == Settled("admission", "s2", False)
-    assert ledger.day.present == ("s0", "s1")
+    assert ledger.all_vote(revoked) == QuorumReached("admission", "s2", False)
+    assert ledger.day.active_sites == ("s0", "s1")
     assert "s2" not in ledger.day.tasks
-    assert ledger.do(VALIDATORS[0], admit("s2")) == Refused("nobody whose evidence is asked for")
+    assert ledger.do(VALIDATORS[0], admit("s2")) == Rejected("nobody whose evidence is asked for")
 
 
 def test_workers_without_accepted_evidence_are_not_drawn() -> None:
@@ -595,19 +613,19 @@ def test_a_validator_whose_evidence_a_quorum_refuses_votes_no_more() -> None:
     ledger = AttestedLedger()
     refusal = admit(VALIDATORS[3], is_accepted=False, reason="forged")
     for count, validator in enumerate(VALIDATORS[:2], 1):
-        assert ledger.do(validator, refusal) == Counted(count, 3)
-    assert ledger.do(VALIDATORS[3], admit(VALIDATORS[0])) == Counted(1, 3)
-    assert ledger.do(VALIDATORS[2], refusal) == Settled("admission", VALIDATORS[3], False)
+        assert ledger.do(validator, refusal) == VoteCounted(count, 3)
+    assert ledger.do(VALIDATORS[3], admit(VALIDATORS[0])) == VoteCounted(1, 3)
+    assert ledger.do(VALIDATORS[2], refusal) == QuorumReached("admission", VALIDATORS[3], False)
     result = ledger.do(VALIDATORS[3], admit(VALIDATORS[1]))
-    assert result == Refused("not a validator of an open day")
-    assert ledger.state.convicted == {VALIDATORS[3]: "evidence refused"}
+    assert result == Rejected("not a validator of an open day")
+    assert ledger.state.disqualified == {VALIDATORS[3]: "evidence refused"}
 
 
 def test_a_validator_that_has_refused_does_not_accept_on_the_same_day() -> None:
     """Otherwise a participant could be admitted by waiting until its evidence passes."""
     ledger = AttestedLedger(without=("s0",))
     ledger.do(VALIDATORS[0], admit("s0", is_accepted=False, reason="debug mode"))
-    assert ledger.do(VALIDATORS[0], admit("s0")) == Refused("said before")
+    assert ledger.do(VALIDATORS[0], admit("s0")) == Rejected("said before")
 
 
 @pytest.mark.parametrize(
@@ -624,10 +642,10 @@ def test_a_validator_that_has_refused_does_not_accept_on_the_same_day() -> None:
 )
 def test_admissions_that_break_a_rule_are_refused(who: str, operation: Admit) -> None:
     """Each rule guards against a manipulation of the vote count."""
-    assert isinstance(AttestedLedger(without=("s0",)).do(who, operation), Refused)
+    assert isinstance(AttestedLedger(without=("s0",)).do(who, operation), Rejected)
 
 
 def test_a_ledger_that_asks_for_no_evidence_counts_none() -> None:
     """Meaningless ballots would fill the state."""
     ledger = Ledger().opened()
-    assert ledger.do(VALIDATORS[0], admit("s0")) == Refused("this ledger asks for no evidence")
+    assert ledger.do(VALIDATORS[0], admit("s0")) == Rejected("this ledger asks for no evidence")

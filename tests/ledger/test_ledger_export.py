@@ -16,14 +16,14 @@ from veilgrid.ledger.pbft.export import (
     Archive,
     check_export,
     consistency_proof,
-    exported,
+    encode_export,
     inclusion_proof,
 )
 from veilgrid.ledger.pbft.messages import MESSAGES, Configuration, Member
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Record
 from veilgrid.machine import NodeId
-from veilgrid.runtime.simulator import CALM, World
+from veilgrid.runtime.simulator import NO_FAULTS, World
 
 C0 = NodeId("c0")
 SIGNERS = {name: real_signer(name) for name in [*REPLICAS, C0]}
@@ -43,7 +43,7 @@ def archive() -> Archive:
         for node in REPLICAS
     }
     builds[C0] = lambda r: Client(C0, GENESIS, SIGNERS[C0], r, first_operations=first)
-    world = World(builds, 1, CALM, messages=MESSAGES)
+    world = World(builds, 1, NO_FAULTS, messages=MESSAGES)
 
     def collected(world: World) -> Archive:
         archive = Archive(GENESIS)
@@ -90,7 +90,7 @@ def test_an_export_is_accepted_with_its_proofs(archive: Archive, tmp_path: Path)
 def test_a_bare_export_still_anchors_proofs(archive: Archive, tmp_path: Path) -> None:
     """An outsider may be shown one record without all the others."""
     assert archive.lineage is not None
-    bare = exported(GENESIS, archive.lineage, None)
+    bare = encode_export(GENESIS, archive.lineage, None)
     code, report = verify(tmp_path, bare, inside=inclusion_proof(archive.records, 0))
     assert (code, report["accepted"]) == (0, True)
 
@@ -124,7 +124,7 @@ def test_another_ledger_or_too_few_signatures_are_not_accepted(
     code, report = verify(tmp_path, export, "--ledger", "00" * 32)
     assert code == 1
     assert "another ledger" in report["problems"][0]
-    few = msgspec.structs.replace(lineage.stable, vouches=lineage.stable.vouches[:2])
+    few = msgspec.structs.replace(lineage.stable, signatures=lineage.stable.signatures[:2])
     swapped = msgspec.structs.replace(GENESIS, replicas=GENESIS.replicas[::-1])
     forged = msgspec.structs.replace(
         lineage.stable,
@@ -132,7 +132,7 @@ def test_another_ledger_or_too_few_signatures_are_not_accepted(
     )
     for genesis, stable in ((GENESIS, few), (GENESIS, forged), (swapped, lineage.stable)):
         other = msgspec.structs.replace(lineage, stable=stable)
-        assert verify(tmp_path, exported(genesis, other, None))[0] == 1
+        assert verify(tmp_path, encode_export(genesis, other, None))[0] == 1
 
 
 def test_a_proof_of_something_else_is_not_accepted(archive: Archive, tmp_path: Path) -> None:

@@ -28,40 +28,40 @@ from tests.support.ledger_world import (
 )
 from veilgrid.ledger.pbft.client import Client, Submit
 from veilgrid.ledger.pbft.messages import (
+    EMPTY_BATCH_DIGEST,
     MESSAGES,
-    NOTHING_DIGEST,
     OPERATION_COUNT_MAX,
     Accusation,
-    Anchored,
     Batch,
+    BatchExecuted,
     Checkpoint,
+    CheckpointCertified,
     Commit,
     Configuration,
-    Confirmed,
     Executed,
     FetchState,
     Lineage,
     Member,
     NewView,
     Prepare,
-    Prepared,
+    PreparedCertificate,
     PrePrepare,
+    ReplicaSignature,
     Reply,
     Request,
     StatePart,
     Status,
     ViewChange,
-    Vouch,
     batch_digest,
-    lineage_end,
     signed_request,
+    verify_lineage,
 )
 from veilgrid.ledger.pbft.replica import Replica
-from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Change, configure_operation
-from veilgrid.ledger.pbft.view_change_rules import selected
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Reconfiguration, configure_operation
+from veilgrid.ledger.pbft.view_change_rules import select_proposals
 from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import START, Decide, NodeId, Persist, Received, Send, TimerFired
-from veilgrid.runtime.simulator import CALM, World, tampered
+from veilgrid.runtime.simulator import NO_FAULTS, World, tampered
 
 R0, R1, R2, R3 = REPLICAS
 C0 = CLIENTS[0]
@@ -133,7 +133,7 @@ def test_requests_beyond_the_bounds_are_ignored() -> None:
     assert give(replica, Request(C0, 1, many, payload), sender=C0) == []
     for number in range(2, 100):
         give(replica, request(number), sender=C0)
-    assert len(replica._pool) <= 16
+    assert len(replica._pending_requests) <= 16
 
 
 def test_two_faces_of_a_primary_convict_it() -> None:
@@ -164,7 +164,7 @@ def test_contradicting_votes_convict_their_signer(kind: type) -> None:
 
 def test_a_replayed_request_is_answered_from_the_table() -> None:
     """A repeated request must get the old result, not a second execution."""
-    world = World(ledger_builds(3), 1, CALM, messages=MESSAGES)
+    world = World(ledger_builds(3), 1, NO_FAULTS, messages=MESSAGES)
     assert world.run(5_000, lambda w: answered(w, 3))
     replica: Any = world.machine(R0)
     before = len(replica.service.records)
@@ -175,13 +175,13 @@ def test_a_replayed_request_is_answered_from_the_table() -> None:
 
 
 def _certificate() -> Any:
-    world = World(ledger_builds(60), 3, CALM, messages=MESSAGES)
+    world = World(ledger_builds(60), 3, NO_FAULTS, messages=MESSAGES)
     world.run(20_000, lambda w: bool(_anchored(w, R0)))
     return _anchored(world, R0)[-1].lineage.stable
 
 
-def _anchored(world: World, node: NodeId) -> list[Anchored]:
-    return [o for o in world.decided(node) if isinstance(o, Anchored)]
+def _anchored(world: World, node: NodeId) -> list[CheckpointCertified]:
+    return [o for o in world.decided(node) if isinstance(o, CheckpointCertified)]
 
 
 CERTIFICATE = _certificate()
@@ -197,7 +197,7 @@ MESSAGE_KINDS = [
     lambda: signed(R1, NewView(1, (), (), b"")),
     lambda: signed(
         R2,
-        Checkpoint(honest(R1).service.summary(honest(R1).service.moment()), R2, b""),
+        Checkpoint(honest(R1).service.summary(honest(R1).service.current_version()), R2, b""),
     ),
     lambda: Lineage((), CERTIFICATE),
 ]
@@ -233,16 +233,17 @@ def test_octets_that_decode_do_not_raise(octets: bytes) -> None:
     honest(R1).handle(Received(R2, message))
 
 
-def prepared(view: int = 0, sequence: int = 1, backups: Any = (R1, R2)) -> Prepared:
+def prepared(view: int = 0, sequence: int = 1, backups: Any = (R1, R2)) -> PreparedCertificate:
     statement = (view, sequence, b"d" * 32)
     primary = SIGNERS[GENESIS.primary(view)]
     vouches = tuple(
-        Vouch(node, NOTARY.sign(SIGNERS[node], "prepare", *statement)) for node in backups
+        ReplicaSignature(node, NOTARY.sign(SIGNERS[node], "prepare", *statement))
+        for node in backups
     )
-    return Prepared(*statement, NOTARY.sign(primary, "pre-prepare", *statement), vouches)
+    return PreparedCertificate(*statement, NOTARY.sign(primary, "pre-prepare", *statement), vouches)
 
 
-def change(*shown: Prepared, stable: Any = None, view: int = 1) -> ViewChange:
+def change(*shown: PreparedCertificate, stable: Any = None, view: int = 1) -> ViewChange:
     return signed(R3, ViewChange(view, stable, shown, R3, b""))
 
 
@@ -251,16 +252,16 @@ def test_the_certificates_of_a_view_change_must_be_genuine() -> None:
     rules = honest(R1).rules
     edit = msgspec.structs.replace
     good, far = prepared(), FAST.window_length + 1
-    assert rules.holds(change(good, prepared(sequence=2), stable=None))
-    assert rules.holds(change(stable=CERTIFICATE))
-    few = edit(CERTIFICATE, vouches=CERTIFICATE.vouches[:2])
-    summary = edit(CERTIFICATE.summary, head=bytes(32))
+    assert rules.verify_view_change(change(good, prepared(sequence=2), stable=None))
+    assert rules.verify_view_change(change(stable=CERTIFICATE))
+    few = edit(CERTIFICATE, signatures=CERTIFICATE.signatures[:2])
+    summary = edit(CERTIFICATE.summary, batch_chain_digest=bytes(32))
     wrong = [
         change(edit(good, digest=bytes(32))),
-        change(edit(good, vouches=good.vouches[:1])),
-        change(edit(good, vouches=good.vouches[:1] * 2)),
+        change(edit(good, signatures=good.signatures[:1])),
+        change(edit(good, signatures=good.signatures[:1] * 2)),
         change(prepared(backups=(R0, R1))),
-        change(edit(good, proposal=good.vouches[0].signature)),
+        change(edit(good, primary_signature=good.signatures[0].signature)),
         change(prepared(view=1)),
         change(prepared(sequence=0)),
         change(prepared(sequence=far)),
@@ -274,7 +275,7 @@ def test_the_certificates_of_a_view_change_must_be_genuine() -> None:
         edit(change(good), prepared=()),
         edit(change(good), replica=R2),
     ]
-    assert [rules.holds(bad) for bad in wrong] == [False] * len(wrong)
+    assert [rules.verify_view_change(bad) for bad in wrong] == [False] * len(wrong)
 
 
 def test_the_certificate_of_the_highest_view_wins_and_gaps_are_filled() -> None:
@@ -283,9 +284,9 @@ def test_the_certificate_of_the_highest_view_wins_and_gaps_are_filled() -> None:
     high = msgspec.structs.replace(high, digest=b"h" * 32)
     for order in ((low, high), (high, low)):
         changes = [change(order[0], view=2), change(order[1], third, view=2)]
-        _, chosen = selected(changes)
-        assert chosen == [(1, b"h" * 32), (2, NOTHING_DIGEST), (3, third.digest)]
-    stable, chosen = selected([change(low, third), change(stable=CERTIFICATE)])
+        _, chosen = select_proposals(changes)
+        assert chosen == [(1, b"h" * 32), (2, EMPTY_BATCH_DIGEST), (3, third.digest)]
+    stable, chosen = select_proposals([change(low, third), change(stable=CERTIFICATE)])
     assert stable == CERTIFICATE
     assert chosen == [], "what a certified checkpoint covers is not proposed again"
 
@@ -293,21 +294,23 @@ def test_the_certificate_of_the_highest_view_wins_and_gaps_are_filled() -> None:
 def test_nothing_is_voted_for_beyond_a_boundary() -> None:
     """Beyond the boundary the new replicas decide, so the old ones must not vote there."""
     replica = honest(R1)
-    replica.service.change = Change(NEXT, 4)
+    replica.service.reconfiguration = Reconfiguration(NEXT, 4)
     assert sent(give(replica, proposal(request(1), sequence=5)), Prepare) == []
     assert sent(give(replica, proposal(request(1), sequence=4)), Prepare) != []
 
 
 def test_a_replica_that_restarts_stands_where_it_stood() -> None:
     """Its journal alone must bring back state, records and votes."""
-    world = World(ledger_builds(20), 5, CALM, messages=MESSAGES)
+    world = World(ledger_builds(20), 5, NO_FAULTS, messages=MESSAGES)
     assert world.run(50_000, lambda w: answered(w, 20))
     old: Any = world.machine(R2)
     records = world.records(R2)
     encoded = [msgspec.msgpack.encode(record) for record in records]
     decoder = msgspec.msgpack.Decoder(RECORDS)
     new = honest(R2, [decoder.decode(data) for data in encoded])
-    assert new.service.summary(new.service.moment()) == old.service.summary(old.service.moment())
+    assert new.service.summary(new.service.current_version()) == old.service.summary(
+        old.service.current_version()
+    )
     assert new.service.records == old.service.records
     assert new.window.low == old.window.low > 0
     for sequence, slot in old.window.slots.items():
@@ -325,7 +328,7 @@ def membership_world(seed: int) -> World:
     builds[NodeId("r4")] = lambda records: Replica(
         NodeId("r4"), GENESIS, SIGNERS["r4"], Register(), records, FAST, cheap_verify
     )
-    world = World(builds, seed, CALM, messages=MESSAGES, checkers=checkers([*REPLICAS, "r4"]))
+    world = World(builds, seed, NO_FAULTS, messages=MESSAGES, checkers=checkers([*REPLICAS, "r4"]))
     operation = configure_operation(NEXT)
     for node in (R0, R1, R2):
         approval = signed_request(NOTARY, SIGNERS[node], node, 1, (operation,))
@@ -350,7 +353,7 @@ def test_a_replica_is_replaced_at_a_boundary(seed: int) -> None:
     assert new.is_member
     assert answered(world, 12)
     lineage = new.lineage
-    assert lineage_end(NOTARY, GENESIS, lineage) == NEXT
+    assert verify_lineage(NOTARY, GENESIS, lineage) == NEXT
     world.crash(R0)  # Now r4's votes are needed.
     follower: Any = world.machine(C0)
     follower.handle(Received(R1, lineage))
@@ -372,11 +375,11 @@ def test_a_lineage_with_a_forged_step_is_refused() -> None:
     lineage = membership_world(1).machine(R0).lineage  # type: ignore[union-attr]
     (certificate, configuration) = lineage.steps[0]
     other = msgspec.structs.replace(configuration, replicas=GENESIS.replicas)
-    few = msgspec.structs.replace(certificate, vouches=certificate.vouches[:2])
-    twice = msgspec.structs.replace(certificate, vouches=certificate.vouches[:1] * 3)
+    few = msgspec.structs.replace(certificate, signatures=certificate.signatures[:2])
+    twice = msgspec.structs.replace(certificate, signatures=certificate.signatures[:1] * 3)
     for step in ((certificate, other), (few, configuration), (twice, configuration)):
-        assert lineage_end(NOTARY, GENESIS, Lineage((step,), lineage.stable)) is None
-    assert lineage_end(NOTARY, GENESIS, Lineage((), lineage.stable)) is None
+        assert verify_lineage(NOTARY, GENESIS, Lineage((step,), lineage.stable)) is None
+    assert verify_lineage(NOTARY, GENESIS, Lineage((), lineage.stable)) is None
 
 
 def test_two_approvals_of_four_change_nothing() -> None:
@@ -389,10 +392,10 @@ def test_two_approvals_of_four_change_nothing() -> None:
         )
     stranger = signed_request(NOTARY, SIGNERS[C0], C0, 1, (operation,))
     service.execute(service.sequence + 1, Batch((stranger,)))
-    assert service.change is None
+    assert service.reconfiguration is None
     third = signed_request(NOTARY, SIGNERS[R3], R3, 1, (operation,))
     service.execute(service.sequence + 1, Batch((third,)))
-    assert service.change is not None
+    assert service.reconfiguration is not None
     assert service.change.boundary % FAST.interval == 0
     assert service.change.boundary >= service.sequence + FAST.window_length
 
@@ -417,12 +420,12 @@ def test_the_same_with_real_signatures() -> None:
     first = [(b"one", b"two"), (b"three", CHECKPOINT_OPERATION)]
     builds[C0] = lambda records: Client(C0, genesis, signers[C0], records, first_operations=first)
     watching = [c for c in checkers(REPLICAS) if not isinstance(c, ExactlyOnce)]
-    world = World(builds, 1, CALM, messages=MESSAGES, checkers=watching)
+    world = World(builds, 1, NO_FAULTS, messages=MESSAGES, checkers=watching)
     assert world.run(5_000, lambda w: len(_anchored(w, R1)) > 0 and len(w.decided(C0)) == 2)
-    confirmed = [o for o in world.decided(R1) if isinstance(o, Confirmed)]
+    confirmed = [o for o in world.decided(R1) if isinstance(o, BatchExecuted)]
     assert sum(len(o.records) for o in confirmed) == 4
     lineage = _anchored(world, R1)[0].lineage
-    assert lineage_end(world.machine(R1)._notary, genesis, lineage) == genesis  # type: ignore[union-attr]
+    assert verify_lineage(world.machine(R1)._notary, genesis, lineage) == genesis  # type: ignore[union-attr]
 
 
 def test_one_replica_is_a_ledger_that_survives_no_fault() -> None:
@@ -434,7 +437,7 @@ def test_one_replica_is_a_ledger_that_survives_no_fault() -> None:
             C0, genesis, SIGNERS[C0], r, first_operations=[(b"a",)] * 30, verify=cheap_verify
         ),
     }
-    world = World(builds, 1, CALM, messages=MESSAGES, checkers=checkers([R0]))
+    world = World(builds, 1, NO_FAULTS, messages=MESSAGES, checkers=checkers([R0]))
     assert world.run(5_000, lambda w: len(w.decided(C0)) == 30)
 
 

@@ -10,10 +10,10 @@ from veilgrid.ledger.pbft.messages import (
     Batch,
     Commit,
     NewView,
-    Notary,
     Prepare,
     PrePrepare,
     Request,
+    SigningContext,
     ViewChange,
     batch_digest,
     signed_request,
@@ -23,7 +23,7 @@ from veilgrid.machine import START, Effect, NodeId, Received, Send, SetTimer, Ti
 
 R0, R1, R2, R3 = REPLICAS
 C0, C1 = CLIENTS
-NOTARY = Notary(GENESIS.digest(), cheap_verify)
+NOTARY = SigningContext(GENESIS.digest(), cheap_verify)
 BASE = FAST.view_timeout_ns
 
 

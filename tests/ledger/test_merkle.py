@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from veilgrid.ledger.pbft.merkle import (
     EMPTY_ROOT,
     MerkleTree,
-    consistency_holds,
-    inclusion_holds,
     leaf_hash,
+    verify_consistency,
+    verify_inclusion,
 )
 
 # Entries, roots and proofs published with the reference implementation of Certificate Transparency.
@@ -94,14 +94,14 @@ def test_an_inclusion_proof_holds_for_its_entry_and_no_other_place(
     tree = MerkleTree(leaves)
     index = data.draw(st.integers(0, len(leaves) - 1))
     path, root, leaf = tree.inclusion(index), tree.root(), leaf_hash(leaves[index])
-    assert inclusion_holds(leaf, index, len(leaves), path, root)
-    assert not inclusion_holds(leaf_hash(leaves[index] + b"x"), index, len(leaves), path, root)
-    assert not inclusion_holds(leaf, index, len(leaves), [*path, root], root)
-    assert not inclusion_holds(leaf, index + len(leaves), len(leaves), path, root)
+    assert verify_inclusion(leaf, index, len(leaves), path, root)
+    assert not verify_inclusion(leaf_hash(leaves[index] + b"x"), index, len(leaves), path, root)
+    assert not verify_inclusion(leaf, index, len(leaves), [*path, root], root)
+    assert not verify_inclusion(leaf, index + len(leaves), len(leaves), path, root)
     if path:
-        assert not inclusion_holds(leaf, index, len(leaves), path[:-1], root)
+        assert not verify_inclusion(leaf, index, len(leaves), path[:-1], root)
         broken = [bytes(32), *path[1:]]
-        assert not inclusion_holds(leaf, index, len(leaves), broken, root)
+        assert not verify_inclusion(leaf, index, len(leaves), broken, root)
 
 
 @given(entries, st.data())
@@ -112,10 +112,10 @@ def test_a_consistency_proof_holds_for_a_prefix_only(
     tree = MerkleTree(leaves)
     first = data.draw(st.integers(1, len(leaves)))
     path, root = tree.consistency(first), tree.root()
-    assert consistency_holds(first, len(leaves), path, tree.root(first), root)
+    assert verify_consistency(first, len(leaves), path, tree.root(first), root)
     other = MerkleTree([*leaves[: first - 1], b"rewritten"]).root()
-    assert not consistency_holds(first, len(leaves), path, other, root)
-    assert not consistency_holds(first, len(leaves), path, tree.root(first), bytes(32))
-    assert not consistency_holds(0, len(leaves), path, tree.root(first), root)
+    assert not verify_consistency(first, len(leaves), path, other, root)
+    assert not verify_consistency(first, len(leaves), path, tree.root(first), bytes(32))
+    assert not verify_consistency(0, len(leaves), path, tree.root(first), root)
     if path:
-        assert not consistency_holds(first, len(leaves), path[:-1], tree.root(first), root)
+        assert not verify_consistency(first, len(leaves), path[:-1], tree.root(first), root)

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import linalg
 
-from veilgrid.masked.masking._active_set import CHANGED_MAX, ActiveSystem
+from veilgrid.masked.masking._active_set import CHANGED_ROWS_MAX, ActiveSetSystem
 from veilgrid.masked.masking.dense_solver import DenseSolver
 from veilgrid.masked.masking.transform import MaskedProblem
 
@@ -26,11 +26,11 @@ def test_a_bordered_system_has_the_solution_of_the_whole_one(seed: int) -> None:
     """A missing row, or a stale multiplier, would make a warm-started solve wrong."""
     draw, quadratic, rows, bound = drawn_system(seed)
     width = len(quadratic)
-    system = ActiveSystem(quadratic, rows, np.sort(draw.permutation(len(rows))[:6]))
+    system = ActiveSetSystem(quadratic, rows, np.sort(draw.permutation(len(rows))[:6]))
     for _ in range(5):
         active = np.sort(draw.permutation(len(rows))[: draw.integers(0, 12)])
-        assert system.reaches(active)
-        system.move(active)
+        assert system.can_update_to(active)
+        system.update_to(active)
         linear = draw.normal(size=width)
         y, force = system.solve(linear, bound)
         count = len(active)
@@ -47,17 +47,17 @@ def test_a_bordered_system_has_the_solution_of_the_whole_one(seed: int) -> None:
 
 def test_a_far_active_set_is_factored_anew() -> None:
     """A border as large as the system would cost more than it saves."""
-    rows = np.eye(2 * CHANGED_MAX)
-    system = ActiveSystem(np.eye(2 * CHANGED_MAX), rows, np.arange(3))
-    assert system.reaches(np.arange(CHANGED_MAX))
-    assert not system.reaches(np.arange(CHANGED_MAX + 10))
+    rows = np.eye(2 * CHANGED_ROWS_MAX)
+    system = ActiveSetSystem(np.eye(2 * CHANGED_ROWS_MAX), rows, np.arange(3))
+    assert system.can_update_to(np.arange(CHANGED_ROWS_MAX))
+    assert not system.can_update_to(np.arange(CHANGED_ROWS_MAX + 10))
 
 
 def test_rows_that_repeat_each_other_have_no_factor() -> None:
     rows = np.array([[1e3, 0.0], [0.0, 1e3], [1e3, 0.0]])
-    system = ActiveSystem(np.zeros((2, 2)), rows, np.array([1]))
+    system = ActiveSetSystem(np.zeros((2, 2)), rows, np.array([1]))
     with pytest.raises(linalg.LinAlgError):
-        system.move(np.array([0, 1, 2]))
+        system.update_to(np.array([0, 1, 2]))
 
 
 def test_a_problem_without_a_factor_is_solved_by_the_interior_point(
@@ -75,9 +75,9 @@ def test_a_problem_without_a_factor_is_solved_by_the_interior_point(
     def no_pivot(*_: object) -> None:
         raise linalg.LinAlgError
 
-    monkeypatch.setattr("veilgrid.masked.masking.dense_solver.ActiveSystem", no_pivot)
+    monkeypatch.setattr("veilgrid.masked.masking.dense_solver.ActiveSetSystem", no_pivot)
     solver = DenseSolver(problem)
-    solver.begin(np.array([0, 1]))
+    solver.warm_start(np.array([0, 1]))
     result = solver.solve(problem.linear)
     assert result.method == "interior point"
     assert np.allclose(result.values, 1.0, atol=1e-6)

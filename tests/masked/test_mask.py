@@ -13,14 +13,14 @@ from veilgrid.masked.masking.dense_solver import (
     DenseSolver,
     certificate,
     is_acceptable,
-    quantised,
+    quantise_solution,
 )
 from veilgrid.masked.masking.transform import (
-    CONDITION,
-    EVERY_OPTION,
+    CONDITION_NUMBER,
+    FULL_MASKING,
     MaskOptions,
     StandardForm,
-    draw_mask,
+    generate_mask,
     null_space,
 )
 from veilgrid.qp.problem import QuadraticProgram
@@ -33,7 +33,7 @@ OPTIONS = {
     "scaled": MaskOptions(has_row_scaling=True),
     "shuffled": MaskOptions(has_permutation=True),
     "decoys": MaskOptions(decoy_share=0.5),
-    "all": EVERY_OPTION,
+    "all": FULL_MASKING,
 }
 
 
@@ -48,8 +48,8 @@ def drawn_form(seed: int, width: int = 12, equal: int = 4, *, is_strict: bool = 
     return StandardForm(
         quadratic=sparse.diags(curve, format="csr"),
         linear=draw.normal(size=width) * 5.0,
-        equal=sparse.csr_matrix(rows),
-        equal_to=rows @ inside,
+        equality_matrix=sparse.csr_matrix(rows),
+        equality_rhs=rows @ inside,
         matrix=sparse.csr_matrix(sparse.vstack([-unit, unit, more])),
         bound=np.concatenate(
             [
@@ -66,9 +66,9 @@ def plain_solution(form: StandardForm):
     program = QuadraticProgram(
         quadratic=sparse.csc_matrix(form.quadratic),
         linear=form.linear,
-        matrix=sparse.csc_matrix(sparse.vstack([form.equal, form.matrix])),
-        lower=np.concatenate([form.equal_to, np.full(len(form.bound), -np.inf)]),
-        upper=np.concatenate([form.equal_to, form.bound]),
+        matrix=sparse.csc_matrix(sparse.vstack([form.equality_matrix, form.matrix])),
+        lower=np.concatenate([form.equality_rhs, np.full(len(form.bound), -np.inf)]),
+        upper=np.concatenate([form.equality_rhs, form.bound]),
     )
     return solve(program, "clarabel", SolveSettings(tolerance=1e-12)).x
 
@@ -78,15 +78,17 @@ def plain_solution(form: StandardForm):
 def test_a_masked_solution_recovers_to_the_plain_one(seed: int, name: str) -> None:
     """With another solution, sites would follow suboptimal plans."""
     form = drawn_form(seed)
-    key = draw_mask(form, SeededRandomness(seed), OPTIONS[name])
-    problem = key.masked()
+    key = generate_mask(form, SeededRandomness(seed), OPTIONS[name])
+    problem = key.masked_problem()
     result = DenseSolver(problem).solve(problem.linear)
     assert is_acceptable(certificate(problem, result))
     expected = plain_solution(form)
     assert key.recover(result.values) == pytest.approx(expected, abs=1e-6)
     chosen = [0, 3, 7]
-    assert key.rows_for(chosen).recover(result.values) == pytest.approx(expected[chosen], abs=1e-6)
-    assert form.equal @ key.recover(result.values) == pytest.approx(form.equal_to, abs=1e-9)
+    assert key.recovery_rows_for(chosen).recover(result.values) == pytest.approx(
+        expected[chosen], abs=1e-6
+    )
+    assert form.equal @ key.recover(result.values) == pytest.approx(form.equality_rhs, abs=1e-9)
 
 
 @given(seed=st.integers(0, 10**6))
@@ -96,9 +98,9 @@ def test_slacks_are_the_same_under_any_mask(seed: int) -> None:
     form = drawn_form(seed)
     draw = np.random.default_rng(seed)
     for number in range(2):
-        key = draw_mask(form, SeededRandomness(seed + number), MaskOptions(condition=30.0))
-        y = draw.normal(size=key.width)
-        shown = slacks(key.masked(), y)
+        key = generate_mask(form, SeededRandomness(seed + number), MaskOptions(condition=30.0))
+        y = draw.normal(size=key.variable_count)
+        shown = slacks(key.masked_problem(), y)
         assert shown == pytest.approx(form.bound - form.matrix @ key.recover(y), abs=1e-9)
 
 
@@ -106,7 +108,7 @@ def test_two_masks_of_one_problem_share_no_number() -> None:
     """A mask that was not fresh would link a site's days by plain equality."""
     form = drawn_form(1)
     randomness = SeededRandomness(5)
-    first, two = (draw_mask(form, randomness).masked() for _ in range(2))
+    first, two = (generate_mask(form, randomness).masked_problem() for _ in range(2))
     assert not np.intersect1d(first.matrix, two.matrix).size
     assert not np.intersect1d(first.bound, two.bound).size
     assert first.digest != two.digest
@@ -114,10 +116,10 @@ def test_two_masks_of_one_problem_share_no_number() -> None:
 
 def test_the_random_matrix_has_the_stated_condition() -> None:
     form = drawn_form(2)
-    key = draw_mask(form, SeededRandomness(1))
-    basis = key.rows_for(slice(None)).matrix
+    key = generate_mask(form, SeededRandomness(1))
+    basis = key.recovery_rows_for(slice(None)).matrix
     sizes = np.linalg.svd(basis, compute_uv=False)
-    assert sizes[0] / sizes[-1] == pytest.approx(CONDITION)
+    assert sizes[0] / sizes[-1] == pytest.approx(CONDITION_NUMBER)
     free, row_space = null_space(form.equal)
     assert np.abs(form.equal @ free).max() <= 1e-12
     assert free.shape[1] + row_space.shape[1] == form.equal.shape[1]
@@ -127,8 +129,8 @@ def test_the_random_matrix_has_the_stated_condition() -> None:
 def test_decoys_never_bind_and_scales_are_positive() -> None:
     """A binding decoy would cut off solutions."""
     form = drawn_form(3)
-    key = draw_mask(form, SeededRandomness(3), EVERY_OPTION)
-    problem = key.masked()
+    key = generate_mask(form, SeededRandomness(3), FULL_MASKING)
+    problem = key.masked_problem()
     true = key.true_rows()
     assert len(true) == len(form.bound)
     assert len(problem.bound) > len(form.bound)
@@ -143,8 +145,8 @@ def test_decoys_never_bind_and_scales_are_positive() -> None:
 def test_opposite_rows_are_found_through_scaling_and_order() -> None:
     """The attack that defeats the masking options has to work, or the audit overstates privacy."""
     form = drawn_form(4)
-    key = draw_mask(form, SeededRandomness(4), EVERY_OPTION)
-    problem = key.masked()
+    key = generate_mask(form, SeededRandomness(4), FULL_MASKING)
+    problem = key.masked_problem()
     pairs = opposite_pairs(problem)
     true = key.true_rows()
     matched = sum(
@@ -162,8 +164,8 @@ def test_the_dense_solver_agrees_with_the_general_one_cold_and_warm(
 ) -> None:
     """Cached factorisations must be harmless. Costs are compared, as optima may not be unique."""
     form = drawn_form(seed, is_strict=is_strict)
-    key = draw_mask(form, SeededRandomness(seed))
-    problem = key.masked()
+    key = generate_mask(form, SeededRandomness(seed))
+    problem = key.masked_problem()
     solver = DenseSolver(problem)
     draw = np.random.default_rng(seed)
     for _ in range(4):
@@ -179,8 +181,8 @@ def test_the_dense_solver_agrees_with_the_general_one_cold_and_warm(
 def test_a_certificate_looks_at_everything() -> None:
     """Each condition must reject on its own: feasibility, signs, stationarity, gap and shape."""
     form = drawn_form(6)
-    key = draw_mask(form, SeededRandomness(6))
-    problem = key.masked()
+    key = generate_mask(form, SeededRandomness(6))
+    problem = key.masked_problem()
     good = DenseSolver(problem).solve(problem.linear)
     y, force = good.values, good.multipliers * 1e-9
     binding = int(np.argmax(force))
@@ -194,10 +196,10 @@ def test_a_certificate_looks_at_everything() -> None:
         rcond=None,
     )[0]
     for claim in (
-        quantised(outside, force, ""),
-        quantised(y, np.zeros_like(force), ""),
-        quantised(y, loose, ""),
-        quantised(inner, force, ""),
+        quantise_solution(outside, force, ""),
+        quantise_solution(y, np.zeros_like(force), ""),
+        quantise_solution(y, loose, ""),
+        quantise_solution(inner, force, ""),
         DenseSolution(y=good.y, multipliers=-good.multipliers - 1),
         DenseSolution(y=good.y[:-1], multipliers=good.multipliers),
         DenseSolution(y=good.y, multipliers=good.multipliers[:-1]),
@@ -209,12 +211,12 @@ def test_a_certificate_looks_at_everything() -> None:
 def test_a_feasible_stationary_point_with_a_gap_is_refused() -> None:
     """Multipliers that balance costs can be found at any point; only the gap shows it."""
     form = drawn_form(7)
-    problem = draw_mask(form, SeededRandomness(7)).masked()
+    problem = generate_mask(form, SeededRandomness(7)).masked_problem()
     good = DenseSolver(problem).solve(problem.linear)
     inside = DenseSolver(problem).solve(problem.linear - 3.0 * problem.quadratic @ good.values)
     y = 0.5 * (good.values + inside.values)
     force, _ = optimize.nnls(problem.matrix.T, -(problem.quadratic @ y + problem.linear))
-    result = certificate(problem, quantised(y, force, ""))
+    result = certificate(problem, quantise_solution(y, force, ""))
     assert result.primal <= 1e-8
     assert result.dual <= 1e-7
     assert result.gap > 1e-3
@@ -224,7 +226,7 @@ def test_a_feasible_stationary_point_with_a_gap_is_refused() -> None:
 def test_an_optimum_of_all_rows_but_one_is_refused() -> None:
     """Stationarity and gap are exact there, so only the violated constraint reveals it."""
     form = drawn_form(8)
-    problem = draw_mask(form, SeededRandomness(8)).masked()
+    problem = generate_mask(form, SeededRandomness(8)).masked_problem()
     good = DenseSolver(problem).solve(problem.linear)
     dropped = int(np.argmax(good.multipliers))
     remaining = np.delete(np.arange(len(problem.bound)), dropped)
@@ -232,7 +234,7 @@ def test_an_optimum_of_all_rows_but_one_is_refused() -> None:
     free = DenseSolver(fewer).solve(problem.linear)
     force = np.zeros(len(problem.bound))
     force[remaining] = free.multipliers * 1e-9
-    result = certificate(problem, quantised(free.values, force, ""))
+    result = certificate(problem, quantise_solution(free.values, force, ""))
     assert result.dual <= 1e-6
     assert result.gap <= 1e-6
     assert result.primal > 1e-3

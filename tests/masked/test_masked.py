@@ -10,38 +10,38 @@ import numpy as np
 import pytest
 from scipy import sparse
 
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.coordinator import ExchangeSettings, Metric
-from veilgrid.coordination.loop import without
-from veilgrid.coordination.network_step import INNER_MAX
-from veilgrid.coordination.optimality_gap import certify, turnover
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.coordinator import ExchangeSettings, Penalties
+from veilgrid.coordination.loop import exclude_site
+from veilgrid.coordination.network_step import TIGHTENING_MARGIN_MAX
+from veilgrid.coordination.optimality_gap import certify, reference_cost
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.masked.assembly import MaskedCast
+from veilgrid.masked.assembly import RoleFactories
 from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.masking.dense_solver import DenseSolution, DenseSolver, quantised
+from veilgrid.masked.masking.dense_solver import DenseSolution, DenseSolver, quantise_solution
 from veilgrid.masked.masking.site_problem import site_form
-from veilgrid.masked.masking.transform import EVERY_OPTION
-from veilgrid.masked.messages import ProblemData, Solved
-from veilgrid.masked.scheme import Watched, plan_masked
+from veilgrid.masked.masking.transform import FULL_MASKING
+from veilgrid.masked.messages import ProblemData, SolutionMessage
+from veilgrid.masked.scheme import IterationTrace, plan_masked
 from veilgrid.masked.task import (
-    CLAIM_DOMAIN,
-    Council,
-    Refusal,
+    COMMITMENT_DOMAIN,
+    RejectionReason,
     SolveTask,
     TaskSolver,
+    ValidatorSet,
     Vote,
     WorkerSolution,
-    assign,
-    refusal,
+    make_task,
+    rejection_reason,
     replace_signature,
     sign_solution,
     with_linear,
 )
-from veilgrid.masked.validator import GAP_ACCEPTED, judge_kernel, recompute_rent
-from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_refusal, sign_plan
-from veilgrid.masked.worker import problem_of
+from veilgrid.masked.validator import GAP_TOLERANCE, recompute_rent, verify_solution
+from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_rejection_reason, sign_plan
+from veilgrid.masked.worker import decode_problem
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
 from veilgrid.scenario.folders import open_scenario
@@ -49,8 +49,8 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 from veilgrid.study.leakage.unmasking import slacks
-from veilgrid.study.simulation.adversaries import cast_of
-from veilgrid.study.simulation.faults import Liar
+from veilgrid.study.simulation.adversaries import role_factories
+from veilgrid.study.simulation.faults import ByzantineNode
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios"
 SIX = open_scenario("six-bus")
@@ -69,20 +69,20 @@ def yingkou(day: str) -> Scenario:
 def watched_run(scenario: Scenario, settings: MaskedSettings | None = None, **more):
     """Run a masked day and keep each iteration."""
     day, limits = scenario.day(), Limits.of(scenario.network)
-    iterations: list[Watched] = []
+    iterations: list[IterationTrace] = []
     outcome = plan_masked(
         day,
         limits,
         SeededRandomness(7),
         settings or MaskedSettings(),
-        watch=iterations.append,
+        on_trace=iterations.append,
         **more,
     )
     return day, limits, outcome, iterations
 
 
-def liars(kind: str, *nodes: str, since: int = 1) -> MaskedCast:
-    return cast_of([Liar(node=node, kind=kind, since=since) for node in nodes])
+def liars(kind: str, *nodes: str, since: int = 1) -> RoleFactories:
+    return role_factories([ByzantineNode(node=node, kind=kind, since=since) for node in nodes])
 
 
 @cache
@@ -92,13 +92,13 @@ def six_bus(kind: str = "", node: str = "", since: int = 1):
 
 
 def gap_to_central(day, limits, outcome) -> float:
-    optimum = day.cost(central(day, limits).setpoints)
-    return (day.cost(outcome.coordination.setpoints) - optimum) / turnover(day, optimum)
+    optimum = day.cost(plan_central(day, limits).setpoints)
+    return (day.cost(outcome.coordination.setpoints) - optimum) / reference_cost(day, optimum)
 
 
 @pytest.mark.parametrize("has_options", [False, True])
 def test_a_masked_day_ends_at_the_optimum_whatever_the_options(has_options: bool) -> None:
-    run = watched_run(SIX, MaskedSettings(options=EVERY_OPTION)) if has_options else six_bus()
+    run = watched_run(SIX, MaskedSettings(options=FULL_MASKING)) if has_options else six_bus()
     day, limits, outcome, iterations = run
     rows = [len(variant[0].problems[0].bound) for variant in (iterations, six_bus()[3])]
     assert (rows[0] > rows[1]) == has_options  # decoys
@@ -130,17 +130,17 @@ def refined(program: QuadraticProgram, linear, magnified: float = 1e3):
     return x + solve(missing, "clarabel", SolveSettings(tolerance=1e-12)).x / magnified
 
 
-def plain_answers(day, limits, iterations: list[Watched], settings: ExchangeSettings):
+def plain_answers(day, limits, iterations: list[IterationTrace], settings: ExchangeSettings):
     """Solve the same subproblems unmasked, by another back-end, as exactly as it can.
 
     Yields kind, masked demand, plain demand, and what both solutions cost.
     """
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
     for place, index in enumerate(day.flexible):
         machines = {}
         for entry in iterations:
-            offer = entry.offer
-            scale = float(offer.stiffness[0])
+            offer = entry.iterate
+            scale = float(offer.penalty_scale[0])
             key = (entry.kind, scale)
             if key not in machines:
                 form = site_form(
@@ -150,13 +150,13 @@ def plain_answers(day, limits, iterations: list[Watched], settings: ExchangeSett
                 )
                 plain = form.problem
                 if entry.kind == "tariff":
-                    plain = replace(plain, quadratic=form.cheapest)
+                    plain = replace(plain, quadratic=form.unpenalised_quadratic)
                 program = QuadraticProgram(
                     quadratic=sparse.csc_matrix(plain.quadratic),
                     linear=plain.linear,
-                    matrix=sparse.csc_matrix(sparse.vstack([plain.equal, plain.matrix])),
-                    lower=np.concatenate([plain.equal_to, np.full(len(plain.bound), -np.inf)]),
-                    upper=np.concatenate([plain.equal_to, plain.bound]),
+                    matrix=sparse.csc_matrix(sparse.vstack([plain.equality_matrix, plain.matrix])),
+                    lower=np.concatenate([plain.equality_rhs, np.full(len(plain.bound), -np.inf)]),
+                    upper=np.concatenate([plain.equality_rhs, plain.bound]),
                 )
                 machines[key] = form, plain, program
             form, plain, program = machines[key]
@@ -166,16 +166,16 @@ def plain_answers(day, limits, iterations: list[Watched], settings: ExchangeSett
                 offer.price_q[place] if near else np.zeros_like(day.buy),
                 offer.target_p[place],
                 offer.target_q[place],
-                is_cheapest=not near,
+                is_best_response=not near,
             )
             x = refined(program, linear) if near else plain_solution(program, linear)
             variant = replace(plain, linear=linear)
             costs = variant.objective(entry.solutions[place]), variant.objective(x)
-            yield entry.kind, entry.demand_p[place], x[form.active], costs
+            yield entry.kind, entry.demand_p[place], x[form.active_demand], costs
 
 
 def assert_as_plain(
-    day, limits, iterations: list[Watched], settings: ExchangeSettings = EXCHANGE
+    day, limits, iterations: list[IterationTrace], settings: ExchangeSettings = EXCHANGE
 ) -> None:
     """The proximal solution is unique, but the best response to a price may not be."""
     for kind, masked, plain, (cost, least) in plain_answers(day, limits, iterations, settings):
@@ -196,16 +196,16 @@ def test_masked_iterates_stay_plain_ones_when_penalties_change() -> None:
     """Only H' and c' are new then; a coordinator computes both from what is registered."""
     exchange = ExchangeSettings(penalty=0.05, iteration_count_max=16)
     day, limits = SIX.day(), Limits.of(SIX.network)
-    iterations: list[Watched] = []
+    iterations: list[IterationTrace] = []
     plan_masked(
         day,
         limits,
         SeededRandomness(7),
         MaskedSettings(exchange=exchange),
-        watch=iterations.append,
+        on_trace=iterations.append,
     )
-    assert len({float(entry.offer.stiffness[0]) for entry in iterations}) > 1
-    assert all(np.ptp(entry.offer.stiffness) == 0.0 for entry in iterations)
+    assert len({float(entry.iterate.penalty_scale[0]) for entry in iterations}) > 1
+    assert all(np.ptp(entry.iterate.penalty_scale) == 0.0 for entry in iterations)
     first, last = iterations[1], iterations[-1]
     for before, after in zip(first.problems, last.problems, strict=True):
         assert (before.matrix == after.matrix).all()
@@ -269,7 +269,7 @@ def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None
     assert outcome.excluded == (3,)
     assert {len(entry.answers) for entry in iterations} == {len(day.flexible) - 1}
     assert outcome.coordination.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
-    assert abs(gap_to_central(without(day, 3), limits, outcome)) <= 2e-4
+    assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
 
 
 def test_the_operator_knows_what_each_plan_costs_from_masked_data() -> None:
@@ -302,7 +302,7 @@ def test_a_day_that_is_cut_short_has_the_set_points_of_its_last_iteration() -> N
 
 
 def test_a_step_that_validators_refuse_ends_the_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("veilgrid.masked.operator.residual_of", lambda _: 0)
+    monkeypatch.setattr("veilgrid.masked.operator.quantise_residual", lambda _: 0)
     with pytest.raises(RunAborted, match="refused step") as caught:
         watched_run(SIX)
     assert caught.value.culprit == "operator"
@@ -316,7 +316,7 @@ def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
     target = loop.result.target_p, loop.result.target_q
     assert report.inner > 0.0
     assert recompute_rent(public, price, target, report.inner) == pytest.approx(report.rent)
-    for other in (INNER_MAX, 2.0 * INNER_MAX, -report.inner, np.nan):
+    for other in (TIGHTENING_MARGIN_MAX, 2.0 * TIGHTENING_MARGIN_MAX, -report.inner, np.nan):
         assert recompute_rent(public, price, target, other) is None
 
 
@@ -324,13 +324,13 @@ def test_declared_costs_loosen_the_gap_no_further_than_validators_accept() -> No
     """They are not bound by the bid."""
     loop = six_bus()[2].coordination.record.operator.session.loop
     allowed = loop.rule.settings.gap_max * loop.rule.scale(loop.demand[0], 1e30)
-    assert allowed < GAP_ACCEPTED * loop.rule.scale(loop.demand[0], 0.0)
+    assert allowed < GAP_TOLERANCE * loop.rule.scale(loop.demand[0], 0.0)
 
 
 def without_choice():
     """Return six-bus with all devices fixed at the optimum, and its limits."""
     day, limits = SIX.day(), Limits.of(SIX.network)
-    best = zip(day.sites, central(day, limits).setpoints, strict=True)
+    best = zip(day.sites, plan_central(day, limits).setpoints, strict=True)
     fixed = tuple(replace(site, lower=x, upper=x, uncontrolled=x) for site, x in best)
     return replace(day, sites=fixed), limits
 
@@ -342,7 +342,7 @@ def test_a_day_is_planned_where_no_site_has_a_choice_or_none_is_left() -> None:
     assert day.cost(plan.setpoints) == pytest.approx(day.cost(day.uncontrolled))
     free = replace(SIX.day().sites[3], uncontrolled=day.uncontrolled[3])
     changed_day = replace(day, sites=(*day.sites[:3], free, *day.sites[4:]))
-    result = plan_masked(changed_day, limits, SeededRandomness(1), cast=liars("silent", LIAR))
+    result = plan_masked(changed_day, limits, SeededRandomness(1), factories=liars("silent", LIAR))
     assert (result.coordination.status, result.excluded) == (RunStatus.CONVERGED, (3,))
 
 
@@ -364,7 +364,7 @@ class Court:
         last = self.kept[-1]
         self.problems = last.problems
         self.tasks = [
-            assign(problem, f"site-{k}", len(self.kept), "near", "worker-0")
+            make_task(problem, f"site-{k}", len(self.kept), "near", "worker-0")
             for k, problem in enumerate(self.problems)
         ]
         self.right = [
@@ -372,12 +372,12 @@ class Court:
             for task, problem in zip(self.tasks, self.problems, strict=True)
         ]
 
-    def judged(self, place: int, submission: WorkerSolution) -> Refusal | None:
+    def judged(self, place: int, submission: WorkerSolution) -> RejectionReason | None:
         key = self.honest.signer.verify_key
-        return refusal(self.tasks[place], self.problems[place], submission, key)
+        return rejection_reason(self.tasks[place], self.problems[place], submission, key)
 
     def signed(self, place: int, y, force) -> WorkerSolution:
-        solution = quantised(y, force, "")
+        solution = quantise_solution(y, force, "")
         return sign_solution(self.tasks[place], solution, "worker-0", self.honest.signer)
 
 
@@ -410,19 +410,21 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
         then = court.kept[int(draw.integers(3))]
         old = then.answers[place]
         if draw.uniform() < 0.5:
-            task = assign(then.problems[place], f"site-{place}", then.iteration, "near", "worker-0")
+            task = make_task(
+                then.problems[place], f"site-{place}", then.iteration, "near", "worker-0"
+            )
             return sign_solution(task, old, "worker-0", court.honest.signer)
         return court.signed(place, old.values, old.multipliers * 1e-9)
     if kind == "unsigned":
-        flipped = bytearray(right.claim.signature)
+        flipped = bytearray(right.commitment.signature)
         flipped[int(draw.integers(64))] ^= 1 << int(draw.integers(8))
         signature = bytes(flipped) if draw.uniform() < 0.8 else b""
-        return WorkerSolution(replace_signature(right.claim, signature), right.solution)
+        return WorkerSolution(replace_signature(right.commitment, signature), right.solution)
     if kind == "of another worker":
         if draw.uniform() < 0.5:
             return sign_solution(court.tasks[place], right.solution, "worker-1", court.thief.signer)
-        claim = msgspec.structs.replace(right.claim, signature=b"")
-        forged = court.thief.signer.sign(CLAIM_DOMAIN, claim.signed)
+        claim = msgspec.structs.replace(right.commitment, signature=b"")
+        forged = court.thief.signer.sign(COMMITMENT_DOMAIN, claim.signed)
         return WorkerSolution(replace_signature(claim, forged), right.solution)
     other = (place + 1 + int(draw.integers(len(court.right) - 1))) % len(court.right)
     stolen = court.right[other].solution
@@ -455,32 +457,32 @@ def test_ten_thousand_wrong_solutions_are_refused(court: Court) -> None:
 def test_a_swapped_solution_behind_an_honest_claim_is_refused(court: Court) -> None:
     good = court.right[0]
     other = DenseSolution(y=good.solution.y + 1, multipliers=good.solution.multipliers)
-    assert court.judged(0, WorkerSolution(good.claim, other)) is Refusal.OTHER_SOLUTION
+    assert court.judged(0, WorkerSolution(good.commitment, other)) is RejectionReason.OTHER_SOLUTION
 
 
 def test_a_verdict_is_remembered_for_exactly_what_was_judged(court: Court) -> None:
     """Validators in one process share it."""
     task, problem, key = court.tasks[0], court.problems[0], court.honest.signer.verify_key
-    good = Solved.of(task.site, task.iteration, court.right[0])
-    assert judge_kernel(task, problem, good, key)
+    good = SolutionMessage.of(task.site, task.iteration, court.right[0])
+    assert verify_solution(task, problem, good, key)
     shifted = good.variables + good.multipliers[:8], good.multipliers[8:]
     for given in (
         (court.tasks[1], problem, good, key),
         (task, with_linear(problem, 0.5 * problem.linear), good, key),
         (task, problem, msgspec.structs.replace(good, variables=bytes(len(good.variables))), key),
-        (task, problem, Solved(good.site, good.step, good.claim, *shifted), key),
+        (task, problem, SolutionMessage(good.site, good.step, good.commitment, *shifted), key),
         (task, problem, good, court.thief.signer.verify_key),
     ):
-        assert not judge_kernel(*given)
+        assert not verify_solution(*given)
 
 
 def test_a_problem_is_read_once_and_other_octets_do_not_pass_under_its_digest(court: Court) -> None:
     problem = court.problems[0]
     data = ProblemData(problem.digest, *problem.matrix.shape, problem.octets)
-    parsed = problem_of(data)
+    parsed = decode_problem(data)
     assert (parsed.matrix == problem.matrix).all()
-    assert problem_of(data) is parsed
-    assert problem_of(msgspec.structs.replace(data, octets=bytes(len(data.octets)))) is None
+    assert decode_problem(data) is parsed
+    assert decode_problem(msgspec.structs.replace(data, data=bytes(len(data.data)))) is None
 
 
 def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:
@@ -489,8 +491,8 @@ def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:
     easier = with_linear(problem, problem.linear * 0.5)
     solution = DenseSolver(easier).solve(easier.linear)
     submission = sign_solution(court.tasks[0], solution, "worker-0", court.honest.signer)
-    result = refusal(court.tasks[0], easier, submission, court.honest.signer.verify_key)
-    assert result is Refusal.OTHER_TASK
+    result = rejection_reason(court.tasks[0], easier, submission, court.honest.signer.verify_key)
+    assert result is RejectionReason.OTHER_TASK
 
 
 def verdict(name: str, *, is_accepted: bool) -> Vote:
@@ -498,47 +500,47 @@ def verdict(name: str, *, is_accepted: bool) -> Vote:
 
 
 def test_only_a_quorum_of_different_validators_settles_a_claim() -> None:
-    council = Council(fault_max=1)
+    council = ValidatorSet(fault_max=1)
     yes = [verdict(name, is_accepted=True) for name in council.names]
     no = [verdict(name, is_accepted=False) for name in council.names]
-    assert council.outcome(yes[:3]) is True
-    assert council.outcome(no[:3]) is False
-    assert council.outcome(yes[:2]) is None
-    assert council.outcome([yes[0]] * 5) is None
-    assert council.outcome([yes[0], yes[1], no[2], no[3]]) is None
-    assert council.outcome([*yes[:2], verdict("stranger", is_accepted=True)]) is None
-    assert Council(fault_max=2).quorum == 5
+    assert council.tally(yes[:3]) is True
+    assert council.tally(no[:3]) is False
+    assert council.tally(yes[:2]) is None
+    assert council.tally([yes[0]] * 5) is None
+    assert council.tally([yes[0], yes[1], no[2], no[3]]) is None
+    assert council.tally([*yes[:2], verdict("stranger", is_accepted=True)]) is None
+    assert ValidatorSet(fault_max=2).quorum == 5
 
 
 def test_a_plan_on_the_plain_ledger_has_to_pass_its_certificate() -> None:
     """Otherwise a colluding worker would record the plan that it likes."""
     day, limits = SIX.day(), Limits.of(SIX.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     signer = Signer(Secret(b"\x05" * 32))
     key = signer.verify_key
     plan = sign_plan(day, best, "worker-0", signer)
-    assert plan_refusal(day, limits, plan, "worker-0", key) == ""
-    assert "assigned" in plan_refusal(day, limits, plan, "worker-1", key)
+    assert plan_rejection_reason(day, limits, plan, "worker-0", key) == ""
+    assert "assigned" in plan_rejection_reason(day, limits, plan, "worker-1", key)
     unsigned = msgspec.structs.replace(plan, signature=bytes(64))
-    assert "signature" in plan_refusal(day, limits, unsigned, "worker-0", key)
+    assert "signature" in plan_rejection_reason(day, limits, unsigned, "worker-0", key)
     other = replace(
         day, sites=(replace(day.sites[0], load_p=day.sites[0].load_p + 1e-6), *day.sites[1:])
     )
-    assert "other bids" in plan_refusal(other, limits, plan, "worker-0", key)
+    assert "other bids" in plan_rejection_reason(other, limits, plan, "worker-0", key)
     worse = replace(best, setpoints=list(day.uncontrolled))
     lazy = sign_plan(day, worse, "worker-0", signer)
-    assert "gap" in plan_refusal(day, limits, lazy, "worker-0", key)
+    assert "gap" in plan_rejection_reason(day, limits, lazy, "worker-0", key)
     short = sign_plan(day, replace(best, setpoints=best.setpoints[:-1]), "worker-0", signer)
-    assert "shape" in plan_refusal(day, limits, short, "worker-0", key)
+    assert "shape" in plan_rejection_reason(day, limits, short, "worker-0", key)
 
 
 def test_a_worker_in_league_is_replaced_on_the_plain_ledger() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
-    lazy = replace(central(day, limits), setpoints=list(day.uncontrolled))
+    lazy = replace(plan_central(day, limits), setpoints=list(day.uncontrolled))
     run = LedgerRun(randomness=SeededRandomness(1), solvers={"worker-0": lambda *_: lazy})
     plan = run.run(day, limits)
-    assert [worker for worker, _ in run.refused] == ["worker-0"]
-    assert day.cost(plan.setpoints) == pytest.approx(day.cost(central(day, limits).setpoints))
+    assert [worker for worker, _ in run.rejections] == ["worker-0"]
+    assert day.cost(plan.setpoints) == pytest.approx(day.cost(plan_central(day, limits).setpoints))
     both = LedgerRun(
         randomness=SeededRandomness(1),
         solvers={"worker-0": lambda *_: lazy, "worker-1": lambda *_: lazy},

@@ -10,33 +10,33 @@ import pytest
 from tests.masked.test_masked import LIAR, SIX, six_bus, watched_run, without_choice
 from tests.masked.test_masked import SHORT as FEW
 from tests.masked.test_masked_neighbour import SHORT
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.coordinator import Metric
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.coordinator import Penalties
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.site_step import SiteSolutions
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import client_of
 from veilgrid.ledger.day.operations import (
-    Absent,
     Approve,
     Operation,
     ProposeIteration,
     ProposeSettlement,
-    Refused,
+    QuorumReached,
+    Rejected,
+    ReportAbsent,
     Result,
-    Settled,
     Solve,
     Verdict,
 )
 from veilgrid.ledger.pbft.export import ExportFile, check_export
-from veilgrid.ledger.pbft.service import SYSTEM, Record
+from veilgrid.ledger.pbft.service import SYSTEM_PREFIX, Record
 from veilgrid.masked.messages import AgreedPayments
 from veilgrid.masked.scheme import plan_masked
-from veilgrid.masked.task import Council
-from veilgrid.masked.variants._worker_pool import Misconduct
-from veilgrid.masked.variants.masked_consensus import plan_masked_published
-from veilgrid.masked.variants.plain_ledger import LedgerRun, RecordedSites, plain_chain
+from veilgrid.masked.task import ValidatorSet
+from veilgrid.masked.variants._worker_pool import InjectedFaults
+from veilgrid.masked.variants.masked_consensus import plan_masked_consensus
+from veilgrid.masked.variants.plain_ledger import LedgerRun, RecordingSolver, open_plaintext_ledger
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
 
@@ -47,7 +47,7 @@ def entries(export: bytes) -> list[tuple[str, Operation, Result]]:
     outcome = []
     for text in file.records or []:
         record = msgspec.msgpack.decode(bytes.fromhex(text), type=Record)
-        if not record.operation.startswith(SYSTEM):
+        if not record.operation.startswith(SYSTEM_PREFIX):
             operation = msgspec.msgpack.decode(record.operation, type=Operation)
             result = msgspec.msgpack.decode(record.result, type=Result)
             outcome.append((record.client, operation, result))
@@ -81,14 +81,14 @@ def test_payments_on_the_ledger_are_those_of_the_settlement(planned) -> None:
 
 
 def test_validators_approve_no_payments_but_those_that_they_were_told() -> None:
-    played = plan_masked(*without_choice(), SeededRandomness(1)).coordination.record
+    played = plan_masked(*without_choice(), SeededRandomness(1)).coordination.ledger
     view, memory = played.operator.ledger.view, played._memory
     first, second, *others = played.agreement.clients
     nothing = tuple((site, 0) for site in others)
     for name in played.agreement.validators:
         memory.tell(name, AgreedPayments(((first, 1), (second, -1), *nothing)))
     memory.tell("operator", AgreedPayments(((first, -1), (second, 1), *nothing)))
-    memory.run_until(lambda: view.refusals > 0, 10_000)
+    memory.run_until(lambda: view.rejected_proposal_count > 0, 10_000)
     assert view.settlement is None
 
 
@@ -112,15 +112,17 @@ def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
     day, outcome, ledger_entries = recorded()
     solves = [op for _, op, _ in ledger_entries if isinstance(op, Solve)]
     accepted = [
-        r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Settled)
+        r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, QuorumReached)
     ]
     votes = [
-        op for _, op, r in ledger_entries if isinstance(op, Verdict) and not isinstance(r, Refused)
+        op for _, op, r in ledger_entries if isinstance(op, Verdict) and not isinstance(r, Rejected)
     ]
     assert len(solves) == len(accepted) > outcome.coordination.iteration_count * len(day.flexible)
     assert all(result.is_accepted for result in accepted)
     assert len(votes) == 3 * len(solves)
-    late = [op for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Refused)]
+    late = [
+        op for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Rejected)
+    ]
     assert len(late) <= len(solves), "only the fourth validator comes after the quorum"
     assert all(op.is_accepted for op in late)
     steps = [op for _, op, _ in ledger_entries if isinstance(op, ProposeIteration)]
@@ -131,7 +133,9 @@ def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
 
 def test_a_cheating_worker_is_replaced_by_the_ledger() -> None:
     _, outcome, ledger_entries = recorded("infeasible", "worker-1")
-    ends = [r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, Settled)]
+    ends = [
+        r for _, op, r in ledger_entries if isinstance(op, Verdict) and isinstance(r, QuorumReached)
+    ]
     wrong = [result for result in ends if not result.is_accepted]
     assert wrong
     assert {result.subject for result in wrong} == {"worker-1"}
@@ -142,27 +146,27 @@ def test_a_cheating_worker_is_replaced_by_the_ledger() -> None:
 def test_a_silent_site_is_recorded_as_absent() -> None:
     day, outcome, ledger_entries = recorded("silent", LIAR, 3)
     assert outcome.excluded == (3,)
-    absent = [op for _, op, _ in ledger_entries if isinstance(op, Absent)]
-    assert {op.who for op in absent} == {client_of(str(day.sites[3].name))}
+    absent = [op for _, op, _ in ledger_entries if isinstance(op, ReportAbsent)]
+    assert {op.participant for op in absent} == {client_of(str(day.sites[3].name))}
 
 
 def test_days_in_the_published_form_are_recorded_too() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
-    few, misconduct = replace(SHORT, iteration_count_max=3), Misconduct(refusing={3: 3})
-    outcome = plan_masked_published(day, limits, SeededRandomness(1), few, misconduct=misconduct)
+    few, misconduct = replace(SHORT, iteration_count_max=3), InjectedFaults(silent_from={3: 3})
+    outcome = plan_masked_consensus(day, limits, SeededRandomness(1), few, faults=misconduct)
     assert outcome.excluded == (3,)
-    chain = outcome.coordination.record
+    chain = outcome.coordination.ledger
     chain.settle({str(site.name): 0 for site in day.sites})
     assert check_export(chain.export(), "ledger.json").problems == ()
 
 
 def test_a_refused_plan_of_the_plain_ledger_is_on_record() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
-    lazy = replace(central(day, limits), setpoints=list(day.uncontrolled))
+    lazy = replace(plan_central(day, limits), setpoints=list(day.uncontrolled))
     run = LedgerRun(
         randomness=SeededRandomness(1), solvers={"worker-0": lambda *_: lazy}, is_recorded=True
     )
-    ledger_entries = entries(run.run(day, limits).record.export())
+    ledger_entries = entries(run.run(day, limits).ledger.export())
     votes = [op.is_accepted for _, op, _ in ledger_entries if isinstance(op, Approve)]
     assert votes == [False] * 3 + [True] * 3
 
@@ -179,31 +183,31 @@ def test_every_iterate_of_neighbours_is_on_record() -> None:
 def test_an_iterate_that_misses_its_bid_is_refused() -> None:
     """Without a ledger, neighbours do not detect this manipulation."""
     day, limits = SIX.day(), Limits.of(SIX.network)
-    chain = plain_chain(day, Council(), SeededRandomness(1))
+    chain = open_plaintext_ledger(day, ValidatorSet(), SeededRandomness(1))
     with ThreadPoolExecutor(1) as pool:
-        metric = Metric.of(day, limits, 1.5, 0.5)
-        iterates = RecordedSites(day, metric, pool, chain)
+        metric = Penalties.of(day, limits, 1.5, 0.5)
+        iterates = RecordingSolver(day, metric, pool, chain)
     members = [day.sites[i] for i in day.flexible]
     x = [site.uncontrolled for site in members]
-    submitted = SiteAnswer(
+    submitted = SiteSolutions(
         x,
         np.array([site.demand_p(each) for site, each in zip(members, x, strict=True)]),
         np.array([site.demand_q(each) for site, each in zip(members, x, strict=True)]),
     )
-    iterates.take(submitted)
-    iterates.note(Progress(1, 0.1, 0.1, 0.0))
-    iterates.close(is_last=False)
+    iterates.set_solutions(submitted)
+    iterates.set_progress(Progress(1, 0.1, 0.1, 0.0))
+    iterates.record_iteration(is_last=False)
     less = submitted.demand_p.copy()
     less[0] -= 1e-3
-    iterates.take(submitted._replace(demand_p=less))
-    iterates.note(Progress(2, 0.1, 0.1, 0.0))
+    iterates.set_solutions(submitted._replace(demand_p=less))
+    iterates.set_progress(Progress(2, 0.1, 0.1, 0.0))
     with pytest.raises(RunAborted) as caught:
-        iterates.close(is_last=False)
+        iterates.record_iteration(is_last=False)
     assert caught.value.culprit == str(members[0].name)
 
 
 def test_a_rejected_operation_ends_the_day() -> None:
     day = SIX.day()
-    chain = plain_chain(day, Council(), SeededRandomness(1))
+    chain = open_plaintext_ledger(day, ValidatorSet(), SeededRandomness(1))
     with pytest.raises(RunAborted, match="ledger rejected"):
-        chain.settle({str(site.name): 0 for site in day.sites})  # before the last step
+        chain.record_settlement({str(site.name): 0 for site in day.sites})  # before the last step

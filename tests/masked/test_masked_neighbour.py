@@ -10,49 +10,58 @@ from scipy import sparse
 
 from tests.masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
 from veilgrid.coordination import site_step
-from veilgrid.coordination.coordinator import Balance, ExchangeState, Metric
-from veilgrid.coordination.loop import LocalSites, SubproblemKind, coordinate, without
+from veilgrid.coordination.coordinator import BalancingMode, Penalties, PricesAndTargets
+from veilgrid.coordination.loop import (
+    LocalSubproblemSolver,
+    SubproblemKind,
+    coordinate,
+    exclude_site,
+)
 from veilgrid.coordination.neighbour import _site
 from veilgrid.coordination.neighbour.local_problem import Targets
-from veilgrid.coordination.neighbour.scheme import EdgeSettings, NeighbourSettings, plan_neighbour
+from veilgrid.coordination.neighbour.scheme import (
+    ConsensusSettings,
+    NeighbourSettings,
+    plan_neighbour,
+)
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.site_step import SiteSolutions
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.pbft.export import check_export
 from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.masking.dense_solver import DenseSolution
-from veilgrid.masked.masking.transform import EVERY_OPTION, MaskOptions
-from veilgrid.masked.scheme import Watched, plan_masked
+from veilgrid.masked.masking.transform import FULL_MASKING, MaskOptions
+from veilgrid.masked.scheme import IterationTrace, plan_masked
 from veilgrid.masked.task import WorkerSolution
-from veilgrid.masked.variants._worker_pool import Misconduct
-from veilgrid.masked.variants.masked_consensus import EdgeWatched, plan_masked_published
+from veilgrid.masked.variants._worker_pool import InjectedFaults
+from veilgrid.masked.variants.masked_consensus import ConsensusTrace, plan_masked_consensus
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import RepeatedSolver, SolveSettings, solve
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.unmasking import slacks
-from veilgrid.study.simulation.adversaries import cast_of
-from veilgrid.study.simulation.faults import Liar
+from veilgrid.study.simulation.adversaries import role_factories
+from veilgrid.study.simulation.faults import ByzantineNode
 
 PLAIN = MaskOptions()
-SHORT = EdgeSettings(iteration_count_max=12, local_tolerance=1e-12)
+SHORT = ConsensusSettings(iteration_count_max=12, local_tolerance=1e-12)
 """The released settings need thousands of iterations; each one is a test by itself."""
 
 
 def planned(scenario, coordination, options=PLAIN, **more):
     day, limits = scenario.day(), Limits.of(scenario.network)
-    seen: list[Watched] = []
-    edges: list[EdgeWatched] = []
+    seen: list[IterationTrace] = []
+    edges: list[ConsensusTrace] = []
     draw = SeededRandomness(7)
-    if isinstance(coordination, EdgeSettings):
+    if isinstance(coordination, ConsensusSettings):
         settings = MaskedSettings(options=options)
-        outcome = plan_masked_published(
-            day, limits, draw, coordination, settings, watch=edges.append, **more
+        outcome = plan_masked_consensus(
+            day, limits, draw, coordination, settings, on_trace=edges.append, **more
         )
     else:
         settings = MaskedSettings(exchange=coordination, options=options)
-        outcome = plan_masked(day, limits, draw, settings, watch=seen.append, **more)
+        outcome = plan_masked(day, limits, draw, settings, on_trace=seen.append, **more)
     return day, limits, outcome, seen, edges
 
 
@@ -99,20 +108,20 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
     day, limits, outcome, seen, _ = planned(SIX, settings)
     first, members = seen[0], [day.sites[i] for i in day.flexible]
 
-    class Replayed(LocalSites):
-        def answer(
-            self, question: SubproblemKind, offer: ExchangeState, iteration: int
-        ) -> SiteAnswer:
-            result = super().answer(question, offer, iteration)
-            if question is not SubproblemKind.TARIFF:
+    class Replayed(LocalSubproblemSolver):
+        def solve(
+            self, kind: SubproblemKind, iterate: PricesAndTargets, iteration: int
+        ) -> SiteSolutions:
+            result = super().answer(kind, iterate, iteration)
+            if kind is not SubproblemKind.TARIFF_RESPONSE:
                 return result
             local = [
                 x[: len(site.linear)] for x, site in zip(first.solutions, members, strict=True)
             ]
-            return SiteAnswer(local, first.demand_p, first.demand_q)
+            return SiteSolutions(local, first.demand_p, first.demand_q)
 
-    by_day = replace(settings.at(day), balance=Balance.BY_DAY)
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    by_day = replace(settings.in_per_unit(day), balance=BalancingMode.BY_DAY)
+    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
     with ThreadPoolExecutor(2) as pool:
         plain = coordinate(day, limits, metric, Replayed(day, metric, pool), by_day).outcome
     ours = np.array([entry.primal for entry in outcome.coordination.history])
@@ -124,7 +133,7 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
     )
 
 
-@pytest.mark.parametrize("options", [MaskOptions(), EVERY_OPTION], ids=["plain", "all"])
+@pytest.mark.parametrize("options", [MaskOptions(), FULL_MASKING], ids=["plain", "all"])
 def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
     options: MaskOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -155,8 +164,8 @@ def test_a_masked_local_problem_is_the_local_problem() -> None:
             quadratic=sparse.csc_matrix(plain.quadratic),
             linear=form.linear(local),
             matrix=sparse.csc_matrix(sparse.vstack([plain.equal, plain.matrix])),
-            lower=np.concatenate([plain.equal_to, np.full(len(plain.bound), -np.inf)]),
-            upper=np.concatenate([plain.equal_to, plain.bound]),
+            lower=np.concatenate([plain.equality_rhs, np.full(len(plain.bound), -np.inf)]),
+            upper=np.concatenate([plain.equality_rhs, plain.bound]),
         )
         x = solve(program, "clarabel", SolveSettings(tolerance=1e-12)).x
         np.testing.assert_allclose(
@@ -171,16 +180,16 @@ def lie(submission: WorkerSolution) -> WorkerSolution:
     moved = DenseSolution(
         y=submission.solution.y + 10**6, multipliers=submission.solution.multipliers
     )
-    return WorkerSolution(submission.claim, moved)
+    return WorkerSolution(submission.commitment, moved)
 
 
 def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
     few = replace(SHORT, iteration_count_max=2)
-    _, _, outcome, _, _ = planned(SIX, few, misconduct=Misconduct(workers={"worker-1": lie}))
+    _, _, outcome, _, _ = planned(SIX, few, faults=InjectedFaults(workers={"worker-1": lie}))
     assert outcome.refused == {"worker-1"}
-    both = Misconduct(workers={"worker-1": lie, "worker-2": lie})
+    both = InjectedFaults(workers={"worker-1": lie, "worker-2": lie})
     with pytest.raises(RunAborted, match="no worker"):
-        planned(SIX, few, misconduct=both)
+        planned(SIX, few, faults=both)
 
 
 def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
@@ -199,16 +208,21 @@ def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
 
 
 def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
-    cast = cast_of([Liar(node=LIAR, kind="falsifying"), Liar(node="worker-1", kind="infeasible")])
+    cast = role_factories(
+        [
+            ByzantineNode(node=LIAR, kind="falsifying"),
+            ByzantineNode(node="worker-1", kind="infeasible"),
+        ]
+    )
     day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
     assert (outcome.excluded, outcome.refused) == ((3,), {"worker-1"})
-    assert abs(gap_to_central(without(day, 3), limits, outcome)) <= 2e-4
+    assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
         planned(SIX, NeighbourSettings(), cast=liars("infeasible", "worker-1", "worker-2"))
 
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.PUBLISHED", SHORT)
+    monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.CONSENSUS_SETTINGS", SHORT)
     result = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
     assert result.is_as_wanted
     with pytest.raises(InputError, match="has no such variant"):

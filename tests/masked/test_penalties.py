@@ -3,18 +3,18 @@
 import pytest
 from msgspec.structs import replace
 
-from veilgrid.coordination.public.float_bytes import octets_of
+from veilgrid.coordination.public.float_bytes import encode_doubles
 from veilgrid.ledger.day.view import TaskView
 from veilgrid.machine import Compute, Received
 from veilgrid.masked.edge_device import EdgeDevice
 from veilgrid.masked.masking.site_problem import site_form
 from veilgrid.masked.masking.transform import MaskOptions
-from veilgrid.masked.messages import NEAR, Solved
-from veilgrid.masked.task import Claim, scale_penalty
+from veilgrid.masked.messages import PROXIMAL, SolutionMessage
+from veilgrid.masked.task import SolutionCommitment, scale_penalty
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.simulation.day import agreement_for, day_builds
+from veilgrid.study.simulation.day import agreement_for, machine_factories
 from veilgrid.study.simulation.faults import Faults
 
 DAY = open_scenario("six-bus").day()
@@ -27,19 +27,19 @@ def edge_of(index: int) -> EdgeDevice:
 @pytest.mark.parametrize("power", [-2, 1, 2])
 def test_the_scaled_problem_can_be_derived_without_the_key(power: int) -> None:
     edge = edge_of(1)
-    masked = edge.key.quadratic(edge.form.scaled(4.0**power).problem.quadratic)
-    assert scale_penalty(edge.near, edge.cheapest, power).quadratic == pytest.approx(
+    masked = edge.mask.quadratic(edge.form.with_penalty_scale(4.0**power).problem.quadratic)
+    assert scale_penalty(edge.proximal, edge.best_response, power).quadratic == pytest.approx(
         masked, abs=1e-9
     )
 
 
 def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
-    edge, other = edge_of(1), edge_of(3).cheapest
-    cache = ProblemCache({item.digest: item for item in (edge.near, edge.cheapest, other)})
-    sound = edge.bid().tasked(1, NEAR, octets_of(edge.near.linear), 2)
-    cache.put(sound)
-    cache.put(replace(sound, step=2, power=10**6))
-    cache.put(replace(sound, step=3, cheapest=other.digest))
+    edge, other = edge_of(1), edge_of(3).best_response
+    cache = ProblemCache({item.digest: item for item in (edge.proximal, edge.best_response, other)})
+    sound = edge.bid_digests().task_message(1, PROXIMAL, encode_doubles(edge.proximal.linear), 2)
+    cache.add_task(sound)
+    cache.add_task(replace(sound, step=2, penalty_exponent=10**6))
+    cache.add_task(replace(sound, step=3, best_response=other.digest))
     assert [cache.problem(step, sound.site) is None for step in (1, 2, 3)] == [False, True, True]
 
 
@@ -47,15 +47,25 @@ def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
 def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: bool) -> None:
     """Otherwise a site and the operator could change its costs after gate closure."""
     edge, agreement = edge_of(1), agreement_for(DAY, Faults())
-    validator, book = day_builds(DAY, agreement, 1, Faults())["validator-1"]([]), edge.bid()
-    second = edge.cheapest if is_as_bid else scale_penalty(edge.near, edge.cheapest, -1)
+    validator, book = (
+        machine_factories(DAY, agreement, 1, Faults())["validator-1"]([]),
+        edge.bid_digests(),
+    )
+    second = (
+        edge.best_response if is_as_bid else scale_penalty(edge.proximal, edge.best_response, -1)
+    )
     cache, view = validator.cache, validator.view
-    cache.problems |= {item.digest: item for item in (edge.near, second)}
-    cache.put(replace(book.tasked(1, NEAR, octets_of(edge.near.linear), 1), cheapest=second.digest))
+    cache.problems |= {item.digest: item for item in (edge.proximal, second)}
+    cache.put(
+        replace(
+            book.task_message(1, PROXIMAL, encode_doubles(edge.proximal.linear), 1),
+            best_response=second.digest,
+        )
+    )
     view.is_open, view.bids[book.site] = True, book.digest
     announced = cache.data_digest(1, book.site)
     view.tasks[book.site] = TaskView(announced, ("worker-1",), {"worker-1": b"y"})
-    validator.handle(Received(agreement.home(book.site), book))
-    solved = Solved(book.site, 1, Claim(b"", b"y", "worker-1"), b"", b"")
+    validator.handle(Received(agreement.process_of(book.site), book))
+    solved = SolutionMessage(book.site, 1, SolutionCommitment(b"", b"y", "worker-1"), b"", b"")
     effects = validator.handle(Received("worker-1", solved))
     assert any(isinstance(item, Compute) for item in effects) == is_as_bid

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from veilgrid.ledger.day.client import AGAIN
+from veilgrid.ledger.day.client import RETRY_TIMER
 from veilgrid.machine import START, Compute, Computed, Received, Send, TimerFired
-from veilgrid.masked.assembly import agreement_of
+from veilgrid.masked.assembly import membership_of
 from veilgrid.masked.messages import FetchProblem, ProblemData
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.runtime.audit_log import fresh_signer
@@ -14,8 +14,8 @@ from veilgrid.secret import SeededRandomness
 
 def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> None:
     day, signer = open_scenario("six-bus").day(), fresh_signer()
-    agreed = agreement_of(day, validator_count=4, worker_count=2, group_count=1)
-    me = agreed.groups["mill"]
+    agreed = membership_of(day, validator_count=4, worker_count=2, site_process_count=1)
+    me = agreed.process_by_bus["mill"]
     names = (me, agreed.operator, *agreed.validators, *agreed.workers)
     agreed = msgspec.structs.replace(
         agreed, keys={item: fresh_signer().verify_key for item in names}
@@ -32,5 +32,5 @@ def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> N
         return sum(isinstance(item.message, ProblemData) for item in sent)
 
     assert copies() == 1
-    sites.handle(TimerFired(AGAIN))
+    sites.handle(TimerFired(RETRY_TIMER))
     assert copies() == 1

@@ -299,16 +299,16 @@ def test_history_weighs_by_past_rounds_and_survives_a_crash(tmp_path: Path) -> N
     failed = invoke(aborted, "--function", "mean", "--history", str(database), "--minimum", "40")
     assert failed.exit_code == 5
     with RoundHistory(database) as history:
-        before = history.standings()
+        before = history.reputations()
         number = history.reserve("mean")
     with RoundHistory(database) as history:
-        assert history.standings() == before
+        assert history.reputations() == before
         states = [outgoing.state for outgoing in history.rounds()]
         assert states == ["done", "done", "failed", "reserved"]
         history.complete(1, {"value": 0}, {}, {}, {"s3": Reputation()})
-        assert history.standings() == before
+        assert history.reputations() == before
         assert history.rounds()[0].result["value"] == first["value"]
-        assert history.rounds()[1].shares["s3"] < history.rounds()[1].shares["s4"]
+        assert history.rounds()[1].weight_shares["s3"] < history.rounds()[1].weight_shares["s4"]
         assert history.reserve("mean") == number + 1
 
 

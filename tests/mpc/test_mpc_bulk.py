@@ -12,10 +12,10 @@ from nacl.public import PrivateKey
 from tests.support.mpc_committee import TestSigner, parties_of, run
 from veilgrid.errors import InputError
 from veilgrid.machine import NodeId
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.inputs import client
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake, plain_batch
-from veilgrid.mpc.inputs.layout import Equal, Layout, Number, OneHot, Scaled, Spike
+from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, cleartext_batch, receive_batch
+from veilgrid.mpc.inputs.layout import Layout, LinearEquation, Number, OneHot, ScaledOneHot, Spike
 from veilgrid.mpc.messages import Aborted, Finished, Submission
 from veilgrid.secret import Secret, SeededRandomness
 
@@ -34,10 +34,10 @@ def histogram(count: int = COUNT) -> Layout:
             value,
             Number("offset", 0, WIDTH - 1),
             OneHot("bin", BINS),
-            Scaled("part", "bin", "offset"),
+            ScaledOneHot("part", "bin", "offset"),
             Spike("step", BINS, "value"),
         ),
-        (Equal((("value", 1), ("offset", -1), ("bin", -edges))),),
+        (LinearEquation((("value", 1), ("offset", -1), ("bin", -edges))),),
     )
 
 
@@ -63,7 +63,7 @@ class Committee:
         self.signers = {name: TestSigner(50 + row) for row, name in enumerate(self.names)}
         self.boxes = [PrivateKey(bytes([i]) * 32) for i in range(1, n + 1)]
         enrolled = {
-            name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
+            name: client.EnrolledClient(signer.verify_key) for name, signer in self.signers.items()
         }
         self.mailboxes = [
             BulkMailbox(
@@ -79,7 +79,7 @@ class Committee:
             name,
             elements.tolist(),
             degree=self.degree,
-            box_keys=[bytes(box.public_key) for box in self.boxes],
+            encryption_keys=[bytes(box.public_key) for box in self.boxes],
             signer=self.signers[name],
             randomness=SeededRandomness(row),
         )
@@ -96,7 +96,7 @@ class Committee:
     def program(self, count_min: int = 1) -> Any:
         def of(number: int) -> Any:
             def steps(mpc: Any) -> Any:
-                batch = yield from bulk_intake(mpc, self.mailboxes[number - 1], count_min)
+                batch = yield from receive_batch(mpc, self.mailboxes[number - 1], count_min)
                 opened = []
                 for vector in vectors_of(batch):
                     numbers = yield from mpc.open(vector)
@@ -119,8 +119,10 @@ class Committee:
 
 
 def in_the_clear(layout: Layout, inputs: np.ndarray, fallback: Any = None) -> Any:
-    mpc = Plain()
-    batch = plain_batch(mpc, layout, inputs, [f"client {row}" for row in range(COUNT)], fallback)
+    mpc = CleartextEngine()
+    batch = cleartext_batch(
+        mpc, layout, inputs, [f"client {row}" for row in range(COUNT)], fallback
+    )
     opened = [mpc.run(mpc.open(vector)) for vector in vectors_of(batch)]
     return opened, batch.clients, batch.flags, batch.is_replaced.tolist()
 
@@ -221,9 +223,11 @@ def test_a_submission_that_reached_only_some_parties_is_forwarded_or_excluded() 
             reached
         )
     good = committee.submission(3, inputs[3])
-    submission = committee.submission(3, inputs[3], boxes=[good.boxes[0], bytes(80), good.boxes[2]])
+    submission = committee.submission(
+        3, inputs[3], ciphertexts=[good.party_payloads[0], bytes(80), good.party_payloads[2]]
+    )
     assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
-    submission = committee.submission(4, inputs[4], boxes=[bytes(80)] * 3)
+    submission = committee.submission(4, inputs[4], ciphertexts=[bytes(80)] * 3)
     assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
     outcome = committee.outcome()
     assert outcome.result[2] == {"client 2": "missing", "client 4": "unreadable"}
@@ -350,7 +354,7 @@ def test_a_vector_of_zeros_is_no_unit_vector_and_no_spike(part: str) -> None:
 
     def program(number: int) -> Any:
         def steps(mpc: Any) -> Any:
-            batch = yield from bulk_intake(mpc, committee.mailboxes[number - 1])
+            batch = yield from receive_batch(mpc, committee.mailboxes[number - 1])
             return batch.flags
 
         return steps

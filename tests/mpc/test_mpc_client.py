@@ -12,7 +12,7 @@ from veilgrid.machine import START, Effect, Event, NodeId, Send, TimerFired
 from veilgrid.mpc import messages
 from veilgrid.mpc.field.fields import PRIME_FIELD, decode, words_of
 from veilgrid.mpc.inputs import client
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
+from veilgrid.mpc.inputs.batch import BulkMailbox, receive_batch
 from veilgrid.mpc.inputs.layout import Layout, Number
 from veilgrid.mpc.messages import Finished
 from veilgrid.mpc.prss import client_words
@@ -30,7 +30,7 @@ class Round:
         self.boxes = [PrivateKey(bytes([i]) * 32) for i in range(1, n + 1)]
         self.signers = {f"c{k}": TestSigner(100 + k) for k in range(count)}
         self.enrolled = {
-            name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
+            name: client.EnrolledClient(signer.verify_key) for name, signer in self.signers.items()
         }
         self.mailboxes = [
             BulkMailbox(i, n, degree, SESSION, self.enrolled, Secret(bytes(box)), self.layout)
@@ -46,7 +46,7 @@ class Round:
             name,
             bits,
             degree=self.degree,
-            box_keys=[bytes(box.public_key) for box in self.boxes],
+            encryption_keys=[bytes(box.public_key) for box in self.boxes],
             signer=self.signers[name],
             randomness=SeededRandomness(seed),
         )
@@ -64,7 +64,7 @@ class Round:
     def outcome(self, count_min: int = 1) -> Any:
         def program(number: int) -> Any:
             def steps(mpc: Any) -> Any:
-                batch = yield from bulk_intake(mpc, self.mailboxes[number - 1], count_min)
+                batch = yield from receive_batch(mpc, self.mailboxes[number - 1], count_min)
                 opened = yield from mpc.open(batch.number("value")[batch.is_counted])
                 return [batch.clients, opened, batch.flags]
 
@@ -132,11 +132,11 @@ def test_unreadable_share_is_sent_by_another_member_of_its_set() -> None:
     """A client gains nothing by sending one party garbage, nor a party by a false complaint."""
     sent = Round(3, 1, 2)
     good = sent.submission("c0", sent.bits(5))
-    rubbish = [good.boxes[0], bytes(len(good.boxes[1])), good.boxes[2]]
-    sent.accept(sent.signed_again(good, boxes=rubbish))
+    rubbish = [good.party_payloads[0], bytes(len(good.party_payloads[1])), good.party_payloads[2]]
+    sent.accept(sent.signed_again(good, ciphertexts=rubbish))
     other = sent.submission("c1", sent.bits(6))
-    all_rubbish = [bytes(len(box)) for box in other.boxes]
-    sent.accept(sent.signed_again(other, boxes=all_rubbish))
+    all_rubbish = [bytes(len(box)) for box in other.party_payloads]
+    sent.accept(sent.signed_again(other, ciphertexts=all_rubbish))
     outcome = sent.outcome()
     assert outcome.result[:2] == [["c0"], [5]]
     assert outcome.result[2] == {"c1": "unreadable"}
@@ -152,7 +152,7 @@ def test_party_that_changes_its_share_of_an_input_is_named() -> None:
 
     def program(number: int) -> Any:
         def steps(mpc: Any) -> Any:
-            batch = yield from bulk_intake(mpc, sent.mailboxes[number - 1], 1)
+            batch = yield from receive_batch(mpc, sent.mailboxes[number - 1], 1)
             return (yield from mpc.open(batch.number("value")[batch.is_counted]))
 
         return steps
@@ -189,7 +189,7 @@ def test_no_frame_shows_an_input() -> None:
 
     def program(number: int) -> Any:
         def steps(mpc: Any) -> Any:
-            batch = yield from bulk_intake(mpc, sent.mailboxes[number - 1], 2)
+            batch = yield from receive_batch(mpc, sent.mailboxes[number - 1], 2)
             values = batch.number("value")
             yield from mpc.multiply(values[0], values[1])
             yield from mpc.check()
@@ -214,7 +214,7 @@ def test_no_frame_shows_an_input() -> None:
 
 
 def later_mailboxes(first: Round, session: bytes) -> list[client.LaterMailbox]:
-    enrolled = {"c0 again": client.Enrolled(first.signers["c0"].verify_key, 2)}
+    enrolled = {"c0 again": client.EnrolledClient(first.signers["c0"].verify_key, 2)}
     return [
         client.LaterMailbox(mailbox, session, enrolled, {"c0 again": "c0"})
         for mailbox in first.mailboxes
@@ -225,7 +225,7 @@ def test_later_messages_need_no_boxes_and_share_no_seed_with_any_other() -> None
     first, keys = Round(3, 1, 1), {"degree": 1, "randomness": SeededRandomness(1)}
     signer, boxes = first.signers["c0"], [bytes(box.public_key) for box in first.boxes]
     submission, seeds = client.submit_with_seeds(
-        SESSION, "c0", first.bits(3), box_keys=boxes, signer=signer, **keys
+        SESSION, "c0", first.bits(3), encryption_keys=boxes, signer=signer, **keys
     )
     first.accept(submission)
     seen = [first.mailboxes[0].received["c0"].seeds[1, 2]]
@@ -263,7 +263,7 @@ def test_clients_of_one_process_share_their_inputs_under_separate_seeds() -> Non
     submission = client.submit_each(b"2", later)
     for entry, message in zip(later, submission, strict=True):
         assert [message] == client.submit_each(b"2", [entry])
-        assert remainder_of(message, entry.first.of_session(b"2")._by_set()) == list(entry.bits)
+        assert remainder_of(message, entry.first.for_session(b"2")._by_set()) == list(entry.bits)
     assert client.submit_each(b"2", []) == []
 
 

@@ -12,7 +12,7 @@ from veilgrid.mpc import Aborted, Party
 from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME, PRIME_FIELD, words_of
 from veilgrid.mpc.inputs.client import is_canonical
 from veilgrid.mpc.interface import CheckFailed, canonical, read_elements
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.messages import RoundMessage
 
 TOP_BIT = np.uint64(1 << 63)
 
@@ -47,7 +47,7 @@ class SetsUnusedBit:
 
     def _changed(self, effect: Any) -> Effect:
         message = getattr(effect, "message", None)
-        if not isinstance(message, Said) or effect.to != self._victim:
+        if not isinstance(message, RoundMessage) or effect.to != self._victim:
             return effect
         if not self._party.state.rounds[message.round].label.startswith("check binary"):
             return effect

@@ -19,21 +19,21 @@ from veilgrid.mpc.field.fields import (
     PRIME,
     PRIME_FIELD,
     Field,
-    Words,
+    UInt64Array,
     approximate,
     decode,
     encode,
-    octal_image,
-    octal_inverse,
-    octal_times,
+    gf8_embed,
+    gf8_inverse,
+    gf8_multiply,
 )
 from veilgrid.mpc.field.lagrange import (
+    gf8_prss_coefficient,
+    gf8_reconstruction_weights,
     lagrange,
     lagrange_consecutive,
-    octal_spike,
-    octal_weights,
-    spike,
-    weights,
+    prss_coefficient,
+    reconstruction_weights,
 )
 from veilgrid.mpc.inputs._batch_kernels import column_sums
 from veilgrid.mpc.prss import Stream, client_words, derive_keys, keyring_of
@@ -77,7 +77,7 @@ def test_prime_kernels_agree_with_integers(pairs: list[tuple[int, int]]) -> None
     assert PRIME_FIELD.numbers(prime.subtract(a, b)) == [(x - y) % PRIME for x, y in pairs]
     assert PRIME_FIELD.numbers(prime.multiply(a, b)) == [x * y % PRIME for x, y in pairs]
     total = sum(x * y for x, y in pairs) % PRIME
-    assert PRIME_FIELD.numbers(PRIME_FIELD.inner(a, b)) == [total]
+    assert PRIME_FIELD.numbers(PRIME_FIELD.inner_product(a, b)) == [total]
     out = a.copy()
     prime.accumulate(out, PRIME_FIELD.vector([pairs[0][0]]), b)
     assert PRIME_FIELD.numbers(out) == [(x + pairs[0][0] * y) % PRIME for x, y in pairs]
@@ -143,7 +143,7 @@ def test_any_two_words_are_read_as_an_element(low: int, high: int) -> None:
 @given(a=large, b=large)
 def test_binary_product_agrees_with_long_multiplication(a: int, b: int) -> None:
     """The check of all Boolean gates depends on this product."""
-    assert BINARY_FIELD.times(a, b) == reduced(carryless(a, b))
+    assert BINARY_FIELD.multiply_scalars(a, b) == reduced(carryless(a, b))
 
 
 @given(a=st.integers(0, 2**64 - 1), b=st.integers(0, 2**64 - 1))
@@ -159,7 +159,7 @@ def test_portable_inner_products_of_sums_need_no_special_instruction() -> None:
     expected = 0
     for x, y in zip((a[0, 1:] ^ a[2, 1:]).tolist(), (b[0, 1:] ^ b[2, 1:]).tolist(), strict=True):
         expected ^= carryless(x, y)
-    low, high = jit.crossed_portable(a, b, 1, 15, 3)
+    low, high = jit.block_sum_product_portable(a, b, 1, 15, 3)
     assert int(low) | int(high) << 64 == expected
 
 
@@ -167,7 +167,7 @@ def test_binary_modulus_is_irreducible() -> None:
     """In a ring with zero divisors a wrong gate could pass the check."""
     power = 2
     for exponent in range(1, 64):
-        power = BINARY_FIELD.times(power, power)
+        power = BINARY_FIELD.multiply_scalars(power, power)
         if exponent in (21, 9):  # 63 over each of its prime factors: Rabin's test
             assert common_divisor(2**63 | 3, power ^ 2) == 1
     assert power == 2
@@ -177,11 +177,11 @@ def test_small_field_sits_inside_the_large_one() -> None:
     """Lifting must keep sums and products, else honest parties fail the check."""
     for a in range(8):
         for b in range(8):
-            image = BINARY_FIELD.times(octal_image(a), octal_image(b))
-            assert octal_image(octal_times(a, b)) == image
-            assert octal_image(a ^ b) == octal_image(a) ^ octal_image(b)
+            image = BINARY_FIELD.multiply_scalars(gf8_embed(a), gf8_embed(b))
+            assert gf8_embed(gf8_multiply(a, b)) == image
+            assert gf8_embed(a ^ b) == gf8_embed(a) ^ gf8_embed(b)
         if a:
-            assert octal_times(a, octal_inverse(a)) == 1
+            assert gf8_multiply(a, gf8_inverse(a)) == 1
 
 
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
@@ -190,27 +190,28 @@ def test_points_of_a_fold_agree_with_single_products(field: Field, width: int, s
     """The work is done in tiles, and an element missed at an edge would go unchecked."""
     words = SeededRandomness(1)
 
-    def samples(count: int) -> Words:
-        return field.from_words(np.frombuffer(words.octets(8 * field.words * count), "<u8"))
+    def samples(count: int) -> UInt64Array:
+        return field.from_words(np.frombuffer(words.random_bytes(8 * field.words * count), "<u8"))
 
     a, b, rows = (samples(count * width) for count in (size, size, width - 1))
     shape = (2,) if field.words == 2 else ()
     left, right = (group.reshape(width, size, *shape) for group in (a, b))
-    result = field.curve(left, right, rows.reshape(width - 1, width, *shape))
+    result = field.product_polynomial_values(left, right, rows.reshape(width - 1, width, *shape))
     x, y, factors = (np.array(field.numbers(entry), object) for entry in (a, b, rows))
     x, y, factors = x.reshape(width, size), y.reshape(width, size), factors.reshape(-1, width)
 
     def combined(row: list[int], blocks: Any) -> list[int]:
         scaled = [
-            [field.times(f, entry) for entry in block] for f, block in zip(row, blocks, strict=True)
+            [field.multiply_scalars(f, entry) for entry in block]
+            for f, block in zip(row, blocks, strict=True)
         ]
-        return [reduce(field.plus, column) for column in zip(*scaled, strict=True)]
+        return [reduce(field.add_scalars, column) for column in zip(*scaled, strict=True)]
 
     pairs = [
         *zip(x[:-1], y[:-1], strict=True),
         *((combined(row, x), combined(row, y)) for row in factors),
     ]
-    expected = [reduce(field.plus, map(field.times, p, q)) for p, q in pairs]
+    expected = [reduce(field.add_scalars, map(field.multiply_scalars, p, q)) for p, q in pairs]
     assert field.numbers(result) == expected
 
 
@@ -218,7 +219,7 @@ def test_bit_sliced_products_agree_with_the_table() -> None:
     rng = np.random.Generator(np.random.PCG64(3))
     a, b = rng.integers(0, 2**63, (2, 5, 3), dtype=np.uint64)
     product = np.zeros_like(a)
-    binary.octal_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
+    binary.gf8_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
 
     def element(planes: np.ndarray, message: int, bit: int) -> int:
         return sum((int(planes[message, k]) >> bit & 1) << k for k in range(3))
@@ -226,24 +227,24 @@ def test_bit_sliced_products_agree_with_the_table() -> None:
     for message in range(5):
         for bit in (0, 17, 62):
             left, right = element(a, message, bit), element(b, message, bit)
-            assert element(product, message, bit) == octal_times(left, right)
+            assert element(product, message, bit) == gf8_multiply(left, right)
 
 
 @pytest.mark.parametrize("n", range(3, 8))
 def test_constants_of_both_fields_fit_their_polynomials(n: int) -> None:
-    assert sum(weights(PRIME_FIELD, n)) % PRIME == 1
+    assert sum(reconstruction_weights(PRIME_FIELD, n)) % PRIME == 1
     total = 0
-    for value in octal_weights(n):
+    for value in gf8_reconstruction_weights(n):
         total ^= value
     assert total == 1
     for degree in range(1, n):
         for members in combinations(range(1, n + 1), n - degree):
             for party in range(1, n + 1):
                 is_member = party in members
-                assert (spike(PRIME_FIELD, n, members, party) != 0) == is_member
-                assert (octal_spike(n, members, party) != 0) == is_member
-                lifted = octal_image(octal_spike(n, members, party))
-                assert spike(BINARY_FIELD, n, members, party) == lifted
+                assert (prss_coefficient(PRIME_FIELD, n, members, party) != 0) == is_member
+                assert (gf8_prss_coefficient(n, members, party) != 0) == is_member
+                lifted = gf8_embed(gf8_prss_coefficient(n, members, party))
+                assert prss_coefficient(BINARY_FIELD, n, members, party) == lifted
 
 
 EDGES = [

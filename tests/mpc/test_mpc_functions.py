@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from veilgrid.errors import InputError
 from veilgrid.mpc import comparison, noise
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import CheckFailed, Engine
 from veilgrid.mpc.field.fields import encode
 from veilgrid.mpc.field.lagrange import key_sets
@@ -19,7 +19,7 @@ from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session import threshold
 from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
-from veilgrid.mpc.shares import Shares, concatenate, public_matrix
+from veilgrid.mpc.shares import Shares, apply_public_matrix, concatenate
 from veilgrid.secret import SeededRandomness
 
 BOUND = 2**40 - 1
@@ -46,7 +46,7 @@ def on_shares(
 
 
 def plainly(function: Callable[..., Any], values: list[int], bound: int = BOUND) -> Any:
-    plain = Plain()
+    plain = CleartextEngine()
     return plain.run(function(plain, plain.wrap(encode(values), bound)))
 
 
@@ -60,7 +60,7 @@ def arithmetic(mpc: Any, x: Shares) -> Any:
     squares = yield from mpc.multiply(x, x)
     inner = yield from mpc.inner(x, -x)
     rows = yield from mpc.inner(x.repeat(2), (x + 1).repeat(2), 2)
-    matrix = public_matrix([[1] * len(x), [-3] * len(x)], x)
+    matrix = apply_public_matrix([[1] * len(x), [-3] * len(x)], x)
     spread = yield from mpc.multiply(x[0], x)
     rest = [3 - x, x * 7 - 2, x.sum(), x.weighted_sum(range(len(x)))]
     return (yield from mpc.open(concatenate([squares, inner, rows, matrix, spread, *rest])))
@@ -92,7 +92,9 @@ def sorting(mpc: Any, x: Shares) -> Any:
 
 def middle(mpc: Any, x: Shares) -> Any:
     ranks = [1, (len(x) + 1) // 2, len(x)]
-    result = yield from comparison.by_rank(mpc, (x + BOUND).claim(2**41 - 1), ranks, 41)
+    result = yield from comparison.order_statistics(
+        mpc, (x + BOUND).with_bound(2**41 - 1), ranks, 41
+    )
     return (yield from mpc.open(result - BOUND))
 
 
@@ -179,11 +181,11 @@ def test_noise_follows_the_discrete_gaussian() -> None:
     variance = sum(value**2 for value in result) / 2000
     assert abs(mean) < 5 * 3 / 2000**0.5
     assert abs(variance - 9) < 5 * 9 * (2 / 2000) ** 0.5
-    lowest, limits = noise.gaussian_steps(3.0)
+    lowest, limits = noise.gaussian_thresholds(3.0)
     assert lowest == -len(limits) // 2
     assert list(limits) == sorted(limits)
     with pytest.raises(InputError, match="noise"):
-        noise.gaussian_steps(5000.0)
+        noise.gaussian_thresholds(5000.0)
 
 
 def test_a_rejected_degree_comes_with_a_remedy() -> None:
@@ -238,7 +240,7 @@ def test_quick_truncation_is_off_by_no_more_than_the_summands_of_a_mask(
     values = [0, 1, -1, BOUND, -BOUND, *(rng.randrange(-BOUND, BOUND) for _ in range(20))]
 
     def function(mpc: Any, x: Shares) -> Any:
-        near = yield from mpc.truncate_nearly(x, 13)
+        near = yield from mpc.truncate_approximately(x, 13)
         exact = yield from mpc.truncate(x, 13)
         return (yield from mpc.open(near - exact))
 
@@ -248,7 +250,7 @@ def test_quick_truncation_is_off_by_no_more_than_the_summands_of_a_mask(
 
 def test_an_altered_gate_or_share_reveals_no_sign(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing may be revealed before the gates that it depends on have been verified."""
-    both, reveal = Engine.both, Engine.reveal_octal
+    both, reveal = Engine.and_bits, Engine.reveal_gf8
 
     def bent_gate(engine: Engine, a: Any, b: Any) -> Any:
         result = yield from both(engine, a ^ np.uint64(engine.me == 2), b)
@@ -257,11 +259,11 @@ def test_an_altered_gate_or_share_reveals_no_sign(monkeypatch: pytest.MonkeyPatc
     def bent_share(engine: Engine, data: Any) -> Any:
         return (yield from reveal(engine, data ^ np.uint64(engine.me == 2)))
 
-    monkeypatch.setattr(Engine, "both", bent_gate)
+    monkeypatch.setattr(Engine, "and_bits", bent_gate)
     with pytest.raises(CheckFailed, match=r"multiplication was wrong|contradict"):
         on_shares(3, 1, signs(0), [5, -5])
-    monkeypatch.setattr(Engine, "both", both)
-    monkeypatch.setattr(Engine, "reveal_octal", bent_share)
+    monkeypatch.setattr(Engine, "and_bits", both)
+    monkeypatch.setattr(Engine, "reveal_gf8", bent_share)
     with pytest.raises(CheckFailed, match="contradict"):
         on_shares(3, 1, signs(0), [5, -5])
 

@@ -36,7 +36,7 @@ class Gateways(Committee):
         self.signers = {name: TestSigner(70 + index) for index, name in enumerate(self.rows)}
         self.boxes = [PrivateKey(bytes([i]) * 32) for i in range(1, n + 1)]
         enrolled = {
-            name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
+            name: client.EnrolledClient(signer.verify_key) for name, signer in self.signers.items()
         }
         self.mailboxes = [  # type: ignore[assignment]
             GatewayMailbox(
@@ -59,7 +59,7 @@ class Gateways(Committee):
             gateway,
             inputs[self.rows[gateway]].reshape(-1),
             degree=self.degree,
-            box_keys=[bytes(box.public_key) for box in self.boxes],
+            encryption_keys=[bytes(box.public_key) for box in self.boxes],
             signer=self.signers[gateway],
             randomness=SeededRandomness(5),
         )
@@ -75,8 +75,8 @@ class Gateways(Committee):
 def _small(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
     """Use three gateways for nine clients, and validate two clients at a time."""
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 3 * histogram().size)
-    monkeypatch.setattr(gateways, "KEPT_MAX", 0 if request.param != "stored" else 1 << 25)
-    monkeypatch.setattr(batch, "_ELEMENTS", 2 * histogram().size)
+    monkeypatch.setattr(gateways, "STORED_SHARES_MAX", 0 if request.param != "stored" else 1 << 25)
+    monkeypatch.setattr(batch, "_BLOCK_ELEMENTS", 2 * histogram().size)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])

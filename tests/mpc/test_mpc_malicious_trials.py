@@ -16,7 +16,7 @@ from tests.support.mpc_malice import (
     trial,
 )
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.rounds import Round
 from veilgrid.mpc.shamir import share
@@ -47,7 +47,7 @@ def test_honest_trials_end_right(n: int, degree: int) -> None:
     assert right_answer(compare, [-1, 2]) == [1, 0]
 
 
-def view(secret: int, leak: str, run: int) -> Words:
+def view(secret: int, leak: str, run: int) -> UInt64Array:
     """Return features of the view of party 1 in one run with a secret of 0 or 1.
 
     They are the raw words and what the party can compute from them: the totals of each round, and
@@ -61,7 +61,7 @@ def view(secret: int, leak: str, run: int) -> Words:
         for i in range(1, n + 1)
     ]
 
-    def function(mpc: Engine, own_share: Words) -> Any:
+    def function(mpc: Engine, own_share: UInt64Array) -> Any:
         x = mpc.wrap(own_share, 1)
         if leak == "mask":
             mpc.source.random = lambda field, count: field.zeros(count)  # type: ignore[method-assign]
@@ -94,7 +94,7 @@ def _heard(rounds: list[Round], receiver: int) -> list[Any]:
     ]
 
 
-def _features(messages: Words, own_share: Words) -> Words:
+def _features(messages: UInt64Array, own_share: UInt64Array) -> UInt64Array:
     total = np.bitwise_xor.reduce(messages)
     out = [messages[1], messages[2], total]
     if messages.shape[1] % 2 == 0:

@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from veilgrid.mpc.engine import CheckFailed, Engine
-from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Field, Words, encode
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Field, UInt64Array, encode
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Keyring, derive_keys, keyring_of
-from veilgrid.mpc.rounds import Incoming, Round, together
+from veilgrid.mpc.rounds import Incoming, Round, run_concurrently
 from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
 from veilgrid.mpc.shares import Shares
@@ -30,19 +30,19 @@ class TamperingEngine(Engine):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.drawn: list[Words] = []
+        self.drawn: list[UInt64Array] = []
         # The high bits of each masked opening, less this party's summands of a short and then of a
         # long mask.
         self.seen: list[list[int]] = []
-        self._raw = self.source.raw
-        self.source.raw = self._spied  # type: ignore[method-assign]
+        self._raw = self.source.next_set_words
+        self.source.next_set_words = self._spied  # type: ignore[method-assign]
 
-    def _spied(self, members: tuple[int, ...], count: int) -> Words:
+    def _spied(self, members: tuple[int, ...], count: int) -> UInt64Array:
         words = self._raw(members, count)
         self.drawn.append(words)
         return words
 
-    def reduce_degree(self, field: Field, local: Words) -> Any:
+    def reduce_degree(self, field: Field, local: UInt64Array) -> Any:
         self.calls += 1
         zero = self.source.zero
         if self.calls == 1:
@@ -58,7 +58,7 @@ class TamperingEngine(Engine):
             except StopIteration as stop:
                 return stop.value
 
-    def reveal(self, data: Words) -> Any:
+    def reveal(self, data: UInt64Array) -> Any:
         opened = yield from super().reveal(data)
         count = len(SECRETS)
         if len(data) == count:
@@ -84,8 +84,8 @@ def compared_at_once(mpc: Engine, wide: Shares) -> Any:
 
 
 def compared_with_prepared_masks(mpc: Engine, wide: Shares) -> Any:
-    masks = yield from mpc.prepare([len(wide)] * 15, wide)
-    return (yield from mpc.where_negative(wide, wide, masks[-1]))
+    masks = yield from mpc.prepare_masks([len(wide)] * 15, wide)
+    return (yield from mpc.select_if_negative(wide, wide, masks[-1]))
 
 
 def equal_to_zero(mpc: Engine, wide: Shares) -> Any:
@@ -97,7 +97,7 @@ def divided(mpc: Engine, wide: Shares) -> Any:
 
 
 def nearly_divided(mpc: Engine, wide: Shares) -> Any:
-    return (yield from mpc.truncate_nearly(wide, 7))
+    return (yield from mpc.truncate_approximately(wide, 7))
 
 
 def in_bits(mpc: Engine, wide: Shares) -> Any:
@@ -133,8 +133,8 @@ def test_a_false_product_does_not_reveal_what_it_was_multiplied_with(
     def whole(mpc: Engine, x: Shares) -> Any:
         zeros = yield from mpc.multiply(mpc.constant([0] * len(x)), x)
         wide = yield from mpc.multiply(zeros, x)
-        yield from function(mpc, wide.claim(BOUND))
-        yield from mpc.agree()
+        yield from function(mpc, wide.with_bound(BOUND))
+        yield from mpc.verify_and_agree()
 
     engines = engines_of(TamperingEngine)
     with pytest.raises(CheckFailed, match="multiplication was wrong"):
@@ -148,16 +148,16 @@ def test_an_altered_gate_is_detected_before_an_opening_under_a_short_mask(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A quotient whose low bits are wrong is a fraction, as large as the field."""
-    zero = Keyring.octal_zero
+    zero = Keyring.gf8_zero
 
-    def bent_zero(keyring: Keyring, count: int) -> Words:
+    def bent_zero(keyring: Keyring, count: int) -> UInt64Array:
         return zero(keyring, count) ^ np.uint64(keyring.me == 1)
 
     def whole(mpc: Engine, x: Shares) -> Any:
         quotient = yield from mpc.truncate(x, 7)
-        yield from mpc.truncate_nearly(quotient, 7)
+        yield from mpc.truncate_approximately(quotient, 7)
 
-    monkeypatch.setattr(Keyring, "octal_zero", bent_zero)
+    monkeypatch.setattr(Keyring, "gf8_zero", bent_zero)
     engines = engines_of(TamperingEngine)
     bent = engines[0]
     assert isinstance(bent, TamperingEngine)
@@ -181,7 +181,7 @@ def test_transcripts_are_compared_before_an_opening_under_a_short_mask(
         square = yield from mpc.multiply(x, x)
         if is_forced:
             yield from mpc.check()
-        yield from function(mpc, square.claim(BOUND))
+        yield from function(mpc, square.with_bound(BOUND))
 
     engines = engines_of(TamperingEngine)
     bent = engines[0]
@@ -234,7 +234,7 @@ def two_openings(mpc: Engine, x: Shares) -> Any:
         product = yield from mpc.multiply(x, x + 1)
         return (yield from mpc.open(product))
 
-    return (yield from together(long(), short()))
+    return (yield from run_concurrently(long(), short()))
 
 
 def test_concurrent_openings_wait_for_the_check_of_both() -> None:

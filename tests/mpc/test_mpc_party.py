@@ -10,9 +10,17 @@ import pytest
 from tests.support.mpc_committee import names_of, parties_of, resigned, run
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.mpc import comparison, engine, messages
-from veilgrid.mpc.messages import Aborted, Finished, Said
+from veilgrid.mpc.messages import Aborted, Finished, RoundMessage
 from veilgrid.mpc.party.party import Party
-from veilgrid.runtime.simulator import CALM, Replaying, Rushing, Silent, Tampering, Weather, World
+from veilgrid.runtime.simulator import (
+    NO_FAULTS,
+    FaultModel,
+    Replaying,
+    Rushing,
+    Silent,
+    Tampering,
+    World,
+)
 
 RIGHT = [4, 9, 25, 81]
 
@@ -35,7 +43,7 @@ class Liar:
         out: list[Effect] = []
         sent_count = 0
         for effect in self._party.handle(event):
-            is_said = isinstance(effect, Send) and isinstance(effect.message, Said)
+            is_said = isinstance(effect, Send) and isinstance(effect.message, RoundMessage)
             if not is_said or effect.message.round != self._round:
                 out.append(effect)
                 continue
@@ -44,7 +52,7 @@ class Liar:
             out.append(effect if is_spared else Send(effect.to, self._changed(effect)))
         return out
 
-    def _changed(self, effect: Send) -> Said:
+    def _changed(self, effect: Send) -> RoundMessage:
         message, party = effect.message, self._party
         if message.shared:
             self._lie = self._lie or self._flipped(message.shared)
@@ -203,7 +211,10 @@ def test_unsigned_or_foreign_messages_change_nothing() -> None:
     """An attacker on the network cannot impersonate a party."""
     attacker = NodeId("p1")
     outcomes = verdicts(
-        3, 1, attacker, lambda party: Tampering(party, random.Random(1), (Said,), probability=0.3)
+        3,
+        1,
+        attacker,
+        lambda party: Tampering(party, random.Random(1), (RoundMessage,), probability=0.3),
     )
     for outcome in outcomes.values():
         if isinstance(outcome, Finished):  # The retransmission arrived unchanged.
@@ -236,8 +247,8 @@ def test_a_false_alarm_aborts_and_names_nobody() -> None:
 def test_network_faults_give_the_right_result_or_a_timeout(seed: int) -> None:
     """Under loss, delay, duplication and reordering, no party is blamed for cheating."""
     rng = random.Random(seed)
-    weather = CALM if seed == 0 else Weather.draw(rng, crashed_max=0)
-    machines = parties_of(3, 1, program, seed=seed, patience_ns=500_000_000, patience_count=40)
+    weather = NO_FAULTS if seed == 0 else FaultModel.sample(rng, crashed_max=0)
+    machines = parties_of(3, 1, program, seed=seed, timeout_ns=500_000_000, retry_count=40)
     builds = {name: (lambda _, entry=machine: entry) for name, machine in machines.items()}
     world = World(builds, seed, weather, messages=messages.Message)
     world.run(200_000, until=lambda w: all(w.decided(name) for name in machines))

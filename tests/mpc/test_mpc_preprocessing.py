@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from tests.support.mpc_committee import BitFlipping, names_of, on_shares, parties_of, run
-from veilgrid.mpc import Aborted, Engine, Shares, Steps, preprocessing
+from veilgrid.mpc import Aborted, Engine, MpcCoroutine, Shares, preprocessing
 from veilgrid.mpc.field.fields import PRIME, decode
 
 WIDEST = 2**78 - 1
@@ -17,9 +17,9 @@ computed = partial(on_shares, bound=WIDEST)
 
 
 def with_preprocessing(
-    function: Callable[[Engine, Shares], Steps[Any]],
-) -> Callable[..., Steps[Any]]:
-    def steps(mpc: Engine, x: Shares) -> Steps[Any]:
+    function: Callable[[Engine, Shares], MpcCoroutine[Any]],
+) -> Callable[..., MpcCoroutine[Any]]:
+    def steps(mpc: Engine, x: Shares) -> MpcCoroutine[Any]:
         yield from mpc.preprocess(len(x), 5)
         counts = mpc.gate_count, mpc.product_count
         result = yield from function(mpc, x)
@@ -40,7 +40,7 @@ def numbers(bits: int) -> list[int]:
 @pytest.mark.parametrize("n", [3, 4])
 @pytest.mark.parametrize("seed", range(3))
 def test_signs_are_exact_for_numbers_of_every_size(n: int, seed: int) -> None:
-    def both_ways(mpc: Engine, x: Shares) -> Steps[Any]:
+    def both_ways(mpc: Engine, x: Shares) -> MpcCoroutine[Any]:
         shared = yield from mpc.is_negative(x)
         return (yield from mpc.open_negative(x)), (yield from mpc.open(shared))
 
@@ -52,18 +52,18 @@ def test_signs_are_exact_for_numbers_of_every_size(n: int, seed: int) -> None:
 @pytest.mark.parametrize("n", [3, 4])
 @pytest.mark.parametrize("shift", [1, 30, 57])
 def test_truncation_is_the_exact_floor(n: int, shift: int) -> None:
-    def cut(mpc: Engine, x: Shares) -> Steps[list[int]]:
-        return (yield from mpc.open((yield from mpc.truncate_bounded(x.claim(2**77), shift))))
+    def cut(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
+        return (yield from mpc.open((yield from mpc.truncate_bounded(x.with_bound(2**77), shift))))
 
     values = numbers(77)
     assert computed(with_preprocessing(cut), values, n) == [value >> shift for value in values]
 
 
 def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> None:
-    def anyhow(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    def anyhow(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
         return (
             yield from mpc.open_signs(
-                (yield from mpc.signs_unbounded(x, preprocessing.UNSEEN_BITS))
+                (yield from mpc.signs_unbounded(x, preprocessing.IGNORED_LOW_BITS))
             )
         )[0]
 
@@ -72,9 +72,11 @@ def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> No
 
 
 def test_five_parties_skip_preprocessing_and_get_the_same_result() -> None:
-    def signs(mpc: Engine, x: Shares) -> Steps[Any]:
+    def signs(mpc: Engine, x: Shares) -> MpcCoroutine[Any]:
         yield from mpc.preprocess(len(x), 2)
-        return len(mpc.stock), (yield from mpc.open((yield from mpc.truncate_bounded(x, 1))))
+        return len(mpc.preprocessing), (
+            yield from mpc.open((yield from mpc.truncate_bounded(x, 1)))
+        )
 
     assert computed(signs, [-1, 0, 5], 5) == (0, [-1, 0, 2])
 
@@ -82,8 +84,8 @@ def test_five_parties_skip_preprocessing_and_get_the_same_result() -> None:
 def opened_by_equal_numbers(value: int) -> tuple[list[int], np.ndarray]:
     """Return the revealed masked numbers and wires (wire, word) of twice 1,024 equal numbers."""
 
-    def watched(mpc: Engine, x: Shares) -> Steps[Any]:
-        seen: dict[str, list[Any]] = {"reveal": [], "reveal_octal": []}
+    def watched(mpc: Engine, x: Shares) -> MpcCoroutine[Any]:
+        seen: dict[str, list[Any]] = {"reveal": [], "reveal_gf8": []}
 
         def spy(name: str, original: Any) -> Any:
             def reveal(data: Any) -> Any:
@@ -96,7 +98,7 @@ def opened_by_equal_numbers(value: int) -> tuple[list[int], np.ndarray]:
             setattr(mpc, name, spy(name, getattr(mpc, name)))
         for _ in range(2):
             yield from mpc.signs(x)
-        wires = np.concatenate([entry[:, 0].reshape(-1, 16) for entry in seen["reveal_octal"]])
+        wires = np.concatenate([entry[:, 0].reshape(-1, 16) for entry in seen["reveal_gf8"]])
         return decode(np.concatenate(seen["reveal"])), wires.tolist()
 
     masked, wires = computed(with_preprocessing(watched), [value] * 1024)
@@ -130,17 +132,21 @@ def test_wires_without_masks_are_detected(monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.mark.parametrize("number", [None, *range(7)])
 def test_a_wrong_opening_in_a_later_session_aborts(number: int | None) -> None:
-    def first(mpc: Engine) -> Steps[list[int]]:
+    def first(mpc: Engine) -> MpcCoroutine[list[int]]:
         yield from mpc.preprocess(64, 3)
         return (yield from mpc.open_negative(mpc.constant([1])))
 
-    def second(mpc: Engine) -> Steps[list[int]]:
+    def second(mpc: Engine) -> MpcCoroutine[list[int]]:
         return (yield from mpc.open((yield from mpc.is_negative(mpc.constant([4, -4])))))
 
     before, after = parties_of(3, 1, first), {}
     run(dict(before))
     for name, entry in before.items():
-        more = {"session": b"later", "former": entry.keyring, "stock": entry.stock}
+        more = {
+            "session": b"later",
+            "previous_keys": entry.keyring,
+            "preprocessing": entry.preprocessing,
+        }
         after[name] = parties_of(3, 1, second, **more)[name]
     attacker, *honest = names_of(3)
     outcomes = run(
@@ -149,7 +155,7 @@ def test_a_wrong_opening_in_a_later_session_aborts(number: int | None) -> None:
     for name in honest:
         if number is None:
             assert (outcomes[name].result, outcomes[name].round_count) == ([0, 1], 7)
-            assert len(after[name].stock) == 64
+            assert len(after[name].preprocessing) == 64
         else:
             assert isinstance(outcomes[name], Aborted)
             assert attacker in (outcomes[name].culprits or outcomes[name].suspects)
@@ -157,15 +163,15 @@ def test_a_wrong_opening_in_a_later_session_aborts(number: int | None) -> None:
 
 @pytest.mark.parametrize("count", [1, 64, 200])
 def test_it_is_revealed_whether_any_element_is_negative_but_not_which(count: int) -> None:
-    def requested(mpc: Engine, x: Shares) -> Steps[Any]:
-        original, seen = mpc.reveal_octal, []
+    def requested(mpc: Engine, x: Shares) -> MpcCoroutine[Any]:
+        original, seen = mpc.reveal_gf8, []
 
         def reveal(data: Any) -> Any:
             seen.append((yield from original(data)))
             return seen[-1]
 
-        mpc.reveal_octal = reveal  # type: ignore[method-assign]
-        result = yield from mpc.is_any_negative((x[:0], 0), (x.claim(9), 0))
+        mpc.reveal_gf8 = reveal  # type: ignore[method-assign]
+        result = yield from mpc.is_any_negative((x[:0], 0), (x.with_bound(9), 0))
         return result, np.concatenate(seen).tolist()
 
     assert computed(requested, [0] * count) == (False, [[0, 0, 0]])

@@ -12,7 +12,7 @@ from veilgrid.machine import NodeId
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME_FIELD
 from veilgrid.mpc.inputs import client
-from veilgrid.mpc.inputs.batch import bulk_intake
+from veilgrid.mpc.inputs.batch import receive_batch
 from veilgrid.mpc.inputs.private_output import (
     mask_for_later,
     open_padded,
@@ -34,7 +34,7 @@ def pads_of(committee: Committee, inputs: np.ndarray, *, n: int = 3) -> list[Sec
             name,
             inputs[row].tolist(),
             degree=committee.degree,
-            box_keys=[bytes(box.public_key) for box in committee.boxes],
+            encryption_keys=[bytes(box.public_key) for box in committee.boxes],
             signer=committee.signers[name],
             randomness=SeededRandomness(row),
         )
@@ -48,10 +48,10 @@ def program_of(committee: Committee) -> Any:
 
     def of(number: int) -> Any:
         def steps(mpc: Any) -> Any:
-            batch = yield from bulk_intake(mpc, committee.mailboxes[number - 1])
+            batch = yield from receive_batch(mpc, committee.mailboxes[number - 1])
             values = batch.number("value")
             rows = mpc.wrap(np.tile(values.data, (COUNT, 1)), values.bound)
-            squares = yield from mpc.inner_each(values, rows)
+            squares = yield from mpc.inner_products_with(values, rows)
             vector = yield from mpc.multiply(squares, values)
             return (yield from open_padded(mpc, batch, vector, values.sum()))
 

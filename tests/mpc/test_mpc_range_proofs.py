@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from tests.support.mpc_committee import parties_of, run
-from veilgrid.mpc import Engine, Finished, Steps
+from veilgrid.mpc import Engine, Finished, MpcCoroutine
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, encode
 from veilgrid.mpc.inputs.range_proofs import (
-    DRAWS,
     GROUP_MAX,
+    SUBSET_COUNT,
     BoundedVector,
     not_negative,
     out_of_range,
@@ -29,7 +29,7 @@ def vector(rng: random.Random, count: int) -> list[int]:
 def rejected_clients(
     vectors: dict[str, list[int]], n: int = 3, degree: int = 1, seed: int = 1
 ) -> list[str]:
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
         parts = {
             name: BoundedVector(
                 PRIME_FIELD.vector([v % PRIME for v in values]),
@@ -93,7 +93,7 @@ def test_fractions_of_the_field_are_named(power: int) -> None:
 def test_signs_of_numbers_of_any_size_are_right() -> None:
     values = [0, 1, -1, 5, 2**60, -(2**60), 2**100, -(2**100), 2**119, -(2**119)]
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
         shared = mpc.wrap(encode(values), 1)
         return {"fine": (yield from not_negative(mpc, shared, 2**60))}
 
@@ -134,4 +134,4 @@ def test_a_hundred_thousand_honest_elements_pass() -> None:
     rng = np.random.default_rng(1)
     vectors = {f"site {k}": rng.integers(-(2**38), 2**38, 2000).tolist() for k in range(50)}
     assert rejected_clients(vectors) == []
-    assert DRAWS >= 40
+    assert SUBSET_COUNT >= 40

@@ -38,7 +38,7 @@ class Registered(Committee):
                 SCOPE,
                 name,
                 degree=degree,
-                box_keys=public,
+                encryption_keys=public,
                 signer=self.signers[name],
                 randomness=SeededRandomness(row),
             )
@@ -47,7 +47,7 @@ class Registered(Committee):
     def admitted(
         self, party: int, message: registered_keys.Registration
     ) -> registered_keys.PartyKeys | None:
-        enrolled = client.Enrolled(self.signers[message.client].verify_key)
+        enrolled = client.EnrolledClient(self.signers[message.client].verify_key)
         key = Secret(bytes(self.boxes[party - 1]))
         return registered_keys.admit(message, SCOPE, enrolled, party, self.n, self.degree, key)
 
@@ -55,7 +55,7 @@ class Registered(Committee):
         self, party: int, session: bytes, without: str = ""
     ) -> registered_keys.KeyedMailbox:
         enrolled = {
-            name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
+            name: client.EnrolledClient(signer.verify_key) for name, signer in self.signers.items()
         }
         keys = {
             name: result
@@ -108,7 +108,9 @@ def test_no_single_party_can_forge_a_message_and_no_message_counts_twice() -> No
     mailbox = committee.mailboxes[1]
     for changed in ({"correction": other.correction}, {"commitments": other.commitments[::-1]}):
         assert mailbox.accept(msgspec.structs.replace(message, **changed)) == "forged"
-    forged = msgspec.structs.replace(other, boxes=[other.boxes[0], bytes(16), bytes(16)])
+    forged = msgspec.structs.replace(
+        other, party_payloads=[other.party_payloads[0], bytes(16), bytes(16)]
+    )
     assert mailbox.accept(forged) == "forged"
     assert mailbox.accept(msgspec.structs.replace(message, client="client 1")) == "forged"
     assert mailbox.accept(msgspec.structs.replace(message, client="eve")) == "unknown client"
@@ -131,8 +133,10 @@ def test_a_client_with_some_wrong_macs_gets_no_party_blamed() -> None:
     committee.fill(inputs, skip=(1, 2))
     for row, fooled in ((1, (3,)), (2, (2, 3))):
         message = committee.submission(row, inputs[row])
-        codes = [bytes(16) if k + 1 in fooled else box for k, box in enumerate(message.boxes)]
-        message = msgspec.structs.replace(message, boxes=codes)
+        codes = [
+            bytes(16) if k + 1 in fooled else box for k, box in enumerate(message.party_payloads)
+        ]
+        message = msgspec.structs.replace(message, party_payloads=codes)
         answers = [mailbox.accept(message) for mailbox in committee.mailboxes]
         assert answers == ["forged" if k + 1 in fooled else "" for k in range(3)]
     outcome = committee.outcome()
@@ -154,15 +158,15 @@ def test_different_master_seeds_within_a_set_are_repaired_or_detected() -> None:
         SCOPE,
         name,
         degree=1,
-        box_keys=public,
+        encryption_keys=public,
         signer=signer,
         randomness=SeededRandomness(999),
     )
-    codes = committee.keys[name].codes.reveal_to("a test")
+    codes = committee.keys[name].mac_keys.reveal_to("a test")
     data = bytes(32) + codes[1]
     sealed = client.SealedBox(PrivateKey(bytes(committee.boxes[1])).public_key).encrypt(data)
-    boxes = [committee.said[name].boxes[0], sealed, committee.said[name].boxes[2]]
-    plain = msgspec.structs.replace(created, boxes=boxes, signature=b"")
+    boxes = [committee.said[name].ciphertexts[0], sealed, committee.said[name].ciphertexts[2]]
+    plain = msgspec.structs.replace(created, ciphertexts=boxes, signature=b"")
     signature = signer.sign(registered_keys.DOMAIN, msgspec.msgpack.encode(plain))
     committee.said[name] = msgspec.structs.replace(plain, signature=signature)
     committee.mailboxes[1] = committee.mailbox(2, SESSION)
@@ -180,8 +184,8 @@ def test_registrations_are_signed_for_their_scope_and_need_an_honest_majority() 
     for changed in (
         {"signature": bytes(64)},
         {"scope": b"tuesday"},
-        {"boxes": message.boxes[::-1]},
-        {"boxes": message.boxes[:2]},
+        {"ciphertexts": message.ciphertexts[::-1]},
+        {"ciphertexts": message.ciphertexts[:2]},
     ):
         assert committee.admitted(1, msgspec.structs.replace(message, **changed)) is None
     with pytest.raises(InvariantError, match="majority"):
@@ -189,7 +193,7 @@ def test_registrations_are_signed_for_their_scope_and_need_an_honest_majority() 
             SCOPE,
             "a",
             degree=2,
-            box_keys=[bytes(32)] * 4,
+            encryption_keys=[bytes(32)] * 4,
             signer=committee.signers["client 3"],
             randomness=SeededRandomness(1),
         )

@@ -6,8 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.bench.mpc import measured
-from veilgrid.bench.scaling import BEGIN, END, PICTURE, SIZES, plot_svg, start_up, table, update
+from veilgrid.bench.mpc import measure_workload
+from veilgrid.bench.scaling import (
+    BEGIN_MARKER,
+    CHART_FILE,
+    END_MARKER,
+    SIZES,
+    format_table,
+    measure_start_up,
+    plot_svg,
+    update,
+)
 from veilgrid.errors import InputError
 from veilgrid.mpc.session.workload import Workload
 
@@ -67,23 +76,23 @@ def test_linear_growth_is_drawn_as_a_straight_line_of_slope_one() -> None:
 
 def test_the_page_is_changed_between_its_markers_only(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
-    page.write_text(f"before\n\n{BEGIN}\nold\n{END}\n\nafter\n")
+    page.write_text(f"before\n\n{BEGIN_MARKER}\nold\n{END_MARKER}\n\nafter\n")
     written = update(page, ROWS)
     again = update(page, ROWS)
-    assert written == again == [page, tmp_path / "img" / PICTURE]
+    assert written == again == [page, tmp_path / "img" / CHART_FILE]
     text = page.read_text()
     assert text.startswith("before\n\n<!--")
     assert text.endswith("-->\n\nafter\n")
     assert "old" not in text
-    assert text.count(table(ROWS)) == 1
-    assert f"(img/{PICTURE})" in text
+    assert text.count(format_table(ROWS)) == 1
+    assert f"(img/{CHART_FILE})" in text
     page.write_text("no markers")
     with pytest.raises(InputError, match="no markers"):
         update(page, ROWS)
 
 
 def test_a_start_is_measured_on_real_processes() -> None:
-    row = start_up(is_cold=False)
+    row = measure_start_up(is_cold=False)
     assert set(row) == set(START)
     assert row["seconds"] > 0
     assert 50 < row["peak_megabytes"] < 500
@@ -92,6 +101,6 @@ def test_a_start_is_measured_on_real_processes() -> None:
 @pytest.mark.parametrize("kind", ["weighted-sum", "comparisons"])
 def test_a_continued_session_is_right_and_saves_the_rounds_of_key_agreement(kind: str) -> None:
     """The benchmark itself compares the outputs with cleartext results."""
-    first, continued = (measured(Workload(kind, 100, 1, flag), 3) for flag in (False, True))
+    first, continued = (measure_workload(Workload(kind, 100, 1, flag), 3) for flag in (False, True))
     assert continued["rounds"] == first["rounds"] - (2 if kind == "weighted-sum" else 1)
     assert continued["seconds"] > 0.0

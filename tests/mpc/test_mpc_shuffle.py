@@ -22,7 +22,7 @@ from veilgrid.mpc.session.workload import lockstep
 def test_a_shuffle_applies_exactly_the_permutations_of_the_sets(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    permutations, permuted = {}, Engine.permuted
+    permutations, permuted = {}, Engine.permute
 
     def noted(engine: Engine, members: Any, data: Any, sources: Any) -> Any:
         if engine.me in members:
@@ -32,7 +32,7 @@ def test_a_shuffle_applies_exactly_the_permutations_of_the_sets(
     def shuffled(mpc: Engine, x: Shares) -> Any:
         return (yield from mpc.open(concatenate((yield from shuffle.shuffle(mpc, [x, -x])))))
 
-    monkeypatch.setattr(Engine, "permuted", noted)
+    monkeypatch.setattr(Engine, "permute", noted)
     result = on_shares(3, 1, shuffled, list(range(count)))
     right = permutations[1, 2][permutations[1, 3]][permutations[2, 3]]
     assert result == [*right, *-right]
@@ -60,8 +60,8 @@ def test_every_order_is_equally_likely_to_a_party_that_lacks_one_key(values: lis
     seen = Counter[tuple[int, ...]]()
 
     class Curious(Engine):
-        def open_negative(self, x: Shares, dropped: int = 0) -> Any:
-            bits = yield from super().open_negative(x, dropped)
+        def open_negative(self, x: Shares, dropped_bits: int = 0) -> Any:
+            bits = yield from super().open_negative(x, dropped_bits)
             seen[tuple(bits)] += self.me == 1
             return bits
 
@@ -79,8 +79,8 @@ def test_a_party_that_applies_another_permutation_is_detected(liar: int) -> None
     """Its own shares are still a permutation of the input."""
 
     class Swapping(Engine):
-        def permuted(self, members: Any, data: Any, sources: Any) -> Any:
-            return super().permuted(members, data, sources[::-1] if self.me == liar else sources)
+        def permute(self, members: Any, data: Any, sources: Any) -> Any:
+            return super().permute(members, data, sources[::-1] if self.me == liar else sources)
 
     def shuffled(mpc: Engine) -> Any:
         return (yield from mpc.open((yield from shuffle.shuffle(mpc, [mpc.constant(range(9))]))[0]))

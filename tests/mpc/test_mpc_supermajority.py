@@ -76,7 +76,7 @@ def shifting(members: tuple[int, ...]) -> Callable[[int], Any]:
             hidden = mpc.wrap(mpc.uniform(2), 2**100)
             result = hidden - hidden + mpc.constant(RIGHT)
             if number in members:
-                more = mpc.source.known(PRIME_FIELD, members, encode([1, 1]))
+                more = mpc.source.share_known(PRIME_FIELD, members, encode([1, 1]))
                 result = mpc.wrap(PRIME_FIELD.add(result.data, more), result.bound + 1)
             return (yield from mpc.open(result))
 

@@ -7,9 +7,9 @@ import pytest
 
 from tests.support.mpc_committee import parties_of
 from veilgrid.machine import START, Effect, Event, NodeId, Received, Send, TimerFired
-from veilgrid.mpc.messages import AskAgain, Relay, Said
+from veilgrid.mpc.messages import RelayedBroadcast, RetransmissionRequest, RoundMessage
 from veilgrid.mpc.party.party import Party
-from veilgrid.mpc.party.state import PendingMessage
+from veilgrid.mpc.party.state import ForwardedRequest
 
 LATECOMER, GAVE_UP, WITNESS = NodeId("p1"), NodeId("p2"), NodeId("p3")
 
@@ -43,7 +43,7 @@ class Committee:
             message, event = effect.message, Received(sender, effect.message)
             is_late = (
                 sender == LATECOMER
-                and isinstance(message, Said)
+                and isinstance(message, RoundMessage)
                 and message.round >= self.held_from
             )
             (self.held if is_late else self.queue).append((effect.to, event))
@@ -103,9 +103,11 @@ def test_a_party_that_may_have_waited_for_a_forwarded_message_is_not_blamed() ->
     committee = Committee(3)
     committee.tick(WITNESS, 2)
     state = committee.parties[WITNESS].state
-    state.pending[1, 2] = PendingMessage(state.round - 1, since=0, until=1, is_done=True)
+    state.forwarded_requests[1, 2] = ForwardedRequest(
+        state.round - 1, requested_at=0, answered_at=1, is_answered_in_time=True
+    )
     assert committee.blamed() == []
-    state.pending[1, 2].until = 0  # It was answered at once.
+    state.forwarded_requests[1, 2].answered_at = 0  # It was answered at once.
     assert committee.blamed() == ["p1"]
 
 
@@ -113,12 +115,12 @@ def test_a_party_that_ignores_a_forwarded_request_is_blamed() -> None:
     """It broadcast in time but is silent to one party, which the forwarding party knows."""
     committee = Committee(99)
     state = committee.parties[WITNESS].state
-    state.pending[2, 1] = PendingMessage(state.round, since=0)
-    state.tick = 1
+    state.forwarded_requests[2, 1] = ForwardedRequest(state.round, requested_at=0)
+    state.timeout_count = 1
     assert committee.blamed() == ["p2"], "a tick may pass on the way"
-    state.tick = 2
+    state.timeout_count = 2
     assert committee.blamed() == ["p1"]
-    state.pending[2, 1].is_done = True
+    state.forwarded_requests[2, 1].is_answered_in_time = True
     assert committee.blamed() == ["p2"]
 
 
@@ -133,12 +135,14 @@ def test_a_requested_message_is_forwarded_as_soon_as_it_arrives() -> None:
     committee = Committee(3)
     committee.tick(GAVE_UP, 1)
     heading = committee.parties[WITNESS].state.rounds[3]
-    assert heading.wanted == {1: {2}}
+    assert heading.requesters == {1: {2}}
     passed = [effect for effect in committee.release(WITNESS) if isinstance(effect, Send)]
     assert [
-        (send.to, send.message.sender) for send in passed if isinstance(send.message, Relay)
+        (send.to, send.message.sender)
+        for send in passed
+        if isinstance(send.message, RelayedBroadcast)
     ] == [(GAVE_UP, 1)]
     for send in passed:
         committee.parties[send.to].handle(Received(WITNESS, send.message))
     assert committee.parties[GAVE_UP].state.round == 4
-    assert not any(isinstance(send.message, AskAgain) for send in passed)
+    assert not any(isinstance(send.message, RetransmissionRequest) for send in passed)

@@ -12,7 +12,7 @@ from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD
 from veilgrid.mpc.messages import Aborted, Finished
 from veilgrid.mpc.multiplication_check import _OPEN_LENGTH_MAX, _block_count
 from veilgrid.mpc.party.party import Party
-from veilgrid.mpc.rounds import Round, together
+from veilgrid.mpc.rounds import Round, run_concurrently
 
 SQUARES = [25, 9]
 FOUND = [[5, -3], [0, 1], SQUARES, [625, 81]]
@@ -37,13 +37,13 @@ def run_with_labels(n: int, degree: int, program: Any) -> tuple[Any, list[list[s
     """Return the result, and the labels of each round."""
     machines, labels = parties_of(n, degree, program), []
     party = machines[NodeId("p1")]
-    speak = party._speak
+    speak = party._send_round
 
     def recording(outgoing: Round) -> Any:
         labels.append(outgoing.label.split("+"))
         return speak(outgoing)
 
-    party._speak = recording  # type: ignore[method-assign]
+    party._send_round = recording  # type: ignore[method-assign]
     outcome = run(dict(machines))[NodeId("p1")]
     assert isinstance(outcome, Finished), outcome
     return outcome.result, labels
@@ -83,7 +83,7 @@ def test_transcripts_are_compared_after_broadcasts_that_are_not_shares() -> None
 def test_products_under_way_beside_an_opening_are_compared() -> None:
     def beside(mpc: Any) -> Any:
         x = mpc.constant([5])
-        signs, product = yield from together(mpc.open_negative(x), _powers(mpc, x, 40))
+        signs, product = yield from run_concurrently(mpc.open_negative(x), _powers(mpc, x, 40))
         return [signs, (yield from mpc.open(product))]
 
     def _powers(mpc: Any, x: Any, count: int) -> Any:

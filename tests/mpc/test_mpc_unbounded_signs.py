@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from tests.support.mpc_committee import BitFlipping, names_of, on_shares, parties_of, run
-from veilgrid.mpc import Aborted, Engine, Shares, Steps
-from veilgrid.mpc.boolean import dropped_error_max, signs_of_parts
+from veilgrid.mpc import Aborted, Engine, MpcCoroutine, Shares
+from veilgrid.mpc.boolean import dropped_bits_error_max, signs_of_parts
 from veilgrid.mpc.inputs.range_proofs import not_negative
 
 BOUND = 2**20 - 1
@@ -15,7 +15,7 @@ computed = partial(on_shares, bound=BOUND)
 
 @pytest.mark.parametrize("n", range(3, 8))
 def test_signs_are_right_within_and_far_beyond_the_bound(n: int) -> None:
-    def signs(mpc: Engine, x: Shares) -> Steps[list[bool]]:
+    def signs(mpc: Engine, x: Shares) -> MpcCoroutine[list[bool]]:
         return (yield from not_negative(mpc, x, BOUND))
 
     sizes = [0, BOUND, *((BOUND + 1) << shift for shift in range(9)), 2**100]
@@ -27,9 +27,9 @@ def test_signs_are_right_within_and_far_beyond_the_bound(n: int) -> None:
 def test_each_part_has_its_own_bound_and_dropped_bits(large: int) -> None:
     narrow, wide = [5, -5, BOUND, -BOUND, 0, -1], [2**60, -(2**60), 2**34, -(2**34), large + 2**34]
 
-    def both(mpc: Engine, x: Shares) -> Steps[list[list[int]]]:
-        assert dropped_error_max(mpc, 32) < 2**34
-        parts = [(x[: len(narrow)], 0), (x[len(narrow) :].claim(2**60), 32)]
+    def both(mpc: Engine, x: Shares) -> MpcCoroutine[list[list[int]]]:
+        assert dropped_bits_error_max(mpc, 32) < 2**34
+        parts = [(x[: len(narrow)], 0), (x[len(narrow) :].with_bound(2**60), 32)]
         return (yield from mpc.open_signs(*(yield from signs_of_parts(mpc, parts))))
 
     expected = [[int(value < 0) for value in part] for part in (narrow, wide)]
@@ -37,7 +37,7 @@ def test_each_part_has_its_own_bound_and_dropped_bits(large: int) -> None:
 
 
 def test_a_wrong_message_in_any_round_aborts() -> None:
-    def program(mpc: Engine) -> Steps[list[bool]]:
+    def program(mpc: Engine) -> MpcCoroutine[list[bool]]:
         return (yield from not_negative(mpc, mpc.constant([2**100, -(2**100)]), BOUND))
 
     attacker, *honest = names_of(3)

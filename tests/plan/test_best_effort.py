@@ -70,7 +70,7 @@ def test_a_car_that_leaves_too_early_gets_all_that_can_be_charged(scheme: str) -
     assert result.plan.is_as_wanted
     charged = 0.1 * 0.95 * result.plan.outcome.setpoints[1][:4]
     assert charged.sum() == pytest.approx(0.01406, rel=2e-4)
-    (lack,) = result.lacking
+    (lack,) = result.shortfalls
     assert (lack.site, lack.device, lack.first, lack.last) == ("home", "car", 1, 2)
     assert lack.mwh == pytest.approx(0.01194, rel=2e-4)
     assert "11.94 kWh are missing between 18:00 and 20:00" in str(lack)
@@ -82,7 +82,7 @@ def test_load_has_priority_over_cars_up_to_the_transformers_rating() -> None:
     assert plan_day(scenario).outcome.status is RunStatus.INFEASIBLE
     result = plan_best_effort(scenario)
     assert result.plan.is_as_wanted
-    lacks = {lack.device: lack for lack in result.lacking}
+    lacks = {lack.device: lack for lack in result.shortfalls}
     polygon = result.plan.day.demands(result.plan.outcome.setpoints)[0][1].max() * 0.1
     assert 0.0098 <= polygon <= 0.010  # The polygon approximates the rating.
     assert lacks[None].mwh == pytest.approx(0.025 - 2 * polygon, rel=0.01)
@@ -95,7 +95,7 @@ def test_load_with_a_contract_is_charged_for_the_served_energy() -> None:
     result = plan_best_effort(replace(street([0.012, 0.008], 0.010), contracts=(fee,)))
     assert result.plan.is_as_wanted
     served = 0.1 * result.plan.day.demands(result.plan.outcome.setpoints)[0][1]
-    (lack,) = result.lacking
+    (lack,) = result.shortfalls
     assert lack.mwh == pytest.approx(0.012 - served[0])
     assert result.plan.cost == pytest.approx(300.0 * served.sum() + 100.0 * served.max(), rel=1e-3)
 
@@ -103,7 +103,7 @@ def test_load_with_a_contract_is_charged_for_the_served_energy() -> None:
 def test_a_feasible_day_has_no_shortfall_and_costs_the_same() -> None:
     scenario = open_scenario("six-bus")
     result = plan_best_effort(scenario, "central")
-    assert result.lacking == ()
+    assert result.shortfalls == ()
     assert result.plan.cost == pytest.approx(plan_day(scenario, "central").cost, rel=1e-6)
 
 
@@ -116,7 +116,7 @@ def test_missing_heat_is_reported_for_its_intervals() -> None:
     result = plan_best_effort(replace(scenario, devices=devices))
     assert result.plan.is_as_wanted
     pump = next(device for device in devices if device.kind == "heat_pump")
-    assert {lack.what for lack in result.lacking} == {"heat"}
+    assert {lack.kind for lack in result.shortfalls} == {"heat"}
     available = pump.cop * pump.p_max_mw * 24 + pump.energy_initial_mwh - pump.energy_final_min_mwh
-    lacking = sum(lack.mwh for lack in result.lacking)
+    lacking = sum(lack.mwh for lack in result.shortfalls)
     assert lacking >= pump.heat_mw.sum() - available - 1e-3

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import veilgrid
-from veilgrid.plan.carry_over import start_after_day, stored_at_end
+from veilgrid.plan.carry_over import final_stored_energy, start_after_day
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +26,7 @@ def battery(scenario: veilgrid.Scenario):
 def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) -> None:
     """Without carry-over, free energy would put the days' total cost below the joint optimum."""
     first = veilgrid.plan_day(scenario, "central")
-    second = start_after_day(scenario, stored_at_end(first.tables()["devices"]), "monday")
+    second = start_after_day(scenario, final_stored_energy(first.tables()["devices"]), "monday")
     both = replace(
         scenario,
         horizon=replace(scenario.horizon, interval_count=48),
@@ -62,7 +62,7 @@ def test_two_days_in_a_row_are_no_cheaper_than_both_planned_at_once(scenario) ->
 def test_the_next_day_starts_with_the_carried_energy_and_warns(scenario) -> None:
     assert battery(scenario).energy_initial_mwh > 0.0
     plan = veilgrid.plan_day(scenario, "central")
-    stored = stored_at_end(plan.tables()["devices"])
+    stored = final_stored_energy(plan.tables()["devices"])
     following = start_after_day(scenario, stored, "monday")
     left = stored[battery(scenario).name]
     assert battery(following).energy_initial_mwh == pytest.approx(left, abs=1e-9)

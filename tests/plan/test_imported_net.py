@@ -9,7 +9,7 @@ import pytest
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.horizon import Horizon
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.scenario.importers.pandapower import ImportChoices, from_pandapower
+from veilgrid.scenario.importers.pandapower import ImportOptions, from_pandapower
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
@@ -59,7 +59,7 @@ def solved(net, day, setpoints) -> np.ndarray:
 def imported(net):
     """Return the net's scenario with increasing PV generation."""
     profiles = {("sgen", "p_mw"): {i: p * SUN for i, p in net.sgen.p_mw.items()}}
-    return from_pandapower(net, ImportChoices(name="village", horizon=HORIZON, profiles=profiles))
+    return from_pandapower(net, ImportOptions(name="village", horizon=HORIZON, profiles=profiles))
 
 
 @pytest.mark.parametrize("scheme", ["central", "exchange", "neighbour"])

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from tests.support.device_oracle import least_cost
-from veilgrid.coordination.baselines import central, fix_standalone_decisions
-from veilgrid.coordination.integer_choices import violation
+from veilgrid.coordination.baselines import fix_standalone_decisions, plan_central
+from veilgrid.coordination.integer_decisions import decision_violation
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.devices import (
     Battery,
@@ -160,9 +160,9 @@ def checked(scenario: Scenario, scheme: str = "exchange") -> float:
         <= certificate.bound + certificate.gap * max(abs(cost), 0.01) + rounding
     )
     for site, x in zip(plan.day.sites, plan.outcome.setpoints, strict=True):
-        for first, other in site.either:
+        for first, other in site.exclusive_pairs:
             assert not np.minimum(x[first : first + 8], x[other : other + 8]).any()
-        assert not ((x > 1e-9) & (x < site.least - 1e-9)).any()
+        assert not ((x > 1e-9) & (x < site.min_when_on - 1e-9)).any()
     return (cost - least) / max(abs(least), 0.1)
 
 
@@ -209,15 +209,15 @@ def test_a_home_that_decides_before_it_bids_can_carry_out_any_plan_within_its_bi
     bids = [fix_standalone_decisions(day, site) for site in day.sites]
     for own, bid in zip(day.sites, bids, strict=True):
         x = bid.uncontrolled
-        assert violation(own, x) <= 1e-9
+        assert decision_violation(own, x) <= 1e-9
         assert (x >= bid.lower - 1e-9).all()
         assert (x <= bid.upper + 1e-9).all()
         rows = bid.matrix @ x
         assert (rows >= bid.row_lower - 1e-7).all()
         assert (rows <= bid.row_upper + 1e-7).all()
-    plan = central(replace(day, sites=tuple(bids)), Limits.of(day.network))
+    plan = plan_central(replace(day, sites=tuple(bids)), Limits.of(day.network))
     for own, x in zip(day.sites, plan.setpoints, strict=True):
-        assert violation(own, x) <= 1e-7
+        assert decision_violation(own, x) <= 1e-7
 
 
 def test_the_message_count_includes_every_coordination_run() -> None:

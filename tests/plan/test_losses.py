@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 
 from tests.support.strategies import scenarios
-from veilgrid.plan.losses import losses
+from veilgrid.plan.losses import compute_losses
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
@@ -38,7 +38,7 @@ def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None
     pp.runpp(net, tolerance_mva=1e-10)
     imported = float(net.res_ext_grid.p_mw.iloc[0])
     exchange = active[:, interval].sum() * network.base_mva
-    lost = losses(day, plan)
+    lost = compute_losses(day, plan)
     assert imported == pytest.approx(exchange + lost.power_mw[interval], abs=1e-6)
     assert imported != pytest.approx(exchange, abs=1e-3)
 
@@ -47,8 +47,8 @@ def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None
 @given(scenario=scenarios())
 def test_allocated_losses_sum_to_the_total(scenario: Scenario) -> None:
     day = scenario.day()
-    lost = losses(day, day.uncontrolled)
-    assert lost.missing == 0
+    lost = compute_losses(day, day.uncontrolled)
+    assert lost.unsolved_intervals == 0
     assert lost.site_mwh.sum() == pytest.approx(lost.mwh, rel=1e-6, abs=1e-12)
     assert lost.mwh == pytest.approx(lost.power_mw.sum() * scenario.horizon.hours)
     assert lost.cost >= -1e-9 or bool((scenario.sell < 0.0).any())

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
-from veilgrid.coordination.baselines import alone, central
+from veilgrid.coordination.baselines import plan_central, plan_standalone
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.settlement import MICRO, make_whole, settle
 from veilgrid.scenario.folders import open_scenario
@@ -52,7 +52,7 @@ def test_marginal_prices_alone_leave_two_sites_worse_off_on_the_bundled_day() ->
     """At marginal prices, two of 59 sites lose because of a limit while all others gain."""
     scenario = open_scenario("simbench-rural-2016-01-18")
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best, others = central(day, limits), alone(day)
+    best, others = plan_central(day, limits), plan_standalone(day)
     plans = (day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)
     marginal, whole = settle(*plans, rule="marginal"), settle(*plans)
     worse = [account for account in marginal.accounts if account.cost > account.cost_alone + MICRO]

@@ -3,7 +3,7 @@
 import pytest
 
 from veilgrid import InputError, Limits, open_scenario, plan_day
-from veilgrid.bench.dispatch import copies
+from veilgrid.bench.dispatch import replicate_feeder
 from veilgrid.coordination import baselines, network_step
 from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.plan.schemes import SCHEMES
@@ -14,10 +14,10 @@ from veilgrid.sealed import size_limits
 def test_equal_feeders_cost_as_many_times_as_one(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    single, four = (copies(open_scenario("six-bus"), count).day() for count in (1, 4))
-    optimum = single.cost(baselines.central(single, Limits.of(single.network)).setpoints)
-    monkeypatch.setattr(network_step, "BUSES_PER_ROW", 4)
-    monkeypatch.setattr(baselines, "SITES_PER_ROW", 2)
+    single, four = (replicate_feeder(open_scenario("six-bus"), count).day() for count in (1, 4))
+    optimum = single.cost(baselines.plan_central(single, Limits.of(single.network)).setpoints)
+    monkeypatch.setattr(network_step, "BUSES_PER_CONSTRAINT", 4)
+    monkeypatch.setattr(baselines, "SITES_PER_CONSTRAINT", 2)
     limits = Limits.of(four.network)
     plan = SCHEMES[scheme](four, limits, None, None).setpoints
     assert four.cost(plan) == pytest.approx(4 * optimum, rel=1e-4)
@@ -26,7 +26,7 @@ def test_equal_feeders_cost_as_many_times_as_one(
 
 def test_sealed_rejects_an_oversized_day_before_planning(monkeypatch: pytest.MonkeyPatch) -> None:
     day = open_scenario("six-bus").day()
-    assert "99.5" in size_limits.shortcomings(day)[0]
+    assert "99.5" in size_limits.suboptimality_reasons(day)[0]
     monkeypatch.setattr(size_limits, "SIZE_MAX", 5 * 24)
     with pytest.raises(InputError, match="has 6 buses; sealed plans 5 at most"):
         plan_day(day, "sealed")

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from tests.support.short_day import six_bus_hours
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import InputError
-from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.replanning import REPLAN_COUNT_MAX
@@ -65,7 +65,7 @@ def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(sch
     for replan in plan.replans:
         assert any("voltage_min_pu" in finding.problem for finding in replan.findings)
     # A fresh AC power flow of the released set-points confirms the recorded check.
-    again = electrical_check(scenario.network, *scenario.day().demands(plan.outcome.setpoints))
+    again = check_ac_limits(scenario.network, *scenario.day().demands(plan.outcome.setpoints))
     assert again.passed
     assert again.vm_min_pu >= LOW - 1e-9
     # A wider margin never lowers the cost.
@@ -101,10 +101,10 @@ def test_planning_again_costs_no_more_than_one_margin_for_all(scheme: str) -> No
     narrow, wide = 0.0, 0.01  # The smallest uniform margin that passes.
     while wide - narrow > 1e-6:
         middle = (narrow + wide) / 2.0
-        uniform = central(day, Limits.of(scenario.network, middle))
-        passed = electrical_check(day.network, *day.demands(uniform.setpoints)).passed
+        uniform = plan_central(day, Limits.of(scenario.network, middle))
+        passed = check_ac_limits(day.network, *day.demands(uniform.setpoints)).passed
         narrow, wide = (narrow, middle) if passed else (middle, wide)
-    best = day.cost(central(day, Limits.of(scenario.network, wide)).setpoints)
+    best = day.cost(plan_central(day, Limits.of(scenario.network, wide)).setpoints)
     slack = 1e-6 if scheme == "central" else 1e-4
     assert plan.cost <= best * (1.0 + slack)
     assert plan.iteration_count_total >= plan.outcome.iteration_count + len(plan.replans)
@@ -146,7 +146,7 @@ def test_a_margin_so_wide_that_no_plan_is_left_is_reported_as_infeasible() -> No
     """If the first plan fails under AC and tighter limits are infeasible, none is released."""
     scenario = six_bus(voltage_min_pu=None, voltage_max_pu=None)
     day = replace(scenario, devices=()).day()
-    sagging = electrical_check(scenario.network, *day.demands(day.load_only))
+    sagging = check_ac_limits(scenario.network, *day.demands(day.load_only))
     flows = day.flows(day.load_only)
     linear_low = float(np.sqrt(flows.voltage_squared.min()))
     assert sagging.vm_min_pu < linear_low  # Losses make the AC voltage drop larger.

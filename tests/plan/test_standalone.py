@@ -7,15 +7,15 @@ from hypothesis import given, reject, settings
 
 from tests.support.short_day import six_bus_hours
 from tests.support.strategies import scenarios
-from veilgrid.coordination.baselines import alone, central
-from veilgrid.coordination.optimality_gap import turnover
+from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.optimality_gap import reference_cost
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.settlement import MICRO, settle
-from veilgrid.plan.standalone import alone_in_network
+from veilgrid.plan.standalone import plan_standalone_in_network
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
@@ -30,12 +30,12 @@ def apart(day: Day, setpoints: list[Floats]) -> float:
 @given(scenario=scenarios(has_limits=True))
 def test_limits_raise_the_standalone_cost_and_trading_lowers_it(scenario: Scenario) -> None:
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = central(day, limits)
+    best = plan_central(day, limits)
     if best.status is not RunStatus.CONVERGED:
         reject()
-    within = apart(day, alone_in_network(day, limits).setpoints)
-    slack = 1e-6 * turnover(day, within)
-    assert apart(day, alone(day).setpoints) <= within + slack
+    within = apart(day, plan_standalone_in_network(day, limits).setpoints)
+    slack = 1e-6 * reference_cost(day, within)
+    assert apart(day, plan_standalone(day).setpoints) <= within + slack
     assert day.cost(best.setpoints) <= within + slack
 
 
@@ -62,8 +62,8 @@ def test_sealed_payments_use_the_network_baseline_if_requested() -> None:
 def test_where_limits_cost_more_than_neighbours_save_everybody_still_gains() -> None:
     day = narrow_day(open_scenario("six-bus"))
     limits = Limits.of(day.network)
-    best, others = central(day, limits), alone_in_network(day, limits)
-    assert day.cost(best.setpoints) > apart(day, alone(day).setpoints)
+    best, others = plan_central(day, limits), plan_standalone_in_network(day, limits)
+    assert day.cost(best.setpoints) > apart(day, plan_standalone(day).setpoints)
     settlement = settle(day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)
     assert settlement.total == 0
     assert all(account.cost <= account.cost_alone for account in settlement.accounts)

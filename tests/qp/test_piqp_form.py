@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import sparse
 
-from veilgrid.coordination.baselines import stack
+from veilgrid.coordination.baselines import stack_site_problems
 from veilgrid.grid.devices import Battery
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
@@ -117,7 +117,7 @@ def test_storage_without_costs_is_solved_and_certified(charge_mw: float, power: 
     horizon = Horizon(start="2026-11-22T00:00:00+00:00", interval_minutes=60, interval_count=24)
     zeros = np.zeros(24)
     site = Site.of("a", 0, [battery], horizon, 1.0, zeros, zeros)
-    program = stack([site])
+    program = stack_site_problems([site])
     for price in (np.ones(24), np.repeat([1.0, 3.0], 12), zeros):
         problem = replace(program, linear=program.linear - site.inject_p.T @ (power * price))
         solution = solve(problem, "piqp", FINE)

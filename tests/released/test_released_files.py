@@ -13,8 +13,8 @@ from veilgrid.analytics.dp.budget import open_budget
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.cli import cli
-from veilgrid.deploy.node.role_wiring import work_of
-from veilgrid.deploy.node.serve import Part, journal_path
+from veilgrid.deploy.node.role_wiring import build_process_role
+from veilgrid.deploy.node.serve import ProtocolSpec, journal_path
 from veilgrid.deploy.settings import read_settings
 from veilgrid.ledger.pbft.export import check_export
 from veilgrid.runtime.codec import Codec
@@ -23,14 +23,14 @@ from veilgrid.runtime.journal import Journal
 HERE = Path(__file__).parent
 
 
-def resumed(folder: Path, node: str) -> tuple[Part, tuple[Any, ...]]:
+def resumed(folder: Path, node: str) -> tuple[ProtocolSpec, tuple[Any, ...]]:
     """Read a process's files as it does when it starts again."""
     settings = read_settings(folder / "nodes" / f"{node}.toml")
-    part = work_of(settings).part
+    part = build_process_role(settings).protocol
     path = journal_path(settings, part.day)
     journal = Journal.open(path, Codec(part.records), settings.journal_key())
     journal.close()
-    assert journal.cut == 0
+    assert journal.truncated_bytes == 0
     return part, journal.records
 
 
@@ -67,13 +67,13 @@ def test_histories_and_budgets_know_what_they_knew(tmp_path: Path) -> None:
         shutil.copy(HERE / name, tmp_path / name)
     with RoundHistory(tmp_path / "aggregate.history") as history:
         assert len(history.rounds()) == 2
-        assert len(history.standings()) == 6
+        assert len(history.reputations()) == 6
         assert history.reserve("trimmed-mean") == 3
     with MarketHistory(tmp_path / "market.history") as market:
         assert len(market.members()) == 10
         assert [state for _, _, state in market.rounds()] == ["done", "done"]
     with open_budget(tmp_path / "privacy.budget", None, 1e-6) as ledger:
-        assert ledger.budget.count("2024-05-01") == 1
+        assert ledger.budget.count_releases("2024-05-01") == 1
         assert 0.0 < ledger.budget.loss("2024-05-01").epsilon(ledger.budget.terms.delta) <= 0.1
 
 

@@ -6,12 +6,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, Progress, RunStatus
 from veilgrid.grid.devices import Battery, Generator, HeatPump, Photovoltaic
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 from veilgrid.plan.settlement import MICRO, Account
-from veilgrid.plan.tables import tables_of
+from veilgrid.plan.tables import build_tables
 from veilgrid.report.results import RunRecord
 from veilgrid.scenario.scenario import Scenario
 
@@ -85,7 +85,7 @@ def make_record(
     day = scenario.day()
     setpoints = day.uncontrolled
     shape = scenario.load_p_mw.shape
-    outcome = Coordination(
+    outcome = CoordinationResult(
         status=RunStatus.CONVERGED if has_plan else RunStatus.INFEASIBLE,
         setpoints=setpoints if has_plan else [],
         price_p=np.broadcast_to(day.buy, shape).copy() if has_plan else np.zeros((0, shape[1])),
@@ -123,7 +123,7 @@ def make_record(
         )
         for site in sites
     ]
-    tables = tables_of(day, outcome, accounts)
+    tables = build_tables(day, outcome, accounts)
     return RunRecord(summary=summary, scenario=scenario, tables=tables)
 
 

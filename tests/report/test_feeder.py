@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.report.plots.feeder_layout import electrical_distance, place, reading_order
+from veilgrid.report.plots.feeder_layout import depth_first_order, electrical_distance, lay_out_tree
 
 
 def network_of(parents: list[int]) -> Network:
@@ -35,7 +35,7 @@ def trees(draw) -> list[int]:
 @given(trees())
 def test_no_two_buses_share_a_place_and_no_branches_cross(parents) -> None:
     tree = network_of(parents).tree
-    depth, row = place(tree)
+    depth, row = lay_out_tree(tree)
     assert len({*zip(depth.tolist(), row.tolist(), strict=True)}) == len(tree)
     assert (depth[tree.root], row[tree.root]) == (0, 0)
     gaps: dict[int, list[tuple[int, int]]] = {}
@@ -51,14 +51,14 @@ def test_no_two_buses_share_a_place_and_no_branches_cross(parents) -> None:
 @given(trees())
 def test_reading_order_names_every_bus_once_after_its_parent(parents) -> None:
     tree = network_of(parents).tree
-    order = reading_order(tree).tolist()
+    order = depth_first_order(tree).tolist()
     assert sorted(order) == list(range(len(tree)))
     position = {bus: index for index, bus in enumerate(order)}
     assert all(position[tree.parent[bus]] < position[bus] for bus in tree.order[1:].tolist())
 
 
 def test_a_long_path_is_a_straight_row() -> None:
-    depth, row = place(network_of(list(range(2000))).tree)
+    depth, row = lay_out_tree(network_of(list(range(2000))).tree)
     assert depth.max() == 2000
     assert np.abs(row).max() == 0
 
@@ -70,7 +70,7 @@ def test_laterals_share_rows_where_they_do_not_meet() -> None:
     for _ in range(40):
         parents += [trunk, trunk]
         trunk = len(parents)
-    _, row = place(network_of(parents).tree)
+    _, row = lay_out_tree(network_of(parents).tree)
     assert row.max() - row.min() <= 2
 
 

@@ -13,10 +13,10 @@ import pytest
 from plotly.offline import get_plotlyjs
 
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.report.check_text import certificate
-from veilgrid.report.page import PICTURES, render, render_compare
-from veilgrid.report.plots.charts import _peak
-from veilgrid.report.plots.style import View, packed
+from veilgrid.report.check_text import describe_certificate
+from veilgrid.report.page import RUN_PLOTTERS, render, render_compare
+from veilgrid.report.plots.charts import _peak_start
+from veilgrid.report.plots.style import PlotData, pack_array
 from veilgrid.report.text import saving_percent
 
 NAMES = {"feeder", "voltage", "dispatch", "prices", "convergence", "savings", "batteries",
@@ -113,7 +113,7 @@ def test_every_chart_is_there_and_valid(record) -> None:
     page = page_of(record)
     figures = figures_of(page)
     assert set(figures) == NAMES
-    assert len(PICTURES) == len(NAMES)
+    assert len(RUN_PLOTTERS) == len(NAMES)
     plotted = [a["data-figure"] for _, a in parse(page).tags if "data-figure" in a]
     assert set(plotted) == NAMES
     for figure in figures.values():
@@ -275,20 +275,20 @@ def test_a_large_feeder_stays_one_file_of_six_megabytes(build) -> None:
 def test_packing_keeps_one_part_in_sixty_thousand() -> None:
     values = np.random.default_rng(0).normal(size=(7, 11))
     values[2, 3] = np.nan
-    back = unpacked(packed(values))
+    back = unpacked(pack_array(values))
     assert np.isnan(back[2, 3])
     spread = np.nanmax(values) - np.nanmin(values)
     assert np.nanmax(np.abs(back - values)) <= spread / 60_000
-    assert unpacked(packed(np.full((2, 2), 5.0))).tolist() == [[5.0, 5.0], [5.0, 5.0]]
-    assert np.isnan(unpacked(packed(np.full((1, 2), np.nan)))).all()
+    assert unpacked(pack_array(np.full((2, 2), 5.0))).tolist() == [[5.0, 5.0], [5.0, 5.0]]
+    assert np.isnan(unpacked(pack_array(np.full((1, 2), np.nan)))).all()
 
 
 def test_times_include_the_end_of_the_last_interval(record) -> None:
-    view = View.of(record.scenario, record.tables)
+    view = PlotData.of(record.scenario, record.tables)
     assert view.times[0] == "2016-07-18T21:00:00"
     assert view.times[-1] == "2016-07-19T05:00:00"
     assert view.zone == "UTC+02:00"
-    assert view.clock(4) == "2016-07-19 01:00"
+    assert view.format_time(4) == "2016-07-19 01:00"
 
 
 def test_texts_are_honest_about_who_sees_what() -> None:
@@ -365,7 +365,7 @@ def test_a_saving_in_per_cent_needs_a_cost_that_is_not_netted_away() -> None:
 )
 def test_a_gap_is_shown_with_its_sign(gap, told) -> None:
     """A cost below the bound is no success: the plan cannot be feasible."""
-    fact = certificate({"certificate": {"accepted": True, "primal": 0.0, "gap": gap}})
+    fact = describe_certificate({"certificate": {"accepted": True, "primal": 0.0, "gap": gap}})
     assert fact is not None
     assert told in fact.detail
 
@@ -379,6 +379,6 @@ def test_a_run_of_one_iteration_has_no_convergence_chart(record) -> None:
 
 def test_the_peak_is_where_the_highest_import_lasts_longest() -> None:
     """If 02:00 to 02:15 and 03:00 to 04:00 are equally high, the peak is at 03:00."""
-    assert _peak(np.array([1.0, 5.0, 1.0, 5.0, 5.0, 2.0, 5.0])) == 3
-    assert _peak(np.array([-1.0, -3.0])) == 0
-    assert _peak(np.array([2.0, 3.0])) == 1
+    assert _peak_start(np.array([1.0, 5.0, 1.0, 5.0, 5.0, 2.0, 5.0])) == 3
+    assert _peak_start(np.array([-1.0, -3.0])) == 0
+    assert _peak_start(np.array([2.0, 3.0])) == 1

@@ -21,8 +21,8 @@ def assert_same(left: RunRecord, right: RunRecord) -> None:
     assert left.summary == right.summary
     ours, theirs = left.scenario.files(), right.scenario.files()
     assert ours == theirs
-    for name, table in left.tables.named().items():
-        pd.testing.assert_frame_equal(table, right.tables.named()[name], check_freq=False)
+    for name, table in left.tables.by_name().items():
+        pd.testing.assert_frame_equal(table, right.tables.by_name()[name], check_freq=False)
 
 
 def test_a_run_reads_back_exactly(record, tmp_path) -> None:

@@ -6,8 +6,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from veilgrid.coordination.outcome import Coordination, RunStatus
-from veilgrid.plan.tables import COLUMNS, NULLABLE, tables_of
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
+from veilgrid.plan.tables import COLUMNS, NULLABLE_COLUMNS, build_tables
 
 
 def test_the_sites_net_demand_equals_the_substations_import(record) -> None:
@@ -46,7 +46,7 @@ def test_time_is_local_and_passes_midnight(record) -> None:
 def test_unknown_values_are_empty_and_never_nan(record) -> None:
     for name, table in record.tables.named().items():
         assert tuple(table.columns) == COLUMNS[name]
-        for column in table.columns.intersection(NULLABLE):
+        for column in table.columns.intersection(NULLABLE_COLUMNS):
             assert str(table[column].dtype) == "Float64"
             assert not np.isnan(table[column].dropna().to_numpy(np.float64)).any()
     energy = record.tables.devices.set_index("device")["energy_mwh"]
@@ -77,12 +77,12 @@ def test_a_voltage_that_is_not_known_is_empty(scenario) -> None:
     load = scenario.load_p_mw.copy()
     load[:, 2] *= 1e4
     day = replace(scenario, load_p_mw=load).day()
-    outcome = Coordination(
+    outcome = CoordinationResult(
         status=RunStatus.CONVERGED,
         setpoints=day.uncontrolled,
         price_p=np.zeros(load.shape),
         price_q=np.zeros(load.shape),
     )
-    buses = tables_of(day, outcome).buses
+    buses = build_tables(day, outcome).buses
     unknown = buses[buses["voltage_pu"].isna()]
     assert set(unknown["interval"]) == {2}

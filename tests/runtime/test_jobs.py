@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from veilgrid.errors import Finding, InputError, SetupError, Unreachable
-from veilgrid.runtime.pool import WAIT_VARIABLE, Workers, check_workers, each
+from veilgrid.runtime.pool import WAIT_VARIABLE, Workers, check_workers, map_unordered
 
 
 def squared(number: int) -> int:
@@ -34,23 +34,23 @@ def named(numbers: list[int]) -> list[tuple[str, int]]:
 
 
 def test_processes_give_what_one_gives_and_name_what_is_refused() -> None:
-    alone = list(each(squared, named([1, 2, 3, 5]), Workers()))
-    together = list(each(squared, named([1, 2, 3, 5]), Workers(jobs=2)))
+    alone = list(map_unordered(squared, named([1, 2, 3, 5]), Workers()))
+    together = list(map_unordered(squared, named([1, 2, 3, 5]), Workers(jobs=2)))
     assert sorted(alone, key=lambda job: job.name) == sorted(together, key=lambda job: job.name)
     assert {job.name: job.result for job in alone} == {"n1": 1, "n2": 4, "n3": None, "n5": 25}
-    assert [job.fault for job in alone if job.fault] == ["three: is refused"]
+    assert [job.error for job in alone if job.error] == ["three: is refused"]
 
 
 def test_a_piece_whose_process_ends_is_given_up_alone(tmp_path: Path) -> None:
-    done = {job.name: job for job in each(squared, named([1, 4, 2, 5]), Workers(jobs=2))}
+    done = {job.name: job for job in map_unordered(squared, named([1, 4, 2, 5]), Workers(jobs=2))}
     assert {name: job.result for name, job in done.items()} == {
         "n1": 1,
         "n2": 4,
         "n4": None,
         "n5": 25,
     }
-    assert done["n4"].fault == "its process ended 3 times before it was done"
-    again = list(each(killed_once, [("once", str(tmp_path / "mark"))], Workers(jobs=2)))
+    assert done["n4"].error == "its process ended 3 times before it was done"
+    again = list(map_unordered(killed_once, [("once", str(tmp_path / "mark"))], Workers(jobs=2)))
     assert [job.result for job in again] == ["done"], "the second try counts"
 
 
@@ -61,7 +61,9 @@ def test_a_cluster_gives_the_same_and_survives_the_loss_of_a_worker() -> None:
     ) as cluster:
         numbers = [1, 2, 3, 5, 6, 7, 8, 9]
         results = {}
-        for job in each(slowly, named(numbers), Workers(cluster=cluster.scheduler_address)):
+        for job in map_unordered(
+            slowly, named(numbers), Workers(cluster=cluster.scheduler_address)
+        ):
             if not results:
                 os.kill(job.result[1], signal.SIGKILL)  # type: ignore[index]
             results[job.name] = job.result and job.result[0]
@@ -82,7 +84,7 @@ def test_workers_that_cannot_be_are_refused() -> None:
         check_workers(Workers(jobs=2, cluster="tcp://127.0.0.1:1"))
     pytest.importorskip("distributed", reason="Dask is an extra: veilgrid[cluster]")
     with pytest.raises(SetupError, match="no Dask scheduler answers"):
-        list(each(squared, [("one", 1)], Workers(cluster="nowhere://127.0.0.1:1")))
+        list(map_unordered(squared, [("one", 1)], Workers(cluster="nowhere://127.0.0.1:1")))
 
 
 def test_a_cluster_without_workers_is_reported(
@@ -94,7 +96,7 @@ def test_a_cluster_without_workers_is_reported(
         distributed.LocalCluster(n_workers=0, dashboard_address=None, host="127.0.0.1") as cluster,
         pytest.raises(Unreachable, match="has no workers; start one"),
     ):
-        list(each(squared, named([1]), Workers(cluster=cluster.scheduler_address)))
+        list(map_unordered(squared, named([1]), Workers(cluster=cluster.scheduler_address)))
     assert "has no workers; waiting" in caplog.text
 
 
@@ -104,7 +106,9 @@ def test_a_lost_scheduler_ends_the_run_after_the_finished_pieces() -> None:
     with distributed.LocalCluster(
         n_workers=1, threads_per_worker=1, processes=False, **options
     ) as cluster:
-        results = each(squared, named([1, 2, 5, 6, 7]), Workers(cluster=cluster.scheduler_address))
+        results = map_unordered(
+            squared, named([1, 2, 5, 6, 7]), Workers(cluster=cluster.scheduler_address)
+        )
         assert next(results).result is not None
     with pytest.raises(Unreachable, match="was lost"):
         list(results)

@@ -188,7 +188,7 @@ def test_a_journal_holds_nothing_more_of_erased_kinds(tmp_path: Path) -> None:
     secret = codec.encode(Vote(77, 2**40 + 7))
     assert secret in path.read_bytes()
     journal.append(Add(3, 3))
-    journal.write(journal.take(), (Vote,))
+    journal.write(journal.take_pending(), (Vote,))
     journal.append(Add(4, 4))
     journal.close()
     assert secret not in path.read_bytes()

@@ -14,9 +14,9 @@ from click.testing import CliRunner
 
 from veilgrid.cli import import_
 from veilgrid.errors import ScenarioError
-from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
+from veilgrid.grid.ac_power_flow import ac_flow, check_ac_limits
 from veilgrid.grid.devices import DEVICE_KINDS
-from veilgrid.grid.lindistflow import flows
+from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
 from veilgrid.scenario.importers.simbench import (
     SimbenchGrid,
@@ -56,7 +56,7 @@ def test_a_summer_and_a_winter_week_are_bundled_within_three_megabytes() -> None
 def test_uncontrolled_operation_of_the_default_day_breaks_the_upper_voltage_limit() -> None:
     scenario = open_scenario()
     assert scenario.name == BUNDLED_DAY
-    check = electrical_check(scenario.network, *_uncontrolled(scenario))
+    check = check_ac_limits(scenario.network, *_uncontrolled(scenario))
     assert not check.passed
     assert all("voltage_max_pu" in finding.problem for finding in check.findings)
     assert check.loading_max is not None
@@ -64,7 +64,7 @@ def test_uncontrolled_operation_of_the_default_day_breaks_the_upper_voltage_limi
 
 
 def test_the_upper_voltage_limit_is_broken_uncontrolled_on_about_half_of_the_days() -> None:
-    checks = [electrical_check(*_uncontrolled_day(name)) for name in DAYS]
+    checks = [check_ac_limits(*_uncontrolled_day(name)) for name in DAYS]
     assert 5 <= sum(not check.passed for check in checks) <= 9
 
 
@@ -72,7 +72,7 @@ def test_the_upper_voltage_limit_is_broken_uncontrolled_on_about_half_of_the_day
 def test_lindistflow_stays_within_the_voltage_margin(name: str) -> None:
     network, demand_p, demand_q = _uncontrolled_day(name)
     exact = ac_flow(network.tree, demand_p, demand_q).magnitude
-    linear = np.sqrt(flows(network.tree, demand_p, demand_q).voltage_squared)
+    linear = np.sqrt(linear_flows(network.tree, demand_p, demand_q).voltage_squared)
     assert np.abs(exact - linear).max() <= 1.4e-3 <= network.voltage_margin_pu
 
 
@@ -80,7 +80,7 @@ def test_the_six_bus_case_has_every_kind_of_device() -> None:
     scenario = open_scenario("six-bus")
     assert {device.kind for device in scenario.devices} == set(DEVICE_KINDS)
     assert len(scenario.network.buses) == 6
-    assert not electrical_check(scenario.network, *_uncontrolled(scenario)).passed
+    assert not check_ac_limits(scenario.network, *_uncontrolled(scenario)).passed
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from veilgrid.grid.devices import DEVICE_KINDS
 from veilgrid.scenario.downloads.price_formula import FORMULA_KEYS
 from veilgrid.scenario.downloads.sources import SOURCE_KEYS
 from veilgrid.scenario.files.branches import BRANCH_COLUMNS
-from veilgrid.scenario.files.devices import DEVICE_COLUMNS, FURTHER_DEVICE_COLUMNS
+from veilgrid.scenario.files.devices import DEVICE_COLUMNS, EXTRA_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import KEYS
 
@@ -24,6 +24,6 @@ def test_the_python_on_the_page_runs() -> None:
 
 def test_the_page_names_every_file_key_column_and_kind() -> None:
     text = (DOCS / "scenario-format.md").read_text(encoding="utf-8")
-    columns = (*BRANCH_COLUMNS, *DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS)
+    columns = (*BRANCH_COLUMNS, *DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS)
     for name in (*FILES, *KEYS, *SOURCE_KEYS, *FORMULA_KEYS, *columns, *DEVICE_KINDS):
         assert f"`{name}`" in text, name

@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.household_oracle import RULES, random_household
 from tests.support.households import home, series
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import ScenarioError
 from veilgrid.plan.best_effort import plan_best_effort
 from veilgrid.plan.pipeline import plan_day
@@ -119,7 +119,7 @@ def test_rules_survive_writing_and_reading_and_the_fallback_keeps_them(rule: str
         other = copy.day().sites[1]
         for part in ("lower", "upper", "row_lower", "row_upper"):
             np.testing.assert_array_equal(getattr(other, part), getattr(site, part))
-        np.testing.assert_array_equal(other.least, site.least)
+        np.testing.assert_array_equal(other.min_when_on, site.min_when_on)
         assert (other.matrix != site.matrix).nnz == 0
     if rule != "limits by interval":  # Uncontrolled devices ignore connection limits.
         activity = site.matrix @ site.uncontrolled
@@ -129,7 +129,7 @@ def test_rules_survive_writing_and_reading_and_the_fallback_keeps_them(rule: str
 
 def test_the_public_shape_does_not_show_when_a_car_feeds_back() -> None:
     shapes = [
-        Shape.of(home([BATTERY | window]).day().sites[1])
+        ProblemShape.of(home([BATTERY | window]).day().sites[1])
         for window in ({}, NIGHT, {"window_start": 5, "window_end": 9})
     ]
     for shape in shapes[1:]:
@@ -142,6 +142,6 @@ def test_best_effort_reports_what_each_night_lacks() -> None:
     slow = CAR | NIGHT | {"charge_max_kw": 0.5}
     scenario = home([slow, feeding], 48, "2026-05-04 12:00", best_effort=True)
     result = plan_best_effort(scenario, "central")
-    lacking = [(entry.device, round(1e3 * entry.mwh, 1)) for entry in result.lacking]
+    lacking = [(entry.device, round(1e3 * entry.mwh, 1)) for entry in result.shortfalls]
     assert lacking == [("car", 6.5)] * 2 + [("battery", 2.0)] * 2
     assert result.plan.is_as_wanted

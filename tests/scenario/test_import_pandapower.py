@@ -16,10 +16,10 @@ from veilgrid.errors import ScenarioError, SetupError
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.scenario.importers._devices import kind_of
 from veilgrid.scenario.importers.pandapower import (
-    ImportChoices,
+    ImportOptions,
     all_from_pandapower,
     from_pandapower,
-    optional_package,
+    import_optional,
     read_net,
 )
 from veilgrid.scenario.scenario import Scenario
@@ -29,7 +29,7 @@ with warnings.catch_warnings():
     import pandapower as pp
     import pandapower.networks
 
-CHOICES = ImportChoices(name="net")
+CHOICES = ImportOptions(name="net")
 
 
 def _line(net, start: int, end: int, *, km: float = 2.0, parallel: int = 1, **options) -> int:
@@ -536,7 +536,7 @@ def test_an_unimplemented_feature_is_reported_with_the_pandapower_message() -> N
 
 def test_a_missing_extra_says_what_to_install() -> None:
     with pytest.raises(SetupError, match=r'pip install "veilgrid\[no_such_package\]"'):
-        optional_package("no_such_package")
+        import_optional("no_such_package")
 
 
 def _as_in_1_6(net) -> str:

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.support.strategies import networks, scenarios
 from tests.support.sweep_size import sweep_size
 from veilgrid.errors import ScenarioError, SetupError
-from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.grid.network import Network
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario, save_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -171,7 +171,7 @@ slack_voltage_pu = 1
     scenario = Scenario.from_files(files)
     day = scenario.day()
     assert day.cost(day.uncontrolled) == 10.0
-    assert electrical_check(scenario.network, *day.demands(day.uncontrolled)).passed
+    assert check_ac_limits(scenario.network, *day.demands(day.uncontrolled)).passed
     _assert_same(scenario, Scenario.from_files(scenario.files()))
     _assert_same(scenario, Scenario.from_tables(scenario.tables()))
 

@@ -12,10 +12,10 @@ from tests.support.sealed_world import World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party
-from veilgrid.mpc.messages import Alarm, Receipt, Said
+from veilgrid.mpc.messages import Alarm, Receipt, RoundMessage
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.keys import SITES
-from veilgrid.sealed.messages import Rejoined, Stopped
+from veilgrid.sealed.messages import AbortNotice, RejoinRequest
 from veilgrid.sealed.restart import sign_restart
 
 LIAR = NodeId("party-1")
@@ -23,13 +23,13 @@ HONEST = (NodeId("party-2"), NodeId("party-3"))
 DAY = small(1).day()
 LIMITS = Limits.of(DAY.network)
 
-AFTER_ABORT = (Alarm, Stopped)
+AFTER_ABORT = (Alarm, AbortNotice)
 """The only kinds of message that an honest party may send once it has aborted."""
 
 
 def run_with_fault(faulty_round: int | None, seed: int = 0) -> tuple[Ended, list[str]]:
     """Run the day with a bit flipped in one round of the attacker; also return all round labels."""
-    speak, labels = Party._speak, []
+    speak, labels = Party._send_round, []
 
     def tampering(party: Party, outgoing: Round) -> Any:
         if party.me == LIAR and outgoing.shared.size:
@@ -41,7 +41,7 @@ def run_with_fault(faulty_round: int | None, seed: int = 0) -> tuple[Ended, list
         return speak(party, outgoing)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Party, "_speak", tampering)
+        patch.setattr(Party, "_send_round", tampering)
         return run_cast(cast_for(DAY, LIMITS)), labels
 
 
@@ -85,9 +85,11 @@ def test_the_messages_after_an_abort_have_no_room_for_a_field_element() -> None:
 
     assert byte_fields(Alarm) == {"session"}
     assert byte_fields(Receipt) == {"fingerprint", "signature"}
-    assert byte_fields(Stopped) == {"day", "cause", "signature"}
+    assert byte_fields(AbortNotice) == {"day", "cause", "signature"}
     ended, _ = run_with_fault(30)
-    broadcast = {message.signature for _, _, message in ended.sent if isinstance(message, Said)}
+    broadcast = {
+        message.signature for _, _, message in ended.sent if isinstance(message, RoundMessage)
+    }
     receipts = [
         r for _, _, message in ended.sent if isinstance(message, Alarm) for r in message.receipts
     ]
@@ -101,7 +103,7 @@ def test_a_party_cannot_evict_a_site_by_claiming_that_it_restarted(is_replayed: 
     """Each claim that counted would use up one of the site's restarts."""
     world = World(3, DAY, LIMITS)
     world.run(until=200)
-    request = Rejoined(world.cast.group.agreement.day, 0, group=SITES, nonce=b"invented")
+    request = RejoinRequest(world.cast.group.agreement.day, 0, group=SITES, nonce=b"invented")
     if is_replayed:
         world.restart_sites(world.kill(SITES))
         world.run(until=600)
@@ -110,10 +112,10 @@ def test_a_party_cannot_evict_a_site_by_claiming_that_it_restarted(is_replayed: 
             world.cast.group._keys[0].signer,
         )
     for _ in range(2):
-        world.carry_out(LIAR, world.machines[LIAR]._stop_for_restart(request))
+        world.carry_out(LIAR, world.machines[LIAR]._abort_for_restart(request))
         world.run(until=world.handled + 200)
     world.run()
-    assert [world.machines[name]._attempts.returned for name in HONEST] == [
+    assert [world.machines[name]._attempts.restarted_groups for name in HONEST] == [
         [SITES] * is_replayed
     ] * 2
     outcome = world.outcomes[SITES][0]

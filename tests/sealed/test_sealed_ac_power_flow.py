@@ -8,14 +8,14 @@ import pytest
 
 from tests.support.sealed_days import Ended, run_day, small
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.coordination.public.public_parameters import power_to_fixed_point
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.ledger.record import is_sound, verdict_of
+from veilgrid.sealed.ledger.record import has_passed_power_flow, verdict_of
 from veilgrid.sealed.proofs import settlement
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check, find_out_of_reach
+from veilgrid.sealed.proofs.ac_power_flow import check_power_flow, find_out_of_range
 
 
 def with_longer_lines(factor: float) -> Scenario:
@@ -59,19 +59,22 @@ def test_a_plan_without_a_power_flow_solution_is_rejected_and_the_day_ends(
     electrical = opened["electrical"]
     assert electrical["untried"]
     assert (electrical["vm_min_pu"], electrical["vm_max_pu"]) == (None, None)
-    assert not is_sound(electrical)
+    assert not has_passed_power_flow(electrical)
     assert not verdict_of(opened)[1]
 
 
 def check_in_cleartext(scenario: Scenario, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
     """Check demands as the parties do, but in cleartext."""
     day = scenario.day()
-    mpc, params = Plain(), PublicDay.of(day, Limits.of(scenario.network)).register
-    shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]
-    far = mpc.run(find_out_of_reach(mpc, params, *shared))
+    mpc, params = (
+        CleartextEngine(),
+        PublicDay.of(day, Limits.of(scenario.network)).public_parameters,
+    )
+    shared = [mpc.constant(power_to_fixed_point(part).ravel().tolist()) for part in demand]
+    far = mpc.run(find_out_of_range(mpc, params, *shared))
     if far:
         return {"untried": far}
-    return mpc.run(electrical_check(mpc, params, *shared))  # type: ignore[return-value]
+    return mpc.run(check_power_flow(mpc, params, *shared))  # type: ignore[return-value]
 
 
 def test_no_power_flow_is_run_for_demands_that_are_far_too_large(
@@ -82,9 +85,9 @@ def test_no_power_flow_is_run_for_demands_that_are_far_too_large(
 
     def sweeps(*arguments: Any, **more: Any) -> Any:
         swept.append(1)
-        return (yield from electrical_check(*arguments, **more))
+        return (yield from check_power_flow(*arguments, **more))
 
-    monkeypatch.setattr(settlement, "electrical_check", sweeps)
+    monkeypatch.setattr(settlement, "check_power_flow", sweeps)
     assert run_scenario(greedy(40.0, 5.0)).public["certificate"]["electrical"]["untried"]
     assert not swept
     assert not run_scenario(small(1)).public["certificate"]["electrical"].get("untried")
@@ -128,20 +131,21 @@ def test_short_masks_hide_only_what_is_known_to_be_in_range(shunt: float, short:
     """They are not used before the first losses are checked, nor if the shunts are large."""
     day, used = small(1).day(), list[str]()
 
-    class Watched(Plain):
-        def truncate_nearly(self, *arguments: Any) -> Any:
+    class Watched(CleartextEngine):
+        def truncate_approximately(self, *arguments: Any) -> Any:
             used.append("short")
-            return (yield from Plain().truncate_nearly(*arguments))
+            return (yield from CleartextEngine().truncate_approximately(*arguments))
 
         def truncate(self, *arguments: Any) -> Any:
             used.append("uniform")
-            return (yield from Plain().truncate(*arguments))
+            return (yield from CleartextEngine().truncate(*arguments))
 
-    mpc, params = Watched(), PublicDay.of(day, Limits.of(day.network)).register
+    mpc, params = Watched(), PublicDay.of(day, Limits.of(day.network)).public_parameters
     tree = replace(params.limits.tree, susceptance_pu=np.full(params.bus_count, shunt))
     params = replace(params, limits=replace(params.limits, tree=tree))
     shared = [
-        mpc.constant(power_steps(demand).ravel().tolist()) for demand in day.demands(day.load_only)
+        mpc.constant(power_to_fixed_point(demand).ravel().tolist())
+        for demand in day.demands(day.load_only)
     ]
-    mpc.run(electrical_check(mpc, params, *shared))
+    mpc.run(check_power_flow(mpc, params, *shared))
     assert used[:7] == ["short"] * short + ["uniform"] * (7 - short)

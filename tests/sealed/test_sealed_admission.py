@@ -8,10 +8,10 @@ import pytest
 
 from tests.support.sealed_days import cast_for, small
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
-from veilgrid.deploy.attested_roles import software_files
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
+from veilgrid.deploy.attested_roles import create_software_attestation
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.messages import Challenge, Shown
+from veilgrid.ledger.day.messages import Challenge, EvidenceResponse
 from veilgrid.machine import (
     START,
     Compute,
@@ -27,7 +27,7 @@ from veilgrid.machine import (
 )
 from veilgrid.sealed.attestation import BUFFERED_MAX, AdmissionGate, attestation_peers
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.messages import AbortNotice, PartyOutcome
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
 
@@ -40,7 +40,7 @@ class World:
     """A day whose processes request evidence; ``programs`` are other programs that some run."""
 
     def __init__(self, folder: Path, programs: dict[str, bytes]) -> None:
-        files = software_files(folder)
+        files = create_software_attestation(folder)
         machines = cast_for(DAY, LIMITS).machines
         others = (SITES, AGENT_NODE)
         parties = {name: name.encode().ljust(32) for name in machines if name not in others}
@@ -56,9 +56,9 @@ class World:
                 machine,
                 name,
                 attestation_peers(name, parties, sites),
-                quote=quote_by(provider, self.clock),
-                assessor=PolicyAssessor(files.policy, SystemRandomness(), self.clock),
-                patience_ns=5_000_000_000,
+                quote=make_quote_function(provider, self.clock),
+                verifier=PolicyVerifier(files.policy, SystemRandomness(), self.clock),
+                timeout_ns=5_000_000_000,
             )
         self.outcomes: dict[NodeId, list[Any]] = {name: [] for name in machines}
         self.dropped = 0
@@ -78,7 +78,7 @@ class World:
             name, event = queue.popleft()
             for effect in self.machines[name].handle(event):
                 match effect:
-                    case Send(_, Shown()) if name in silent:
+                    case Send(_, EvidenceResponse()) if name in silent:
                         self.dropped += 1
                     case Send(to, message):
                         queue.append((to, Received(name, message)))
@@ -97,7 +97,7 @@ def test_all_processes_with_valid_evidence_take_part(tmp_path: Path) -> None:
     assert isinstance(result, SiteOutcome)
     assert (result.public["status"], result.public["excluded"]) == ("converged", {})
     assert all(
-        not machine.refused
+        not machine.rejected
         for machine in world.machines.values()
         if isinstance(machine, AdmissionGate)
     )
@@ -124,10 +124,10 @@ def test_a_party_without_valid_evidence_is_named_and_ends_the_day(
     world = World(tmp_path, {} if is_silent else {name: OTHER})
     world.run(frozenset({name}) if is_silent else frozenset())
     result = world.outcomes[SITES][0]
-    assert isinstance(result, Stopped)
+    assert isinstance(result, AbortNotice)
     assert result.culprits == ["party-2"]
     assert not any(
-        isinstance(outcome, DayEnded) for group in world.outcomes.values() for outcome in group
+        isinstance(outcome, PartyOutcome) for group in world.outcomes.values() for outcome in group
     )
     assert bool(world.dropped) == is_silent
 
@@ -137,8 +137,8 @@ def test_one_sender_cannot_fill_the_buffer_for_early_messages(tmp_path: Path) ->
     world = World(tmp_path, {})
     machine: Any = world.machines[NodeId("party-1")]
     for _ in range(BUFFERED_MAX + 7):
-        machine.handle(Received(AGENT_NODE, Stopped(b"", 0, "", [])))
-    machine.handle(Received(NodeId("validator-1"), Stopped(b"", 0, "", [])))
+        machine.handle(Received(AGENT_NODE, AbortNotice(b"", 0, "", [])))
+    machine.handle(Received(NodeId("validator-1"), AbortNotice(b"", 0, "", [])))
     senders = [event.sender for event in machine._early]
     assert senders.count(AGENT_NODE) == BUFFERED_MAX
     assert senders.count(NodeId("validator-1")) == 1

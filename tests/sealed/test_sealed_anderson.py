@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.sealed_days import small
-from veilgrid.coordination.anderson import GuardedAnderson
+from veilgrid.coordination.anderson import SafeguardedAnderson
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.sealed.anderson import MixingRule, Mixture
@@ -34,12 +34,12 @@ class Mixer:
         self.points[now], self.images[now] = point, point + step
         if rule.is_safeguard_due:
             rule.apply_safeguard(float(step @ step))
-        is_due, mixture = rule.is_next_due, rule.begin(now)
+        is_due, mixture = rule.is_next_mixed, rule.begin(now)
         if is_due:
             images = np.array([self.images[k] for k in rule.window])
             steps, hops = images - [self.points[k] for k in rule.window], np.diff(images, axis=0)
-            indices = [rule.window.index(k) for k in rule.unmeasured]
-            rule.learn(
+            indices = [rule.window.index(k) for k in rule.pending_iterations]
+            rule.record_products(
                 [steps[: at + 1] @ steps[at] for at in indices],
                 [hops[:at] @ hops[at - 1] if at else [] for at in indices],
             )
@@ -60,7 +60,7 @@ def test_the_split_acceleration_takes_the_same_steps_as_the_centralised_one(
     rng = np.random.default_rng(seed)
     width = 4
     matrix, offset = drifting(rng, site_count * width)
-    whole, mixer = GuardedAnderson(memory, interval), Mixer(memory, interval)
+    whole, mixer = SafeguardedAnderson(memory, interval), Mixer(memory, interval)
     point = rng.normal(size=site_count * width)
     for count in range(25):
         step = matrix @ point + offset - point
@@ -86,7 +86,7 @@ def test_invalid_inner_products_give_bounded_coefficients(rows: list[list[float]
     """States out of range can make the opened matrix singular or indefinite."""
     rule = MixingRule(20, 2)
     rule.begin(1), rule.begin(2)
-    rule.learn(rows, [[], [-1.0]])
+    rule.record_products(rows, [[], [-1.0]])
     assert all(abs(a) <= 2**50 and abs(b) <= 2**60 for _, a, b in rule.mix(2).terms)
 
 
@@ -104,7 +104,11 @@ def test_the_safeguard_uses_the_step_after_a_mixing() -> None:
             }
             result = {"cost": 1.0, "gap": 1.0, "fits": False} | (rows if task.iteration > 1 else {})
         else:
-            result = {"binding": msgspec.to_builtins(schedule.binding), "passes": 1, "kept": b""}
+            result = {
+                "binding": msgspec.to_builtins(schedule.initial_active_set),
+                "passes": 1,
+                "kept": b"",
+            }
             if schedule.is_safeguard_due:
                 judged.append(task.iteration)
                 result["square"] = 1e4

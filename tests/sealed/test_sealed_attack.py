@@ -58,7 +58,7 @@ def test_only_four_parties_outlast_a_corrupt_one(
 ) -> None:
     result = attack_plan(honest, "corrupt-party", SeededRandomness(2), party_count=parties)
     assert (result.outcome, result.culprit) == (outcome, None)
-    assert ("suspects" in result.why) == (parties != 4)
+    assert ("suspects" in result.explanation) == (parties != 4)
 
 
 def test_a_refusing_site_is_named_and_the_others_still_get_a_plan(honest: DayPlan) -> None:
@@ -102,8 +102,10 @@ def test_a_day_that_needs_the_attacker_reports_the_bus_and_interval(
     result = attack_plan(narrow, case, SeededRandomness(2), OIL)
     assert result.outcome is outcome
     assert result.culprit == result.site == "d"
-    assert {(obstacle.limit, obstacle.bus) for obstacle in result.obstacles} == {("rating", "a")}
-    assert f"interval {result.obstacles[0].interval}" in result.why
+    assert {(obstacle.limit, obstacle.bus) for obstacle in result.infeasible_limits} == {
+        ("rating", "a")
+    }
+    assert f"interval {result.infeasible_limits[0].interval}" in result.explanation
     settlement = narrow.settlement
     assert settlement is not None
     account = settlement.accounts[OIL]

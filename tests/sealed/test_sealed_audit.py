@@ -9,7 +9,7 @@ import pytest
 from tests.support.sealed_days import small
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc import boolean, comparison_masks
-from veilgrid.mpc.field.fields import PRIME_FIELD, decode, encode, octets_of, words_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, bytes_of, decode, encode, words_of
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.private_outputs import attack_padded, known_pads, padded_elements
 from veilgrid.study.leakage.sealed import SealedAudit, audit_sealed
@@ -18,7 +18,7 @@ from veilgrid.study.leakage.statistics import (
     compare_shares,
     compare_transcripts,
 )
-from veilgrid.study.leakage.views import RecordedViews, RecordingParty, record
+from veilgrid.study.leakage.views import RecordedViews, RecordingParty, record_views
 
 DAY = small(2).day()
 LIMITS = Limits.of(DAY.network)
@@ -42,10 +42,10 @@ def test_no_role_within_the_bound_recovers_a_single_number(audited: SealedAudit)
         "operator",
     }
     for row in audited.recovered:
-        if not row.is_in_table:
+        if not row.is_public_by_design:
             assert row.share_recovered == 0.0, row
             assert row.max_error > 0.0
-    assert {row.quantity for row in audited.recovered if row.is_in_table} == {"its prices"}
+    assert {row.quantity for row in audited.recovered if row.is_public_by_design} == {"its prices"}
 
 
 def test_shares_are_no_better_than_no_view_at_all(audited: SealedAudit) -> None:
@@ -71,26 +71,26 @@ def test_views_of_two_different_secrets_are_indistinguishable(audited: SealedAud
     assert {verdict.role for verdict in audited.tests} == {*parties, "all parties"}
     for verdict in audited.tests:
         assert verdict.is_passed, verdict
-        assert verdict.tests > 0
+        assert verdict.test_count > 0
 
 
 @pytest.fixture(scope="module")
 def pair() -> list[RecordedViews]:
     draw = SeededRandomness(9)
-    return [record(entry, LIMITS, draw) for entry in (DAY, OTHER)]
+    return [record_views(entry, LIMITS, draw) for entry in (DAY, OTHER)]
 
 
 def repadded(views: RecordedViews, site: int, pad_task: int | None) -> RecordedViews:
     """Return the outputs as they would be with one task's pads in all tasks, or without pads."""
     padded = {}
-    for task, values in views.padded.items():
+    for task, values in views.padded_outputs.items():
         opened = PRIME_FIELD.from_words(words_of(values[site]))
         count = len(opened)
         value = PRIME_FIELD.subtract(opened, known_pads(views, (0, 1, 2), site, task, count))
         if pad_task is not None:
             value = PRIME_FIELD.add(value, known_pads(views, (0, 1, 2), site, pad_task, count))
-        padded[task] = {**values, site: bytes(octets_of(value))}
-    return replace(views, padded=padded)
+        padded[task] = {**values, site: bytes(bytes_of(value))}
+    return replace(views, padded_outputs=padded)
 
 
 def test_one_party_cannot_unmask_private_outputs_and_two_can(
@@ -109,13 +109,13 @@ def test_one_party_cannot_unmask_private_outputs_and_two_can(
 
 def test_the_unmasked_outputs_are_those_that_the_site_received(pair: list[RecordedViews]) -> None:
     """Otherwise the attacks would be scored against other values, and would always fail."""
-    views, params = pair[0], pair[0].public.register
+    views, params = pair[0], pair[0].public.public_parameters
     prices = []
-    for task, values in views.padded.items():
+    for task, values in views.padded_outputs.items():
         opened = PRIME_FIELD.from_words(words_of(values[GAS]))
         pads = known_pads(views, (0, 1, 2), GAS, task, len(opened))
         numbers = [float(value) for value in decode(PRIME_FIELD.subtract(opened, pads))]
-        prices.append(np.array(numbers[: DAY.interval_count]) / 2.0**62 * params.unit)
+        prices.append(np.array(numbers[: DAY.interval_count]) / 2.0**62 * params.price_unit)
     last = views.coordination.price_p[GAS]
     assert min(float(np.abs(price - last).max()) for price in prices) < 1e-9
 
@@ -130,7 +130,7 @@ def test_prices_leak_without_a_pad_and_with_a_reused_pad(
         if row.quantity == "its prices"
     ]
     assert bare.share_recovered == 1.0
-    first = min(pair[0].padded)
+    first = min(pair[0].padded_outputs)
     again = attack_padded(DAY, repadded(pair[0], GAS, first), GAS, [], pair[0])
     assert {row.quantity: row.share_recovered for row in again}["its prices"] == 0.0
     assert {row.quantity: row.share_recovered for row in again}["change of its prices"] == 1.0
@@ -146,8 +146,8 @@ def test_a_reused_pad_is_detected_without_knowing_the_secrets(
 
 
 def _reused(views: RecordedViews) -> RecordedViews:
-    first = min(views.padded)
-    for site in views.padded[first]:
+    first = min(views.padded_outputs)
+    for site in views.padded_outputs[first]:
         views = repadded(views, site, first)
     return views
 
@@ -199,8 +199,8 @@ class Leaky:
     def source(self) -> "Leaky":
         return Leaky(self._engine.source)
 
-    def raw(self, members: tuple[int, ...], count: int) -> np.ndarray:
-        words = self._engine.raw(members, count).reshape(-1, 2).copy()
+    def next_set_words(self, members: tuple[int, ...], count: int) -> np.ndarray:
+        words = self._engine.next_set_words(members, count).reshape(-1, 2).copy()
         words[:, 1] = 0
         words[:, 0] &= np.uint64(0xFFFF)
         return words.ravel()
@@ -208,19 +208,21 @@ class Leaky:
 
 def test_masks_that_are_too_short_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A comparison whose mask is too short reveals the number that it compares."""
-    split, masks = boolean._split, comparison_masks.draw
+    split, masks = boolean._split, comparison_masks.sample_mask_summands
     monkeypatch.setattr(boolean, "_split", lambda engine, *rest: split(Leaky(engine), *rest))
-    monkeypatch.setattr(comparison_masks, "draw", lambda engine, *rest: masks(Leaky(engine), *rest))
+    monkeypatch.setattr(
+        comparison_masks, "sample_mask_summands", lambda engine, *rest: masks(Leaky(engine), *rest)
+    )
     draw = SeededRandomness(6)
-    views = [record(entry, LIMITS, draw) for entry in (DAY, OTHER)]
-    received = [view.parties[0].hidden() for view in views]
+    views = [record_views(entry, LIMITS, draw) for entry in (DAY, OTHER)]
+    received = [view.parties[0].non_output_messages() for view in views]
     assert not compare_transcripts("party 1", *received, 3).is_passed
 
 
 def test_a_party_that_receives_another_partys_shares_recovers_the_input() -> None:
     """If a party forwarded its shares, the receiver's known part would be the number itself."""
     day = small(1).day()
-    views = record(day, Limits.of(day.network), SeededRandomness(6))
+    views = record_views(day, Limits.of(day.network), SeededRandomness(6))
     name = f"{GAS:06d} bid"
     both = views.known_part([0, 1], 0, name)
     alone = views.known_part([0], 0, name)

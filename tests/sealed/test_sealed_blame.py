@@ -6,7 +6,7 @@ import pytest
 from tests.support.sealed_fuzz import trial
 from tests.support.sealed_world import World
 from veilgrid.machine import Decide, Effect, NodeId, Received, Send, TimerFired
-from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.messages import AbortNotice
 from veilgrid.sealed.party.abort import author_of, sign_abort
 from veilgrid.sealed.party.party import SealedParty
 
@@ -40,28 +40,28 @@ def party(world: World, name: NodeId) -> SealedParty:
     return result
 
 
-def abort_notice(world: World, name: NodeId, *culprits: str, **more: bool) -> Stopped:
+def abort_notice(world: World, name: NodeId, *culprits: str, **more: bool) -> AbortNotice:
     """Return a party's signed notice that it aborted because another party was silent."""
     attacker = party(world, name)
     task = attacker.schedule.task.number
-    plain = Stopped(attacker.agreement.day, task, "silence in a round", list(culprits), **more)
+    plain = AbortNotice(attacker.agreement.day, task, "silence in a round", list(culprits), **more)
     return sign_abort(plain, attacker._signer)
 
 
-def notices_to(effects: list[Effect], to: NodeId) -> list[Stopped]:
+def notices_to(effects: list[Effect], to: NodeId) -> list[AbortNotice]:
     sent = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == to]
-    return [message for message in sent if isinstance(message, Stopped)]
+    return [message for message in sent if isinstance(message, AbortNotice)]
 
 
 @pytest.mark.parametrize("is_lost", [True, False])
 def test_a_party_that_accuses_a_responsive_one_is_blamed_by_all(is_lost: bool) -> None:
     """A party that first learns of the second abort blames the first party too."""
     world = running()
-    lie = abort_notice(world, ONE, "party-3", is_lost=is_lost, is_silence=True)
+    lie = abort_notice(world, ONE, "party-3", is_retryable=is_lost, is_timeout=True)
     stopped = notices_to(party(world, TWO).handle(Received(ONE, lie)), THREE)
     assert [notice.culprits for notice in stopped] == [["party-1"]]
-    assert stopped[0].is_lost
-    assert msgspec.msgpack.decode(stopped[0].cause, type=Stopped) == lie
+    assert stopped[0].is_retryable
+    assert msgspec.msgpack.decode(stopped[0].cause, type=AbortNotice) == lie
     accused = notices_to(party(world, THREE).handle(Received(TWO, stopped[0])), TWO)
     assert [entry.culprits for entry in accused[:1]] == [["party-1"]]
 
@@ -69,10 +69,10 @@ def test_a_party_that_accuses_a_responsive_one_is_blamed_by_all(is_lost: bool) -
 def test_a_forged_cause_gets_nobody_else_blamed() -> None:
     world = running()
     # It accuses itself, and then forges the notice.
-    lie = abort_notice(world, TWO, "party-2", is_lost=True)
+    lie = abort_notice(world, TWO, "party-2", is_retryable=True)
     forged = msgspec.msgpack.encode(msgspec.structs.replace(lie, culprits=["party-1"]))
     notice = msgspec.structs.replace(
-        abort_notice(world, TWO, "party-1", is_lost=True), cause=forged
+        abort_notice(world, TWO, "party-1", is_retryable=True), cause=forged
     )
     notice = sign_abort(notice, party(world, TWO)._signer)
     assert notices_to(party(world, THREE).handle(Received(TWO, notice)), ONE)[0].culprits == [
@@ -82,7 +82,7 @@ def test_a_forged_cause_gets_nobody_else_blamed() -> None:
 
 def test_an_unsigned_notice_stops_nobody() -> None:
     world = running()
-    lie = abort_notice(world, ONE, "party-1", is_lost=True)
+    lie = abort_notice(world, ONE, "party-1", is_retryable=True)
     bent = msgspec.structs.replace(lie, culprits=["party-3"])
     for entry in (
         bent,
@@ -96,14 +96,14 @@ def test_an_unsigned_notice_stops_nobody() -> None:
 def test_if_one_party_begins_a_new_attempt_the_others_can() -> None:
     """A corrupt party notifies only one of the others that it waits for a new attempt."""
     world = running()
-    lie = abort_notice(world, ONE, "party-1", is_lost=True)
+    lie = abort_notice(world, ONE, "party-1", is_retryable=True)
     second = notices_to(party(world, TWO).handle(Received(ONE, lie)), THREE)[0]
     third = notices_to(party(world, THREE).handle(Received(TWO, second)), TWO)[0]
     assert party(world, THREE).agreement.attempt == 1, "the cause shows who stopped first"
     effects = party(world, TWO).handle(Received(THREE, third))
     assert party(world, TWO).agreement.attempt == 1
     authors = {
-        author_of(message, (ONE, TWO, THREE), party(world, TWO)._keys)
+        author_of(message, (ONE, TWO, THREE), party(world, TWO)._verify_keys)
         for message in notices_to(effects, THREE)
     }
     assert authors == {ONE, TWO}
@@ -112,11 +112,11 @@ def test_if_one_party_begins_a_new_attempt_the_others_can() -> None:
 def test_a_party_that_returns_at_the_last_moment_returns_to_all_or_to_none() -> None:
     world = running()
     two, three = party(world, TWO), party(world, THREE)
-    away = abort_notice(world, THREE, "party-1", is_lost=True)
+    away = abort_notice(world, THREE, "party-1", is_retryable=True)
     two.handle(Received(THREE, away))
     assert two._attempts.is_waiting
     two.handle(TimerFired("close 0"))
-    late = abort_notice(world, ONE, "party-1", is_lost=True)
+    late = abort_notice(world, ONE, "party-1", is_retryable=True)
     assert two.handle(Received(ONE, late)) == []
     assert two.agreement.attempt == 0
     assert three.agreement.attempt == 0
@@ -128,18 +128,20 @@ def test_a_party_that_gives_up_does_not_trust_a_single_accusation() -> None:
     """It keeps its own accusation, whatever the corrupt party reports at the end."""
     world = running()
     two = party(world, TWO)
-    two.handle(Received(THREE, abort_notice(world, THREE, "party-3", is_lost=True)))
+    two.handle(Received(THREE, abort_notice(world, THREE, "party-3", is_retryable=True)))
     two.handle(Received(ONE, abort_notice(world, ONE, "party-2")))
     effects = two.handle(Received(THREE, abort_notice(world, THREE, "party-1")))
     ended = [effect.outcome for effect in effects if isinstance(effect, Decide)]
-    assert [outcome.culprits for outcome in ended if isinstance(outcome, Stopped)] == [["party-3"]]
+    assert [outcome.culprits for outcome in ended if isinstance(outcome, AbortNotice)] == [
+        ["party-3"]
+    ]
 
 
 def test_a_party_that_sends_both_kinds_of_notice_blocks_nobody() -> None:
     """A final notice sent to one party must not make it ignore the notice of a new attempt."""
     world = running()
     two = party(world, TWO)
-    two.handle(Received(ONE, abort_notice(world, ONE, "party-3", is_silence=True)))
-    two.handle(Received(THREE, abort_notice(world, ONE, "party-1", is_lost=True)))
-    two.handle(Received(THREE, abort_notice(world, THREE, "party-1", is_lost=True)))
+    two.handle(Received(ONE, abort_notice(world, ONE, "party-3", is_timeout=True)))
+    two.handle(Received(THREE, abort_notice(world, ONE, "party-1", is_retryable=True)))
+    two.handle(Received(THREE, abort_notice(world, THREE, "party-1", is_retryable=True)))
     assert two.agreement.attempt == 1

@@ -9,22 +9,22 @@ from tests.sealed.test_sealed_network_step import prices_of
 from tests.support.sealed_days import small
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
-from veilgrid.coordination.public.public_parameters import power_steps
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, standalone_plans
+from veilgrid.coordination.public.public_parameters import power_to_fixed_point
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Photovoltaic
-from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.grid.lindistflow import Limits, linear_flows
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.iteration.active_set import ActiveSet
 from veilgrid.sealed.iteration.dual import StepResult
 from veilgrid.sealed.iteration.network_step import network_step
-from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
+from veilgrid.sealed.proofs.bid import bid_of, proof_of, split_into_parts
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate, certify
-from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.proof_layout import StackedSites
 from veilgrid.sealed.site._local_solver import solve_best_responses
 
 
@@ -42,15 +42,15 @@ class Prepared:
 
     def certified(self, **more: dict[int, np.ndarray]) -> SealedCertificate:
         """Check the certificate, with some vectors replaced."""
-        mpc = Plain()
+        mpc = CleartextEngine()
         bids, proofs = self.bids | more.get("bids", {}), self.proofs | more.get("proofs", {})
         count = len(self.day.sites)
         shared_bids = [mpc.constant(bids[bus].tolist()) for bus in range(count)]
         proved = [
             mpc.constant(proofs[bus].tolist()) if bus in proofs else None for bus in range(count)
         ]
-        stack = Stack.of(self.public.shapes, shared_bids, proved)
-        params = self.public.register
+        stack = StackedSites.of(self.public.shapes, shared_bids, proved)
+        params = self.public.public_parameters
         steps = certify(mpc, params, stack, np.arange(count), self.step)
         return mpc.run(steps)  # type: ignore[return-value]
 
@@ -61,14 +61,14 @@ def test_a_plan_that_ends_the_iteration_passes_the_certificate(
 ) -> None:
     """Otherwise an honest day would fail to converge because of a tiny violation."""
     prepared = prepared_of(small(4, low=0.975))
-    params = prepared.public.register
-    state = flows(params.limits.tree, *prepared.day.demands(prepared.setpoints))
+    params = prepared.public.public_parameters
+    state = linear_flows(params.limits.tree, *prepared.day.demands(prepared.setpoints))
     lowest = float(state.voltage_squared.min())
     limits = replace(params.limits, squared_min=lowest + excess)
-    public = replace(prepared.public, register=replace(params, limits=limits))
+    public = replace(prepared.public, public_parameters=replace(params, limits=limits))
     certificate = replace(prepared, public=public).certified()
     assert bool(certificate.exceeded) == is_exceeded
-    assert excess < SETTINGS.excess_max or is_exceeded
+    assert excess < SETTINGS.violation_max or is_exceeded
 
 
 @pytest.fixture(scope="module", params=[{}, {"low": 0.975}, {"rating": 0.55, "low": 0.97}])
@@ -92,14 +92,14 @@ def prepared_of(scenario: Scenario) -> Prepared:
     public = PublicDay.of(day, limits, SETTINGS)
     plan = plan_exchange(day, limits, settings=public.settings)
     assert plan.status is RunStatus.CONVERGED
-    mpc, params = Plain(), public.register
+    mpc, params = CleartextEngine(), public.public_parameters
     demand = np.array(day.demands(plan.setpoints))
     inverse_penalty = np.stack([params.inverse_penalty_p, params.inverse_penalty_q])[
         :, :, np.newaxis
     ]
     state = demand + inverse_penalty * np.stack([plan.price_p, plan.price_q])
-    shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in state]
-    start = ActiveSet.start(params)
+    shared = [mpc.constant(power_to_fixed_point(part).ravel().tolist()) for part in state]
+    start = ActiveSet.initial(params)
     step: StepResult = mpc.run(network_step(mpc, params, *shared, start))  # type: ignore[assignment]
     prices = prices_of(step)
     price_p, price_q = prices[: len(day.sites)], prices[len(day.sites) :]
@@ -107,7 +107,7 @@ def prepared_of(scenario: Scenario) -> Prepared:
     responses = solve_best_responses(
         [day.sites[bus] for bus in members], price_p[members], price_q[members]
     )
-    unit, alone = params.unit, plans_alone(day)
+    unit, alone = params.price_unit, standalone_plans(day)
     bids = {bus: bid_of(site, unit, alone[bus]) for bus, site in enumerate(day.sites)}
     proofs = {
         bus: proof_of(
@@ -126,8 +126,12 @@ def prepared_of(scenario: Scenario) -> Prepared:
 
 def test_cost_gap_payments_and_costs_equal_those_in_floating_point(prepared: Prepared) -> None:
     """The parties' amounts are those that the sites pay."""
-    certificate, day, unit = prepared.certified(), prepared.day, prepared.public.register.unit
-    assert not any(certificate.failed)
+    certificate, day, unit = (
+        prepared.certified(),
+        prepared.day,
+        prepared.public.public_parameters.price_unit,
+    )
+    assert not any(certificate.failure_counts)
     assert certificate.exceeded == ()
     assert certificate.cost * unit == pytest.approx(day.cost(prepared.setpoints), rel=1e-7)
     prices = prices_of(prepared.step)
@@ -139,7 +143,7 @@ def test_cost_gap_payments_and_costs_equal_those_in_floating_point(prepared: Pre
     )
     np.testing.assert_allclose(actual * unit, paid, atol=1e-5)
     device_costs = [site.cost(x) for site, x in zip(day.sites, prepared.setpoints, strict=True)]
-    actual = np.array([float(v) for v in decode(certificate.own_costs.data)]) / 2.0 ** (
+    actual = np.array([float(v) for v in decode(certificate.device_costs.data)]) / 2.0 ** (
         COST_BITS + 1
     )
     np.testing.assert_allclose(actual * unit, device_costs, atol=1e-5)
@@ -177,9 +181,9 @@ def test_each_false_value_in_a_proof_counts_against_its_site_only(
 ) -> None:
     """Blaming the wrong site would exclude an honest neighbour."""
     for bus in prepared.proofs:
-        shape: Shape = prepared.public.shapes[bus]
+        shape: ProblemShape = prepared.public.shapes[bus]
         whole = prepared.proofs[bus].copy()
-        cut = parts_of(whole, shape.proof_parts)
+        cut = split_into_parts(whole, shape.proof_parts)
         if not len(cut[part]):
             continue
         changed = cut[part].copy()
@@ -197,7 +201,7 @@ def test_each_false_value_in_a_proof_counts_against_its_site_only(
             index = int(np.argmax(counts[part])) if part in counts else 0
             changed[index] += round(amount * 2.0**32)
         lie = np.concatenate([changed if name == part else values for name, values in cut.items()])
-        failed = prepared.certified(proofs={bus: lie}).failed
+        failed = prepared.certified(proofs={bus: lie}).failure_counts
         assert failed[bus] > 0, (bus, part)
         assert not any(count for other, count in enumerate(failed) if other != bus)
 
@@ -208,8 +212,8 @@ def test_a_proof_for_another_bid_than_the_committed_one_fails(
 ) -> None:
     """What was committed at gate closure counts, not what would suit the plan."""
     for bus in prepared.proofs:
-        shape: Shape = prepared.public.shapes[bus]
-        cut = parts_of(prepared.bids[bus], shape.bid_parts)
+        shape: ProblemShape = prepared.public.shapes[bus]
+        cut = split_into_parts(prepared.bids[bus], shape.bid_parts)
         if not len(cut[part]):
             continue
         changed = cut[part].copy()
@@ -230,7 +234,7 @@ def test_a_proof_for_another_bid_than_the_committed_one_fails(
             sign = 1 if part == "row_lower" else -1
             changed[index] = round((activity + sign * 0.05) * 2.0**32)
         lie = np.concatenate([changed if name == part else values for name, values in cut.items()])
-        failed = prepared.certified(bids={bus: lie}).failed
+        failed = prepared.certified(bids={bus: lie}).failure_counts
         assert failed[bus] > 0, (bus, part)
         assert not any(count for other, count in enumerate(failed) if other != bus)
 
@@ -240,7 +244,7 @@ def test_a_site_without_a_proof_takes_its_fallback(prepared: Prepared) -> None:
     bus = next(iter(prepared.proofs))
     proofs = {other: values for other, values in prepared.proofs.items() if other != bus}
     certificate = replace(prepared, proofs=proofs).certified()
-    assert not any(certificate.failed)
+    assert not any(certificate.failure_counts)
     times = prepared.day.interval_count
     demand = decode(certificate.demand_p.data[bus * times : (bus + 1) * times])
     fallback = prepared.day.sites[bus].demand_p(prepared.day.uncontrolled[bus])
@@ -252,10 +256,10 @@ def test_negative_multipliers_are_detected_although_their_difference_is_right(
 ) -> None:
     """With both negative, an expensive plan could be shown to be arbitrarily cheap."""
     for bus in prepared.proofs:
-        shape: Shape = prepared.public.shapes[bus]
-        cut = parts_of(prepared.proofs[bus], shape.proof_parts)
+        shape: ProblemShape = prepared.public.shapes[bus]
+        cut = split_into_parts(prepared.proofs[bus], shape.proof_parts)
         for name in ("above", "below"):
             cut[name] = cut[name] - 2**36
-        failed = prepared.certified(proofs={bus: np.concatenate(list(cut.values()))}).failed
+        failed = prepared.certified(proofs={bus: np.concatenate(list(cut.values()))}).failure_counts
         assert failed[bus] > 0
         assert not any(count for other, count in enumerate(failed) if other != bus)

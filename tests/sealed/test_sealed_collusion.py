@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from tests.support.sealed_world import World
 from veilgrid.machine import Event, NodeId, Received
 from veilgrid.mpc.field.lagrange import key_sets
-from veilgrid.mpc.messages import Said, Submission, sign_broadcast
+from veilgrid.mpc.messages import RoundMessage, Submission, sign_broadcast
 from veilgrid.sealed.keys import SITES
-from veilgrid.sealed.messages import DayKeyKept, Notice, Stopped
+from veilgrid.sealed.messages import AbortNotice, EphemeralKeyRecord, TaskOutput
 
 FIRST, SECOND, CORRUPT = (NodeId(f"party-{number}") for number in (1, 2, 3))
 ROSTER_ENTRY_BYTES = 40
@@ -37,7 +37,7 @@ def test_an_honest_party_that_has_lost_its_key_exposes_no_seed_to_a_corrupt_one(
     view: list[bytes] = []
 
     def tap(to: NodeId, event: Received) -> Received:
-        if to == CORRUPT and isinstance(event.message, Said):
+        if to == CORRUPT and isinstance(event.message, RoundMessage):
             view.append(event.message.shared + event.message.private)
         return event
 
@@ -49,7 +49,7 @@ def test_an_honest_party_that_has_lost_its_key_exposes_no_seed_to_a_corrupt_one(
     while group.schedule.task.number == 0:
         assert world.step()
     assert not group.schedule.absent
-    assert mailbox.shown_seeds(), "the party did not lack any seed"
+    assert mailbox.forwarded_seeds(), "the party did not lack any seed"
     hidden = next(members for members in key_sets(party_count, 1) if 3 not in members)
     seen = b"".join(view)
     assert [
@@ -64,14 +64,14 @@ def test_a_party_that_gave_up_does_not_rejoin_the_day_without_its_key(party_coun
     world.route = lambda to, event: None if FIRST in (to, event.sender) else event
     while FIRST not in world.outcomes:
         assert world.step()
-    assert not any(isinstance(record, DayKeyKept) for record in world.journals[FIRST])
+    assert not any(isinstance(record, EphemeralKeyRecord) for record in world.journals[FIRST])
     outgoing = set(world.said)
     world.route = lambda _, event: event
     world.restart(world.kill(FIRST))
     world.run()
     while len(world.outcomes[FIRST]) < 2:
         assert world.step()
-    assert [type(outcome) for outcome in world.outcomes[FIRST]] == [Stopped, Stopped]
+    assert [type(outcome) for outcome in world.outcomes[FIRST]] == [AbortNotice, AbortNotice]
     assert {key for key in set(world.said) - outgoing if key[0] == FIRST} == set()
 
 
@@ -91,14 +91,14 @@ def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_cou
         match event.message:
             case Submission(session=sent_in, client=client) if sent_in == session:
                 return None if client.startswith(f"{attacker:06}") and to != FIRST else event
-            case Said(session=sent_in, round=0) as message if sent_in == session:
+            case RoundMessage(session=sent_in, round=0) as message if sent_in == session:
                 if (event.sender, to) == (CORRUPT, SECOND):
                     roster = bytearray(message.shared)
                     roster[-3 * ROSTER_ENTRY_BYTES] ^= 1
                     signer = world.machines[CORRUPT]._signer
                     forged = sign_broadcast(replace(message, shared=bytes(roster)), 3, signer)
                     return Received(CORRUPT, forged)
-            case Notice(attempt=0) as notice if notice.task == task:
+            case TaskOutput(attempt=0) as notice if notice.task == task:
                 results.add(notice.result)
                 return None if event.sender == CORRUPT else event
         return event

@@ -20,16 +20,16 @@ from veilgrid.machine import (
     Send,
 )
 from veilgrid.mpc.inputs.client import DOMAIN
-from veilgrid.mpc.messages import Relay, Said, Submission
+from veilgrid.mpc.messages import RelayedBroadcast, RoundMessage, Submission
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import (
-    Began,
-    BidsCommitted,
-    DayEnded,
-    DayOver,
-    Notice,
-    Rejoined,
-    Stopped,
+    AbortNotice,
+    AttemptRecord,
+    CommittedBidsRecord,
+    EndOfDayNotice,
+    PartyOutcome,
+    RejoinRequest,
+    TaskOutput,
 )
 from veilgrid.sealed.restart import RESTARTS_MAX
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -63,8 +63,8 @@ def test_a_restarted_party_continues_with_the_committed_bids(
     if at == 2950:  # The first attempt was almost over, and the second continues from its states.
         assert outcome.public["iterations"] < honest.public["iterations"]
     kinds = [type(record) for record in world.journals[VICTIM]]
-    assert kinds.count(Began) == 2
-    assert kinds.count(BidsCommitted) >= 1
+    assert kinds.count(AttemptRecord) == 2
+    assert kinds.count(CommittedBidsRecord) >= 1
 
 
 def test_a_party_that_crashes_in_a_repeated_gate_closure_discards_the_first_bids() -> None:
@@ -74,7 +74,8 @@ def test_a_party_that_crashes_in_a_repeated_gate_closure_discards_the_first_bids
     def closings() -> list[int]:
         journals = [world.journals.get(name, []) for name in parties]
         return [
-            sum(isinstance(record, BidsCommitted) for record in records) for records in journals
+            sum(isinstance(record, CommittedBidsRecord) for record in records)
+            for records in journals
         ]
 
     def step_with(last: NodeId) -> None:
@@ -118,11 +119,11 @@ def test_the_outcome_is_persisted_before_it_is_sent() -> None:
         assert world.step()
     for effects in ends:
         is_send = [
-            isinstance(effect, Send) and isinstance(effect.message, Notice | DayOver)
+            isinstance(effect, Send) and isinstance(effect.message, TaskOutput | EndOfDayNotice)
             for effect in effects
         ]
         is_persist = [
-            isinstance(effect, Persist) and isinstance(effect.record, DayEnded)
+            isinstance(effect, Persist) and isinstance(effect.record, PartyOutcome)
             for effect in effects
         ]
         assert any(is_send)
@@ -135,7 +136,7 @@ def test_a_party_that_stays_away_is_named() -> None:
     world.kill(VICTIM)
     world.run()
     outcome = world.outcomes[SITES][0]
-    assert isinstance(outcome, Stopped)
+    assert isinstance(outcome, AbortNotice)
     assert outcome.culprits == ["party-2"]
 
 
@@ -146,7 +147,7 @@ def test_a_party_that_crashes_repeatedly_is_named_and_ends_the_day() -> None:
         world.restart(world.kill(VICTIM))
     world.run()
     outcome = world.outcomes[SITES][0]
-    assert isinstance(outcome, Stopped)
+    assert isinstance(outcome, AbortNotice)
     assert outcome.culprits == ["party-2"]
 
 
@@ -175,8 +176,8 @@ def test_restarted_sites_take_part_in_another_attempt(
     assert set(outcome.payments) == set(range(len(DAY.sites)))
     expected = honest.public["certificate"]["cost"]
     assert outcome.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
-    began = [record for record in world.journals[VICTIM] if isinstance(record, Began)]
-    assert (began[-1].attempt, began[-1].returned) == (1, ["sites"])
+    began = [record for record in world.journals[VICTIM] if isinstance(record, AttemptRecord)]
+    assert (began[-1].attempt, began[-1].restarted_groups) == (1, ["sites"])
     if at == 3500:  # Its journal holds its last ADMM states.
         assert outcome.public["iterations"] < honest.public["iterations"]
 
@@ -188,14 +189,14 @@ def test_a_process_that_restarts_repeatedly_does_not_stop_the_others() -> None:
         world.run(until=world.handled + 800)
         lose_sites(world, is_idle=False)
     world.run()
-    assert isinstance(world.outcomes[SITES][0], Stopped)
+    assert isinstance(world.outcomes[SITES][0], AbortNotice)
     assert world.outcomes[SITES][0].reason == "this process was lost too often"
     while not world.outcomes.get(VICTIM) and world.step():
         pass
     ended = world.outcomes[VICTIM][0]
-    assert isinstance(ended, DayEnded)
+    assert isinstance(ended, PartyOutcome)
     assert set(ended.public["excluded"]) == {"1", "2", "3", "4"}
-    began = [record for record in world.journals[VICTIM] if isinstance(record, Began)]
+    began = [record for record in world.journals[VICTIM] if isinstance(record, AttemptRecord)]
     assert [entry.attempt for entry in began] == list(range(RESTARTS_MAX + 1))
 
 
@@ -229,8 +230,8 @@ def test_a_crash_of_all_participants_costs_one_attempt(at: int, honest: Ended) -
     expected = honest.public["certificate"]["cost"]
     assert outcome.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
     records = world.journals[VICTIM]
-    assert [record.attempt for record in records if isinstance(record, Began)] == [0, 1]
-    assert len([record for record in records if isinstance(record, BidsCommitted)]) == 1
+    assert [record.attempt for record in records if isinstance(record, AttemptRecord)] == [0, 1]
+    assert len([record for record in records if isinstance(record, CommittedBidsRecord)]) == 1
     if at == 3500:
         assert outcome.public["iterations"] < honest.public["iterations"]
 
@@ -242,7 +243,7 @@ def test_a_party_that_stays_away_is_named_although_the_sites_crashed_too() -> No
     lose_sites(world, is_idle=False)
     world.run()
     outcome = world.outcomes[SITES][0]
-    assert isinstance(outcome, Stopped)
+    assert isinstance(outcome, AbortNotice)
     assert outcome.culprits == ["party-2"]
 
 
@@ -271,7 +272,7 @@ def test_a_process_that_missed_the_end_learns_it_from_the_others(name: NodeId) -
         world.step()
     first = world.outcomes.pop(name)[0]
     victim = world.kill(name)
-    records = [r for r in world.journals[name] if not isinstance(r, SiteOutcome | DayEnded)]
+    records = [r for r in world.journals[name] if not isinstance(r, SiteOutcome | PartyOutcome)]
     world.journals[name] = records
     (world.restart if name == VICTIM else world.restart_sites)(victim)
     while not world.outcomes.get(name) and world.step():
@@ -288,11 +289,11 @@ def test_a_process_that_missed_the_end_learns_it_from_the_others(name: NodeId) -
         while not world.outcomes.get(SITES) and world.step():
             pass
         assert world.outcomes[SITES] == [first], "parties kept what opened behind pads as well"
-        world.journals[SITES] = [r for r in records if isinstance(r, Began)]
+        world.journals[SITES] = [r for r in records if isinstance(r, AttemptRecord)]
         world.outcomes.pop(SITES)
         world.restart_sites(world.kill(SITES))
         world.run()
-        assert isinstance(world.outcomes[SITES][0], Stopped)
+        assert isinstance(world.outcomes[SITES][0], AbortNotice)
 
 
 def test_only_a_site_process_may_report_a_restart() -> None:
@@ -300,26 +301,31 @@ def test_only_a_site_process_may_report_a_restart() -> None:
     world.run(until=800)
     party = world.machines[VICTIM]
     for name in (NodeId("party-1"), NodeId("stranger")):
-        assert party.handle(Received(name, Rejoined(party.agreement.day, 0))) == []  # type: ignore[attr-defined]
+        assert party.handle(Received(name, RejoinRequest(party.agreement.day, 0))) == []  # type: ignore[attr-defined]
 
 
 def test_a_finished_party_still_answers_retransmission_requests() -> None:
     """One party withholds its last message and its notice, and the other two suffice."""
     scenario = small(1)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    messages = [message for _, _, message in run_day(day, limits).sent if isinstance(message, Said)]
+    messages = [
+        message for _, _, message in run_day(day, limits).sent if isinstance(message, RoundMessage)
+    ]
     last = messages[-1].session
     latest = max(message.round for message in messages if message.session == last)
     lost: set[NodeId] = set()
 
     def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
-        if sender == "party-2" and to == SITES and isinstance(message, Notice):
+        if sender == "party-2" and to == SITES and isinstance(message, TaskOutput):
             return (
                 message
                 if message.task + 1 < len({message.session for message in messages})
                 else None
             )
-        is_last = isinstance(message, Said) and (message.session, message.round) == (last, latest)
+        is_last = isinstance(message, RoundMessage) and (message.session, message.round) == (
+            last,
+            latest,
+        )
         if to == "party-1" and is_last and (sender == "party-2" or sender not in lost):
             lost.add(sender)
             return None
@@ -338,19 +344,21 @@ def test_sites_are_waited_for_while_a_starved_party_asks_twice() -> None:
     """
     scenario = small(1)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    messages = [message for _, _, message in run_day(day, limits).sent if isinstance(message, Said)]
+    messages = [
+        message for _, _, message in run_day(day, limits).sent if isinstance(message, RoundMessage)
+    ]
     task = 2
     session = list(dict.fromkeys(message.session for message in messages))[task]
     latest = max(message.round for message in messages if message.session == session)
-    lost: list[Relay] = []
+    lost: list[RelayedBroadcast] = []
 
     def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         match sender, to, message:
-            case ("party-2", "party-3", Said(session=which, round=number)):
+            case ("party-2", "party-3", RoundMessage(session=which, round=number)):
                 return None if (which, number) == (session, latest) else message
-            case ("party-2", _, Notice(task=number)) if to == SITES:
+            case ("party-2", _, TaskOutput(task=number)) if to == SITES:
                 return None if number == task else message
-            case ("party-1", "party-3", Relay()) if not lost:
+            case ("party-1", "party-3", RelayedBroadcast()) if not lost:
                 lost.append(message)
                 return None
         return message
@@ -381,7 +389,7 @@ def test_a_process_that_crashed_before_bidding_learns_the_state_of_the_day(
         assert world.now_ns < 600e9
     outcome = world.outcomes[SITES][0]
     if is_over:
-        assert isinstance(outcome, Stopped)
+        assert isinstance(outcome, AbortNotice)
         assert "while this process was down" in outcome.reason
     else:
         assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
@@ -392,18 +400,18 @@ def test_a_restarted_party_still_has_the_seeds_that_others_sent_it() -> None:
     """Otherwise a site that encrypts garbage for it would end the day when it restarts."""
     world, gas = World(7), 3
     group = world.machines[SITES]
-    honest_message = group._message
+    honest_message = group._bid_submission
 
     def message(session: bytes, bus: int, name: str, vector: Any) -> Submission:
         message = honest_message(session, bus, name, vector)
         if bus != gas or not message.boxes:
             return message
         boxes = [message.boxes[0], bytes(len(message.boxes[1])), message.boxes[2]]
-        plain = msgspec.structs.replace(message, boxes=boxes, signature=b"")
+        plain = msgspec.structs.replace(message, ciphertexts=boxes, signature=b"")
         signature = group._keys[bus].signer.sign(DOMAIN, msgspec.msgpack.encode(plain))
         return msgspec.structs.replace(plain, signature=signature)
 
-    group._message = message
+    group._bid_submission = message
     world.run(until=1500)
     world.restart(world.kill(VICTIM))
     world.run()
@@ -411,6 +419,6 @@ def test_a_restarted_party_still_has_the_seeds_that_others_sent_it() -> None:
     assert isinstance(outcome, SiteOutcome), outcome
     assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
     (committed,) = (
-        record for record in world.journals[VICTIM] if isinstance(record, BidsCommitted)
+        record for record in world.journals[VICTIM] if isinstance(record, CommittedBidsRecord)
     )
-    assert len(committed.shown) == 2
+    assert len(committed.forwarded_seeds) == 2

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from tests.support.sealed_days import run_day, setpoints_of, small
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
 from veilgrid.coordination.public.serialise import (
     pack_public,
     pack_site,
@@ -20,10 +20,10 @@ from veilgrid.coordination.public.serialise import (
     unpack_site,
 )
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.messages import Said, Submission
-from veilgrid.runtime.simulator.checker import canary_forms
+from veilgrid.mpc.messages import RoundMessage, Submission
+from veilgrid.runtime.simulator.checker import canary_encodings
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.messages import TaskOutput
 from veilgrid.sealed.proofs.bid import bid_of
 from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
@@ -57,7 +57,7 @@ def test_a_sealed_day_costs_what_the_optimum_costs(
         day, limits, randomness=SeededRandomness(3), party_count=parties, degree=degree
     )
     assert plan.status is RunStatus.CONVERGED
-    optimum = day.cost(central(day, limits).setpoints)
+    optimum = day.cost(plan_central(day, limits).setpoints)
     assert day.cost(plan.setpoints) == pytest.approx(optimum, rel=1e-4)
     if not limits.are_absent:
         assert limits.excess(day.flows(plan.setpoints)).max() <= 1e-6
@@ -81,7 +81,7 @@ def test_an_infeasible_day_is_explained_by_bus_and_interval() -> None:
     plain = small(2, low=0.98)
     scenario = replace(plain, load_p_mw=3.0 * plain.load_p_mw)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    assert central(day, limits).status is RunStatus.INFEASIBLE
+    assert plan_central(day, limits).status is RunStatus.INFEASIBLE
     ended = run_day(day, limits)
     assert ended.public["status"] == "infeasible"
     assert ended.public["unmet"]
@@ -94,7 +94,7 @@ def test_an_infeasible_day_is_explained_by_bus_and_interval() -> None:
 def test_a_tight_day_is_not_called_infeasible() -> None:
     scenario = small(2, low=0.979)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    assert central(day, limits).status is RunStatus.CONVERGED
+    assert plan_central(day, limits).status is RunStatus.CONVERGED
     ended = run_day(day, limits)
     assert ended.public["status"] == "converged"
     assert limits.excess(day.flows(setpoints_of(day, ended))).max() <= 1e-6
@@ -107,7 +107,7 @@ def test_public_parameters_and_sites_survive_serialisation() -> None:
     again = unpack_public(pack_public(public))
     assert pack_public(again) == pack_public(public)
     np.testing.assert_array_equal(
-        again.register.inverse_penalty_p, public.register.inverse_penalty_p
+        again.public_parameters.inverse_penalty_p, public.public_parameters.inverse_penalty_p
     )
     for actual, other in zip(again.shapes, public.shapes, strict=True):
         assert actual.bid_parts == other.bid_parts
@@ -115,7 +115,7 @@ def test_public_parameters_and_sites_survive_serialisation() -> None:
     for site in day.sites:
         back = unpack_site(pack_site(site))
         assert pack_site(back) == pack_site(site)
-        unit = public.register.unit
+        unit = public.public_parameters.price_unit
         np.testing.assert_array_equal(
             bid_of(back, unit, site.uncontrolled), bid_of(site, unit, site.uncontrolled)
         )
@@ -126,8 +126,8 @@ def test_no_message_contains_a_sites_numbers_and_only_permitted_outputs_are_reve
     scenario = small(2, low=0.975)
     day, limits = scenario.day(), Limits.of(scenario.network)
     ended = run_day(day, limits)
-    unit = PublicDay.of(day, limits).register.unit
-    alone = plans_alone(day)
+    unit = PublicDay.of(day, limits).public_parameters.price_unit
+    alone = standalone_plans(day)
     canaries: dict[str, Any] = {}
     for bus, site in enumerate(day.sites):
         numbers = set(bid_of(site, unit, alone[bus]).tolist())
@@ -141,17 +141,17 @@ def test_no_message_contains_a_sites_numbers_and_only_permitted_outputs_are_reve
     canaries = {n: v for n, v in canaries.items() if not (isinstance(v, int) and v % 2**20 == 0)}
     assert len(canaries) > 10
     # Four bytes occur by chance among millions of random ones, but eight do not.
-    forms = [(n, f) for n, v in canaries.items() for f in canary_forms(v) if len(f) >= 8]
+    forms = [(n, f) for n, v in canaries.items() for f in canary_encodings(v) if len(f) >= 8]
     kinds = set()
     traffic = b"".join({msgspec.msgpack.encode(message): None for _, _, message in ended.sent})
     assert not [name for name, form in forms if form in traffic]
     for _, _, message in ended.sent:
         kinds.add(type(message))
-        if isinstance(message, Notice):
+        if isinstance(message, TaskOutput):
             result = set(msgspec.msgpack.decode(message.result))
             names = [kind for kind, keys in OPENED.items() if result <= keys]
             assert names or "failed" in result or not result, result
-    assert {Submission, Said, Notice} <= kinds
+    assert {Submission, RoundMessage, TaskOutput} <= kinds
 
 
 def test_a_day_without_flexible_devices_is_certified_at_once() -> None:

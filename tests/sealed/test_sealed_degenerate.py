@@ -6,18 +6,18 @@ import numpy as np
 import pytest
 
 from tests.support.sealed_days import small
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.optimality_gap import turnover
+from veilgrid.coordination.optimality_gap import reference_cost
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.grid.devices import Generator
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.iteration.active_set import FREE, ActiveSet
-from veilgrid.sealed.iteration.dual import ENTRY_MAX, Duals
+from veilgrid.sealed.iteration.dual import COEFFICIENT_MAX, DualProblems
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
@@ -55,7 +55,7 @@ def test_a_limit_that_no_device_affects_is_reported_without_a_crash(scenario: Sc
     day, limits = scenario.day(), Limits.of(scenario.network)
     settings = replace(SETTINGS, iteration_count_max=20)
     plan = plan_sealed(day, limits, randomness=SeededRandomness(1), settings=settings)
-    assert central(day, limits).status is RunStatus.INFEASIBLE
+    assert plan_central(day, limits).status is RunStatus.INFEASIBLE
     assert plan.status is RunStatus.INFEASIBLE
     assert plan.violations
     assert plan.opened["excluded"] == {}
@@ -67,16 +67,18 @@ def test_nearly_dependent_rows_keep_the_signs_of_their_shadow_prices() -> None:
     network = scenario.network
     last = replace(network.branches[3], resistance_pu=1e-9, reactance_pu=1e-9)
     network = replace(network, branches=(*network.branches[:3], last))
-    params = PublicDay.of(replace(scenario, network=network).day(), Limits.of(network)).register
+    params = PublicDay.of(
+        replace(scenario, network=network).day(), Limits.of(network)
+    ).public_parameters
     # These are the two ends of one wire, one at its lower and the other at its upper limit.
     lower, upper = 3, params.bus_count + 4
-    mpc = Plain()
+    mpc = CleartextEngine()
     states = mpc.constant([2**31] * (params.bus_count * params.interval_count))
-    duals = Duals(mpc, params, states, states)
+    duals = DualProblems(mpc, params, states, states)
     values = duals.free_variables(ActiveSet([FREE, FREE], [{lower: FREE, upper: FREE}, {}]))
     dual = duals.encoded[0].dual
     exact = 0.5 * (dual.map_p.sum(axis=1) + dual.map_q.sum(axis=1)) + dual.offset
-    assert np.abs(exact[1:]).min() > ENTRY_MAX * params.unit
+    assert np.abs(exact[1:]).min() > COEFFICIENT_MAX * params.price_unit
     signs = [1 if value > 0 else -1 for value in decode(values)[:3]]
     np.testing.assert_array_equal(signs, np.sign(exact))
 
@@ -94,13 +96,13 @@ def test_limits_count_where_energy_is_free(sell: float) -> None:
         sell=np.full(2, sell),
     )
     day, limits = scenario.day(), Limits.of(scenario.network)
-    best = day.cost(central(day, limits).setpoints)
+    best = day.cost(plan_central(day, limits).setpoints)
     plain = plan_exchange(day, limits)
     assert plain.status is RunStatus.CONVERGED
     assert day.cost(plain.setpoints) == pytest.approx(best, rel=2e-4)
     plan = plan_sealed(day, limits, randomness=SeededRandomness(1))
     assert plan.status is RunStatus.CONVERGED
-    assert not plan.refused
+    assert not plan.rejected_plans
     assert day.cost(plan.setpoints) == pytest.approx(best, rel=2e-4)
 
 
@@ -114,9 +116,10 @@ def test_an_expensive_must_run_device_does_not_widen_the_allowed_gap() -> None:
     public = PublicDay.of(day, limits, SETTINGS)
     plan = plan_sealed(day, limits, randomness=SeededRandomness(1))
     assert plan.status is RunStatus.CONVERGED
-    above = day.cost(plan.setpoints) - day.cost(central(day, limits).setpoints)
-    loads = 100.0 * turnover(day, 0.0)
+    above = day.cost(plan.setpoints) - day.cost(plan_central(day, limits).setpoints)
+    loads = 100.0 * reference_cost(day, 0.0)
     assert (
-        Tolerances.of(public).allowed(1e9) * public.register.unit <= 2.56 * SETTINGS.gap_max * loads
+        Tolerances.of(public).allowed_gap(1e9) * public.public_parameters.price_unit
+        <= 2.56 * SETTINGS.gap_max * loads
     )
-    assert above <= Tolerances.of(public).allowed(1e9) * public.register.unit
+    assert above <= Tolerances.of(public).allowed_gap(1e9) * public.public_parameters.price_unit

@@ -3,8 +3,8 @@
 import pytest
 
 from veilgrid.machine import NodeId, Received
-from veilgrid.mpc.messages import Said, Submission
-from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
+from veilgrid.mpc.messages import RoundMessage, Submission
+from veilgrid.sealed.iteration.inputs import BID_LABEL, SETTLEMENT_AGENT_BUS, client_of
 from veilgrid.sealed.keys import AGENT_NODE
 from veilgrid.sealed.messages import Agreement
 from veilgrid.sealed.party._early_messages import EarlyMessages
@@ -27,19 +27,21 @@ def test_a_site_cannot_fill_the_buffer_that_others_need(is_ahead: bool) -> None:
         session = Agreement(**{**vars(AGREEMENT), "attempt": 1}).session(0)
     for number in range(2000):
         junk = client_of(number, f"state {number}")
-        early.keep(sent("site-1", junk, session), session, AGREEMENT, 4)
-        early.keep(sent("site-1", f"x{number}", session), session, AGREEMENT, 4)
+        early.buffer(sent("site-1", junk, session), session, AGREEMENT, 4)
+        early.buffer(sent("site-1", f"x{number}", session), session, AGREEMENT, 4)
     honest = [
         sent("site-2", client_of(1, "state 5"), session),
         sent("site-2", client_of(2, "state 5"), session),
-        sent(AGENT_NODE, client_of(AGENT, BID), session),
+        sent(AGENT_NODE, client_of(SETTLEMENT_AGENT_BUS, BID_LABEL), session),
     ]
     for event in honest:
-        early.keep(event, session, AGREEMENT, 4)
-    broadcasts = [Received(party, Said(session, 0, b"")) for party in PARTIES for _ in range(300)]
+        early.buffer(event, session, AGREEMENT, 4)
+    broadcasts = [
+        Received(party, RoundMessage(session, 0, b"")) for party in PARTIES for _ in range(300)
+    ]
     for message in broadcasts:
-        early.keep(message, session, AGREEMENT, 4)
-    buffered = early.of_attempt() if is_ahead else early.of_task(5)
+        early.buffer(message, session, AGREEMENT, 4)
+    buffered = early.pop_for_attempt() if is_ahead else early.pop_for_task(5)
     assert [record for record in buffered if record.sender != "site-1"][:3] == honest
     assert sum(record.sender == "site-1" for record in buffered) == 1
     assert [sum(record.sender == party for record in buffered) for party in PARTIES] == [256] * 3
@@ -49,6 +51,6 @@ def test_the_buffer_is_free_again_when_a_task_begins() -> None:
     early = EarlyMessages()
     for task in range(3):
         session = AGREEMENT.session(task + 1)
-        early.keep(sent("site-2", client_of(1, "state"), session), session, AGREEMENT, task)
-        assert len(early.of_task(task + 1)) == 1
+        early.buffer(sent("site-2", client_of(1, "state"), session), session, AGREEMENT, task)
+        assert len(early.pop_for_task(task + 1)) == 1
     assert early._counts == {}

@@ -12,8 +12,8 @@ from veilgrid.coordination.public.public_parameters import POWER_BITS, POWER_MAX
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.field.fields import BOUND_MAX
 from veilgrid.sealed import schedule
-from veilgrid.sealed.iteration.program import AMOUNT_BITS, CLAIM_MAX, NARROW_PRICE
-from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.iteration.program import AMOUNT_BITS, PRICE_BOUND, REPORTED_AMOUNT_MAX
+from veilgrid.sealed.messages import TaskOutput
 from veilgrid.sealed.schedule import CONVERGED, TaskSchedule
 
 SCENARIO = small(2, rating=0.55, low=0.97)
@@ -48,13 +48,13 @@ def test_false_demands_during_the_iteration_neither_crash_nor_stall_a_day() -> N
 def test_reports_move_the_safety_margin_only_within_public_bounds() -> None:
     """If reported costs set the margin, one lie could make it huge or zero for good."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
-    assert now.register.inner == schedule.INNER_PU
+    assert now.public_parameters.tightening_margin == schedule.SAFETY_MARGIN_PU
     still = schedule.IterationOutput(4, 0.0, 1e9, 0.0, 1)
     now._shrink_margin(schedule.IterationOutput(4, 0.0, 1e9, 1.0, 1))
-    assert now.register.inner == schedule.INNER_PU, "sites still move"
+    assert now.public_parameters.tightening_margin == schedule.SAFETY_MARGIN_PU, "sites still move"
     for _ in range(9):
         now._shrink_margin(still)
-    assert now.register.inner == schedule.INNER_MIN_PU
+    assert now.public_parameters.tightening_margin == schedule.SAFETY_MARGIN_MIN_PU
 
 
 def test_a_persistent_gap_shrinks_the_safety_margin_once() -> None:
@@ -66,10 +66,10 @@ def test_a_persistent_gap_shrinks_the_safety_margin_once() -> None:
         gap = 0.0 if iteration == schedule.SLOW_GAP_FROM - 2 else 1e9
         now.history.append(schedule.IterationOutput(iteration, 0.0, gap, 1.0, 1))
         now._shrink_margin(now.history[-1])
-        first_at.setdefault(now.register.inner, iteration)
-    nearer = schedule.MARGIN_SHRINK * schedule.INNER_PU
+        first_at.setdefault(now.public_parameters.tightening_margin, iteration)
+    nearer = schedule.MARGIN_SHRINK * schedule.SAFETY_MARGIN_PU
     assert first_at == {
-        schedule.INNER_PU: 1,
+        schedule.SAFETY_MARGIN_PU: 1,
         nearer: schedule.SLOW_GAP_FROM - 2 + schedule.SLOW_GAP_COUNT,
     }
 
@@ -77,24 +77,24 @@ def test_a_persistent_gap_shrinks_the_safety_margin_once() -> None:
 def test_sums_over_thousands_of_inflexible_sites_pass_the_overflow_check() -> None:
     """A looser bound would abort a day from 1,366 buses on, without a culprit."""
     count = 5_000 * 2 * 96
-    assert NARROW_PRICE * POWER_MAX * count <= BOUND_MAX
+    assert PRICE_BOUND * POWER_MAX * count <= BOUND_MAX
 
 
 def test_no_honest_payment_is_out_of_range() -> None:
     """A large load on an expensive day must not be taken for a lie."""
     dear, most = 3.0 * 288, POWER_MAX / 2.0**POWER_BITS
-    assert dear * most * 2.0**AMOUNT_BITS <= CLAIM_MAX
+    assert dear * most * 2.0**AMOUNT_BITS <= REPORTED_AMOUNT_MAX
 
 
 def test_a_plan_that_exceeds_a_row_is_not_accepted_however_small_its_gap() -> None:
     """Here ADMM accepts any gap and any violation of a limit, so only the certificate objects."""
     scenario = small(2, low=0.98)
     scenario = replace(scenario, load_p_mw=1.5 * scenario.load_p_mw)
-    settings = replace(SETTINGS, iteration_count_max=1, gap_max=1.0, excess_max=1.0)
+    settings = replace(SETTINGS, iteration_count_max=1, gap_max=1.0, violation_max=1.0)
     ended = run_day(scenario.day(), Limits.of(scenario.network), settings=settings)
-    notice = [message for _, _, message in ended.sent if isinstance(message, Notice)][-1]
+    notice = [message for _, _, message in ended.sent if isinstance(message, TaskOutput)][-1]
     opened = msgspec.msgpack.decode(notice.result)
     assert opened["exceeded"]
     assert opened["gap"] <= opened["cost"]
     assert not opened["is_close"]
-    assert (ended.public["status"], ended.public["certificate"]) == (schedule.LIMIT, {})
+    assert (ended.public["status"], ended.public["certificate"]) == (schedule.ITERATION_LIMIT, {})

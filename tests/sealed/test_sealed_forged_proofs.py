@@ -9,16 +9,16 @@ from scipy.optimize import nnls
 
 from tests.sealed.test_sealed_certificate import Prepared, prepared_of, with_inverter
 from tests.sealed.test_sealed_network_step import prices_of
-from tests.support.sealed_days import Change, check_every_cycle, run_day, small
+from tests.support.sealed_days import InputTamperer, check_every_cycle, run_day, small
 from veilgrid.coordination.public.public_day import SETTINGS
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
 from veilgrid.grid.site import Site
 from veilgrid.mpc.field.fields import decode
-from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
+from veilgrid.sealed.proofs.bid import bid_of, proof_of, split_into_parts
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate
 from veilgrid.sealed.site._local_solver import solve_best_responses
@@ -34,7 +34,7 @@ def prepared() -> Prepared:
 
 def edited(values: Any, parts: dict[str, int], **changes: Any) -> np.ndarray:
     """Change some parts of a vector."""
-    cut = parts_of(np.array(values, dtype=np.int64), parts)
+    cut = split_into_parts(np.array(values, dtype=np.int64), parts)
     return np.concatenate(
         [changes.get(name, lambda part: part)(part) for name, part in cut.items()]
     )
@@ -71,12 +71,12 @@ def site_gap_of(prepared: Prepared, bus: int, x: np.ndarray) -> float:
         paid = price_p @ site.demand_p(plan) + price_q @ site.demand_q(plan)
         return float(site.cost(plan) + paid)
 
-    return (bill(x) - bill(best)) / prepared.public.register.unit
+    return (bill(x) - bill(best)) / prepared.public.public_parameters.price_unit
 
 
 def test_an_equality_that_was_bid_with_two_sides_counts_as_one(prepared: Prepared) -> None:
     """Its multipliers are unsigned, so a range between two sides would offset any other gap."""
-    shape: Shape = prepared.public.shapes[STORE]
+    shape: ProblemShape = prepared.public.shapes[STORE]
     assert shape.is_equality.any()
     bid = edited(prepared.bids[STORE], shape.bid_parts, row_upper=lambda part: part + 2**32)
     lower = {name: lambda part: part - 2**36 for name in ("row_above", "row_below")}
@@ -93,15 +93,17 @@ def test_a_row_without_a_lower_bound_has_no_multiplier_for_one(prepared: Prepare
     assert one_sided.any()
     x = prepared.setpoints[SUN] * 0.5
     price_p, price_q = prices_at(prepared, SUN)
-    unit = prepared.public.register.unit
+    unit = prepared.public.public_parameters.price_unit
     reduced = site.linear - site.inject_p.T @ price_p - site.inject_q.T @ price_q
     rows = nnls(site.matrix.T.toarray(), reduced)[0]
     wide = replace(site, row_lower=np.full_like(site.row_lower, -50.0))
     proof = proof_of(wide, x, x, rows, price_p, price_q, unit)
     certificate = prepared.certified(proofs={SUN: proof})
     assert site_gap_of(prepared, SUN, x) > 1e-3
-    assert certificate.failed[SUN] or gap_of(certificate, SUN) > 0.9 * site_gap_of(prepared, SUN, x)
-    assert not any(count for bus, count in enumerate(certificate.failed) if bus != SUN)
+    assert certificate.failure_counts[SUN] or gap_of(certificate, SUN) > 0.9 * site_gap_of(
+        prepared, SUN, x
+    )
+    assert not any(count for bus, count in enumerate(certificate.failure_counts) if bus != SUN)
 
 
 @pytest.mark.parametrize("part", ["row_above", "row_below"])
@@ -123,7 +125,7 @@ def test_a_negative_row_multiplier_is_detected_although_all_else_fits(part: str)
     row, large = int(np.flatnonzero(has & ~shape.is_equality)[0]), 2**36
     lie = raised(site, part, row, -large)
     proof = edited(prepared.proofs[SUN], shape.proof_parts, **lie)
-    failed = prepared.certified(proofs={SUN: proof}).failed
+    failed = prepared.certified(proofs={SUN: proof}).failure_counts
     assert failed[SUN] == 1
     assert not any(count for bus, count in enumerate(failed) if bus != SUN)
 
@@ -132,29 +134,29 @@ def test_a_negative_curvature_is_rejected(prepared: Prepared) -> None:
     """Every tangent lies above a concave cost, so no multipliers prove a lower bound."""
     site, x = prepared.day.sites[GAS], prepared.setpoints[GAS]
     bent = replace(site, quadratic=-site.quadratic, lower=x, upper=x)
-    unit, rows = prepared.public.register.unit, np.zeros(site.matrix.shape[0])
+    unit, rows = prepared.public.public_parameters.price_unit, np.zeros(site.matrix.shape[0])
     proof = proof_of(bent, x, x + 1.0, rows, *prices_at(prepared, GAS), unit)
     certificate = prepared.certified(
         bids={GAS: bid_of(bent, unit, bent.uncontrolled)}, proofs={GAS: proof}
     )
-    assert certificate.failed[GAS]
-    assert not any(count for bus, count in enumerate(certificate.failed) if bus != GAS)
+    assert certificate.failure_counts[GAS]
+    assert not any(count for bus, count in enumerate(certificate.failure_counts) if bus != GAS)
 
 
 def test_contradictory_bounds_are_rejected_however_close_they_are(
     prepared: Prepared,
 ) -> None:
     """Their two multipliers could prove any gap, in proportion to the contradiction."""
-    shape: Shape = prepared.public.shapes[GAS]
-    x = parts_of(prepared.proofs[GAS], shape.proof_parts)["x"]
+    shape: ProblemShape = prepared.public.shapes[GAS]
+    x = split_into_parts(prepared.proofs[GAS], shape.proof_parts)["x"]
     bid = edited(
         prepared.bids[GAS], shape.bid_parts, lower=lambda _: x + 64, upper=lambda _: x - 64
     )
     both = {name: lambda part: part + 2**50 for name in ("above", "below")}
     proof = edited(prepared.proofs[GAS], shape.proof_parts, **both)
     certificate = prepared.certified(bids={GAS: bid}, proofs={GAS: proof})
-    assert certificate.failed[GAS]
-    assert not any(count for bus, count in enumerate(certificate.failed) if bus != GAS)
+    assert certificate.failure_counts[GAS]
+    assert not any(count for bus, count in enumerate(certificate.failure_counts) if bus != GAS)
 
 
 def too_large(certificate: SealedCertificate) -> set[int]:
@@ -175,7 +177,7 @@ def _spread(like: np.ndarray, indices: np.ndarray, values: np.ndarray) -> np.nda
 
 def test_a_row_bound_too_large_for_comparisons_is_range_checked(prepared: Prepared) -> None:
     """It is in range, but its multiple of 2**79 vanishes where it is compared with the row."""
-    shape: Shape = prepared.public.shapes[SUN]
+    shape: ProblemShape = prepared.public.shapes[SUN]
     index = int(np.flatnonzero(shape.has_upper & ~shape.is_equality)[0])
 
     def far(part: np.ndarray) -> np.ndarray:
@@ -193,13 +195,13 @@ def test_each_product_of_two_secrets_that_is_compared_or_rounded_is_range_checke
 ) -> None:
     """A comparison of its low bits alone could give any result."""
     plain = prepared_of(small(4))
-    shape: Shape = plain.public.shapes[bus]
+    shape: ProblemShape = plain.public.shapes[bus]
     source = "bids" if part == "inject_q" else "proofs"
     parts = shape.bid_parts if part == "inject_q" else shape.proof_parts
     changes: dict[str, Any] = {part: lambda values: values + 2**50}
     if part == "point":
         # Keep the reduced costs right, so that only the product itself is out of range.
-        bend = parts_of(plain.bids[bus], shape.bid_parts)["quadratic"]
+        bend = split_into_parts(plain.bids[bus], shape.bid_parts)["quadratic"]
         changes["above"] = lambda values: values + _spread(values, shape.curved, bend << 20)
     lie = edited(getattr(plain, source)[bus], parts, **changes)
     assert too_large(plain.certified(**{source: {bus: lie}})) == {bus}
@@ -207,7 +209,7 @@ def test_each_product_of_two_secrets_that_is_compared_or_rounded_is_range_checke
 
 def test_a_multiplier_of_a_row_pays_for_the_slack_to_its_bound(prepared: Prepared) -> None:
     """Otherwise it could prove any plan optimal."""
-    shape: Shape = prepared.public.shapes[SUN]
+    shape: ProblemShape = prepared.public.shapes[SUN]
     site, x = prepared.day.sites[SUN], prepared.setpoints[SUN]
     row = int(np.flatnonzero(shape.has_upper & ~shape.is_equality)[0])
     lie = raised(site, "row_below", row, 2**36)
@@ -217,7 +219,7 @@ def test_a_multiplier_of_a_row_pays_for_the_slack_to_its_bound(prepared: Prepare
     change = np.zeros(site.linear.size)
     change[site.matrix.tocsr()[row].indices] = site.matrix.tocsr()[row].data
     rise = np.maximum(-change, 0.0) @ (site.upper - x) + np.maximum(change, 0.0) @ (x - site.lower)
-    assert not any(certificate.failed)
+    assert not any(certificate.failure_counts)
     assert slack > 0.01
     expected = gap_of(honest, SUN) + 2.0**4 * (slack + rise)
     assert gap_of(certificate, SUN) == pytest.approx(expected, rel=1e-6)
@@ -228,7 +230,7 @@ TIMES = 2 * TIGHT.horizon.interval_count
 SHORT = replace(SETTINGS, iteration_count_max=20)
 
 
-def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Change:
+def liar_of(shape: ProblemShape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> InputTamperer:
     """Bid and prove falsely; where relief is proved, report demands that look hopeless."""
 
     def lie(kind: str, _: int, values: list[int]) -> list[int]:
@@ -253,7 +255,7 @@ def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Chang
 def test_no_bid_makes_a_day_infeasible_that_is_not() -> None:
     """A proof's gap is subtracted from the violation, so a negative one would add to it."""
     day, limits = TIGHT.day(), Limits.of(TIGHT.network)
-    shape = Shape.of(day.sites[STORE])
+    shape = ProblemShape.of(day.sites[STORE])
     sides = {"row_upper": lambda part: part + 2**32}
     shift = {name: lambda part: part - 2**40 for name in ("row_above", "row_below")}
     lie = liar_of(shape, sides, shift, ("infeasibility", "certificate"))
@@ -295,7 +297,7 @@ def test_a_bid_that_contradicts_itself_hides_no_gap_behind_it() -> None:
     """Its gap would be negative and offset the gaps of all other sites."""
     scenario = small(2, low=0.975)
     day, bid, proof = contradiction(scenario.day())
-    lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("certificate",))
+    lie = liar_of(ProblemShape.of(day.sites[STORE]), bid, proof, ("certificate",))
     ended = run_day(day, Limits.of(scenario.network), {STORE: lie}, settings=SHORT)
     assert set(ended.excluded) == {STORE}
     assert "claimed" in ended.excluded[STORE]
@@ -305,7 +307,7 @@ def test_a_bid_that_contradicts_itself_hides_no_gap_behind_it() -> None:
 def test_a_bid_that_contradicts_itself_relieves_no_less_than_others() -> None:
     """Otherwise the hidden amount would count as a violation that no site can relieve."""
     day, bid, proof = contradiction(TIGHT.day())
-    lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("infeasibility",))
+    lie = liar_of(ProblemShape.of(day.sites[STORE]), bid, proof, ("infeasibility",))
     ended = run_day(day, Limits.of(TIGHT.network), {STORE: lie}, settings=SHORT)
     assert set(ended.excluded) == {STORE}
     assert "relieves" in ended.excluded[STORE]
@@ -317,7 +319,7 @@ def test_a_bid_that_contradicts_itself_proves_no_state(monkeypatch: pytest.Monke
     check_every_cycle(monkeypatch)
     scenario = small(2, low=0.975)
     day, bid, proof = contradiction(scenario.day())
-    lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("challenge",))
+    lie = liar_of(ProblemShape.of(day.sites[STORE]), bid, proof, ("challenge",))
     ended = run_day(day, Limits.of(scenario.network), {STORE: lie}, settings=SHORT)
     assert set(ended.excluded) == {STORE}
     assert "do not follow from its bid" in ended.excluded[STORE]

@@ -8,10 +8,10 @@ from tests.support.sealed_four import FAULTS, trial
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.pbft.service import Context
 from veilgrid.machine import NodeId
-from veilgrid.mpc.messages import Said, Submission
+from veilgrid.mpc.messages import RoundMessage, Submission
 from veilgrid.mpc.session import elimination
 from veilgrid.sealed.keys import SITES
-from veilgrid.sealed.messages import Rejoined
+from veilgrid.sealed.messages import RejoinRequest
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, Abort, AttemptRules, Finish, LogState
 from veilgrid.sealed.restart import RESTARTS_MAX, sign_restart
 from veilgrid.sealed.scheme import DayMachines
@@ -25,7 +25,7 @@ def four() -> DayMachines:
 
 
 def computing(ended: Ended) -> set[str]:
-    return {sender for sender, _, message in ended.sent if isinstance(message, Said)}
+    return {sender for sender, _, message in ended.sent if isinstance(message, RoundMessage)}
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def test_an_honest_day_runs_on_three_parties_with_the_rounds_of_a_three_party_da
     assert ended.now_ns == 0, "nobody waited for a timeout"
     assert ended.sites.payments == pytest.approx(three.sites.payments, abs=1e-4)
     assert max(party.round_count for party in ended.parties) <= 1.1 * three.parties[0].round_count
-    assert [party.spare for party in ended.parties] == ["party-4"] * 4
+    assert [party.standby for party in ended.parties] == ["party-4"] * 4
 
 
 @pytest.mark.parametrize("dead", ["party-1", "party-4"])
@@ -54,13 +54,13 @@ def test_a_party_that_never_starts_costs_one_attempt_at_most_and_nobody_bids_aga
     ended = run_cast(cast)
     assert (ended.public["status"], ended.excluded) == ("converged", {})
     assert ended.sites.payments == pytest.approx(three.sites.payments, abs=1e-4)
-    assert {(party.spare, party.over.attempt) for party in ended.parties} == {
+    assert {(party.standby, party.end_notice.attempt) for party in ended.parties} == {
         (dead, dead != "party-4")
     }
     bids = {
         message.signature
         for sender, _, message in ended.sent
-        if sender == SITES and isinstance(message, Submission) and message.boxes
+        if sender == SITES and isinstance(message, Submission) and message.party_payloads
     }
     assert len(bids) == len(DAY.sites)
 
@@ -69,7 +69,7 @@ def test_a_day_begins_with_the_triple_that_last_worked() -> None:
     cast = four()
     del cast.machines[NodeId("party-2")]
     for name in ("party-1", "party-3", "party-4"):
-        cast.machines[NodeId(name)].last_spare = "party-2"
+        cast.machines[NodeId(name)].last_standby = "party-2"
     ended = run_cast(cast)
     assert ended.public["status"] == "converged"
     assert ended.now_ns <= 25 * 10**9, "only the sites' wait for the missing key has passed"
@@ -114,18 +114,20 @@ def test_a_result_counts_when_two_members_report_it_before_any_abort() -> None:
 
 @pytest.mark.parametrize("accused", [None, 1, 2, 3, 4, 9])
 def test_every_party_sits_out_within_four_attempts_whoever_is_accused(accused: int | None) -> None:
-    spare, failed, spares = elimination.FIRST_SPARE, tuple[int, ...](), []
+    spare, failed, spares = elimination.FIRST_STANDBY, tuple[int, ...](), []
     for _ in range(FAILURES_MAX):
         spares.append(spare)
         failed = elimination.after_failure(failed, spare)
-        spare = elimination.next_spare(failed, accused)
+        spare = elimination.next_standby(failed, accused)
     assert set(spares[:4]) == set(spares[3:7]) == set(spares[6:10]) == {1, 2, 3, 4}
 
 
 def test_a_restart_counts_once_and_only_if_the_site_signed_it() -> None:
     cast = four()
     day, signer = cast.group.agreement.day, cast.group._keys[0].signer
-    requests = [Rejoined(day, 0, group=SITES, nonce=bytes([k])) for k in range(RESTARTS_MAX + 1)]
+    requests = [
+        RejoinRequest(day, 0, group=SITES, nonce=bytes([k])) for k in range(RESTARTS_MAX + 1)
+    ]
     signed = [sign_restart(request, signer) for request in requests]
     assert applied(cast, (1, Abort(0, restart=requests[0]))).restarts == ()
     replayed = applied(cast, *((1, Abort(k, restart=signed[0])) for k in range(2)))
@@ -133,5 +135,5 @@ def test_a_restart_counts_once_and_only_if_the_site_signed_it() -> None:
     state = applied(
         cast, *((1, Abort(k, restart=request)) for k, request in enumerate(signed[:-1]))
     )
-    assert (state.attempt, state.spare, state.failure_count) == (RESTARTS_MAX, 4, 0)
+    assert (state.attempt, state.standby, state.failure_count) == (RESTARTS_MAX, 4, 0)
     assert not state.may_restart(SITES)

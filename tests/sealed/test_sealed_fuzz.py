@@ -5,7 +5,7 @@ import pytest
 from tests.support.sealed_fuzz import trial
 from tests.support.sealed_world import World
 from veilgrid.machine import NodeId, Received
-from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.messages import AbortNotice
 from veilgrid.sealed.scheme import SITES
 
 SEEDS = (2, 6, 10, 15)
@@ -24,7 +24,7 @@ def test_sites_name_the_culprit_even_if_a_corrupt_party_reports_first() -> None:
     day = sites.agreement.day  # type: ignore[attr-defined]
     notices = [("party-1", ["party-3"]), ("party-2", ["party-1"]), ("party-3", ["party-1"])]
     effects = [
-        sites.handle(Received(NodeId(name), Stopped(day, 0, "silence", culprits)))
+        sites.handle(Received(NodeId(name), AbortNotice(day, 0, "silence", culprits)))
         for name, culprits in notices
     ]
     assert [len(effect) for effect in effects] == [0, 1, 1]

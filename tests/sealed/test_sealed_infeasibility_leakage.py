@@ -11,27 +11,27 @@ import pytest
 from tests.support.sealed_days import small
 from veilgrid.cli import main
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import power_steps
-from veilgrid.grid.ac_power_flow import electrical_check as checked
+from veilgrid.coordination.public.public_parameters import power_to_fixed_point
+from veilgrid.grid.ac_power_flow import check_ac_limits as checked
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc import Shares, Steps
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc import MpcCoroutine, Shares
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.scenario.folders import save_scenario
-from veilgrid.sealed.iteration.network_step import UNMET_BITS, reveal_excess
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check
+from veilgrid.sealed.iteration.network_step import VIOLATION_BITS, reveal_violation_amounts
+from veilgrid.sealed.proofs.ac_power_flow import check_power_flow
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.ground_truth import final_demands, is_infeasible, with_relieving_plans
 from veilgrid.study.leakage.limits import (
-    AMOUNTS,
+    EXACT_VIOLATIONS_ROLE,
     attack_limits,
     extreme_equations,
-    unmet_equations,
+    violation_equations,
 )
 from veilgrid.study.leakage.private_outputs import attack_padded
-from veilgrid.study.leakage.revealed_values import OTHERS, attack_equations
-from veilgrid.study.leakage.views import RecordedViews, record
+from veilgrid.study.leakage.revealed_values import ALL_OTHERS_ROLE, attack_equations
+from veilgrid.study.leakage.views import RecordedViews, record_views
 
-GAS, STEP = 3, 2.0**-UNMET_BITS
+GAS, STEP = 3, 2.0**-VIOLATION_BITS
 PLAIN = small(2, low=0.98)
 UNMET = replace(PLAIN, load_p_mw=3.0 * PLAIN.load_p_mw)
 """A day on which no device can raise the voltage at the far end enough."""
@@ -40,7 +40,7 @@ UNMET = replace(PLAIN, load_p_mw=3.0 * PLAIN.load_p_mw)
 @pytest.fixture(scope="module")
 def unmet() -> RecordedViews:
     day = UNMET.day()
-    views = record(day, Limits.of(day.network), SeededRandomness(1))
+    views = record_views(day, Limits.of(day.network), SeededRandomness(1))
     assert is_infeasible(views)
     return with_relieving_plans(day, views)
 
@@ -75,21 +75,21 @@ def test_rounded_violations_hide_what_exact_ones_would_reveal(unmet: RecordedVie
     assert result
     assert all(row.share_recovered == 0.0 for row in result)
     mixed = {row.role: row for row in controls if "its branch adds" in row.quantity}
-    assert mixed[f"{OTHERS}, {AMOUNTS}"].share_recovered == 1.0
-    assert mixed[OTHERS].share_recovered == 0.0
-    assert mixed[OTHERS].max_error > 1e-3
+    assert mixed[f"{ALL_OTHERS_ROLE}, {EXACT_VIOLATIONS_ROLE}"].share_recovered == 1.0
+    assert mixed[ALL_OTHERS_ROLE].share_recovered == 0.0
+    assert mixed[ALL_OTHERS_ROLE].max_error > 1e-3
 
 
 def test_amounts_are_those_of_the_proved_demands_rounded_up(unmet: RecordedViews) -> None:
     """Otherwise the operator would get wrong amounts, or attacks would be scored wrongly."""
     day = UNMET.day()
-    rows = next(output["unmet"] for output in unmet.opened if output.get("is_unmet"))
+    rows = next(output["unmet"] for output in unmet.public_outputs if output.get("is_unmet"))
     assert rows
     excess = Limits.of(day.network).excess(day.flows(unmet.coordination.setpoints))
     for number, interval, amount in rows:
         assert (amount / STEP).is_integer()
         assert amount - STEP < excess[int(number), int(interval)] <= amount
-    rough, exact = unmet_equations(unmet, day.demands(unmet.coordination.setpoints))
+    rough, exact = violation_equations(unmet, day.demands(unmet.coordination.setpoints))
     for equation, other in zip(rough, exact, strict=True):
         np.testing.assert_allclose(equation.value, other.value, atol=0.51 * STEP)
 
@@ -110,35 +110,35 @@ def test_without_a_plan_attacks_are_scored_against_the_last_answers(unmet: Recor
     assert stand.exchange_cost is None, "it opens with a plan only"
 
 
-class Watched(Plain):
+class Watched(CleartextEngine):
     """A cleartext engine that records every revealed number."""
 
     def __init__(self) -> None:
         super().__init__()
         self.opened: list[int] = []
 
-    def open(self, x: Shares) -> Steps[list[int]]:
+    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
         """Reveal the numbers and record them."""
         result = yield from super().open(x)
         self.opened += result
         return result
 
 
-def shared(mpc: Plain, demands: tuple[np.ndarray, ...]) -> list[Shares]:
-    return [mpc.constant(power_steps(part).ravel().tolist()) for part in demands]
+def shared(mpc: CleartextEngine, demands: tuple[np.ndarray, ...]) -> list[Shares]:
+    return [mpc.constant(power_to_fixed_point(part).ravel().tolist()) for part in demands]
 
 
 def test_only_coarse_numbers_are_revealed() -> None:
     """Rounding after the opening would hide the digits from readers, but not from parties."""
-    for scenario, most in ((small(2, low=0.9, rating=2.0), 2 * 2**13), (UNMET, 2**UNMET_BITS)):
+    for scenario, most in ((small(2, low=0.9, rating=2.0), 2 * 2**13), (UNMET, 2**VIOLATION_BITS)):
         day, limits, mpc = scenario.day(), Limits.of(scenario.network), Watched()
         demands = day.demands(day.load_only)
-        params = PublicDay.of(day, limits).register
+        params = PublicDay.of(day, limits).public_parameters
         if scenario is UNMET:
             indices = [(GAS, 0), (GAS + 1, 1)]
-            mpc.run(reveal_excess(mpc, params, *shared(mpc, demands), indices))  # type: ignore[arg-type]
+            mpc.run(reveal_violation_amounts(mpc, params, *shared(mpc, demands), indices))  # type: ignore[arg-type]
         else:
-            mpc.run(electrical_check(mpc, params, *shared(mpc, demands)))
+            mpc.run(check_power_flow(mpc, params, *shared(mpc, demands)))
         assert mpc.opened
         assert max(abs(value) for value in mpc.opened) < most
 
@@ -148,8 +148,8 @@ def test_extremes_are_revealed_too_coarsely_to_be_equations(is_coarse: bool) -> 
     scenario = small(2, low=0.9, rating=2.0)
     day, limits = scenario.day(), Limits.of(scenario.network)
     demands = day.demands(day.load_only)
-    params, mpc = PublicDay.of(day, limits).register, Plain()
-    opened: dict[str, Any] = mpc.run(electrical_check(mpc, params, *shared(mpc, demands)))  # type: ignore[assignment]
+    params, mpc = PublicDay.of(day, limits).public_parameters, CleartextEngine()
+    opened: dict[str, Any] = mpc.run(check_power_flow(mpc, params, *shared(mpc, demands)))  # type: ignore[assignment]
     exact = checked(scenario.network, *demands)
     for name in ("vm_min_pu", "vm_max_pu"):
         assert opened[name] == round(opened[name], 4)

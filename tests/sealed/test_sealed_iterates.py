@@ -21,7 +21,7 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration import dual
 from veilgrid.sealed.iteration.active_set_check import ALL_CONSTRAINTS
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.scheme import step_in_memory
+from veilgrid.sealed.scheme import run_in_memory
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import STATE
 
@@ -35,17 +35,20 @@ class Compared(SiteGroup):
         self.row_counts: list[int] = []
         self.net: NetworkStep | None = None
 
-    def _submit(self, vectors: Mapping[int, Any], name: str) -> list[Effect]:
+    def _submit(self, vectors: Mapping[int, Any], task_label: str) -> list[Effect]:
         if self.schedule.task.kind == STATE:
             self.states = {
                 bus: np.array([float(int(value)) for value in vector]) / 2.0**POWER_BITS
                 for bus, vector in vectors.items()
             }
-        return super()._submit(vectors, name)
+        return super()._submit(vectors, task_label)
 
     def _read_outputs(self, values: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
         super()._read_outputs(values, result)
-        params, times = self.schedule.register, self.schedule.register.interval_count
+        params, times = (
+            self.schedule.public_parameters,
+            self.schedule.public_parameters.interval_count,
+        )
         if self.schedule.task.kind != STATE:
             return
         if self.net is None or self.net.limits is not params.limits:
@@ -54,14 +57,16 @@ class Compared(SiteGroup):
             self.net = NetworkStep(
                 params.limits, params.buy, params.sell, *inverse_penalty, shadow_price
             )
-        self.net.inner = params.inner
-        self.net.stiffen(np.ones(times) if params.stiffness is None else params.stiffness)
+        self.net.tightening_margin = params.tightening_margin
+        self.net.set_penalty_scale(
+            np.ones(times) if params.penalty_scale is None else params.penalty_scale
+        )
         state_p, state_q = (demand.copy() for demand in self.still)
         for bus, state in self.states.items():
             state_p[bus], state_q[bus] = state[:times], state[times : 2 * times]
-        plain, members = self.net.project(state_p, state_q), self._mine.own
-        off_p = np.abs(plain.price_p[members] - self._mine.price_p).max()
-        off_q = np.abs(plain.price_q[members] - self._mine.price_q).max()
+        plain, members = self.net.project(state_p, state_q), self._local_sites.buses
+        off_p = np.abs(plain.price_p[members] - self._local_sites.price_p).max()
+        off_q = np.abs(plain.price_q[members] - self._local_sites.price_q).max()
         self.errors.append(max(off_p, off_q) / np.abs(params.buy).max())
         self.row_counts.append(len(self.net.shadow_prices()))
 
@@ -74,7 +79,7 @@ def compared(day: Day) -> Compared:
     assert isinstance(group, Compared)
     group.prepare(day)
     with cast.pool:
-        step_in_memory(cast.machines)
+        run_in_memory(cast.machines)
     return group
 
 
@@ -83,13 +88,13 @@ def test_prices_are_those_of_the_plain_step_in_every_iteration(
 ) -> None:
     """The day has binding limits, a rejected plan, tightened limits and changing penalties."""
     monkeypatch.setattr(TaskSchedule, "check_scope", property(lambda _: ALL_CONSTRAINTS))
-    monkeypatch.setattr(dual, "FRESH_GRAIN", 0)
+    monkeypatch.setattr(dual, "RECENT_HIDDEN_BITS", 0)
     monkeypatch.setattr(
         TaskSchedule, "_hidden_price_bits", 0
     )  # Reveal the prices without quantisation.
     group = compared(small(5, rating=0.45, low=0.975).day())
     assert group.schedule.status == "converged"
-    assert group.schedule.refused
+    assert group.schedule.rejected_plans
     assert len(group.errors) > 20
     assert max(group.row_counts) >= 2
     assert max(group.errors) < 1e-6

@@ -9,10 +9,18 @@ import pytest
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
-from tests.support.sealed_days import SITES, Change, Ended, cast_for, run_cast, run_day, small
+from tests.support.sealed_days import (
+    SITES,
+    Ended,
+    InputTamperer,
+    cast_for,
+    run_cast,
+    run_day,
+    small,
+)
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.public_parameters import POWER_BITS, PublicParameters
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import (
@@ -33,33 +41,39 @@ from veilgrid.sealed import schedule
 from veilgrid.sealed.ephemeral_keys import KEYS_TIMER
 from veilgrid.sealed.iteration import dual as step_dual
 from veilgrid.sealed.iteration.active_set import FREE, ActiveSet
-from veilgrid.sealed.iteration.inputs import BID, client_of
+from veilgrid.sealed.iteration.inputs import BID_LABEL, client_of
 from veilgrid.sealed.iteration.program import OUTSIDE_BID
-from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, DayKey, Notice
+from veilgrid.sealed.messages import (
+    AttemptRecord,
+    CommittedBidsRecord,
+    KeyAnnouncement,
+    PartyOutcome,
+    TaskOutput,
+)
 from veilgrid.sealed.party.party import SealedParty
-from veilgrid.sealed.proofs.bid import parts_of
+from veilgrid.sealed.proofs.bid import split_into_parts
 from veilgrid.sealed.schedule import PRICE_STEP_INITIAL, TaskSchedule
-from veilgrid.sealed.stall_watch import StallWatch
+from veilgrid.sealed.stall_watch import StallDetector
 from veilgrid.sealed.task_kinds import SITE_GAP, STATE
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.insiders import (
     RecordingGroup,
-    attack_dispute,
-    attack_total,
+    attack_total_demand,
+    attack_with_other_parameters,
     make_price_probe,
     run_until_iteration,
 )
 from veilgrid.study.leakage.score import Target
 
 
-def register_of(day: Day) -> Register:
-    return PublicDay.of(day, Limits.of(day.network)).register
+def register_of(day: Day) -> PublicParameters:
+    return PublicDay.of(day, Limits.of(day.network)).public_parameters
 
 
 def all_results(ended: Ended) -> list[dict[str, Any]]:
     """Return the public output of each task."""
     notices = (
-        message for _, to, message in ended.sent if isinstance(message, Notice) and to == SITES
+        message for _, to, message in ended.sent if isinstance(message, TaskOutput) and to == SITES
     )
     results = {notice.task: notice.result for notice in notices}
     return [msgspec.msgpack.decode(result) for _, result in sorted(results.items())]
@@ -79,13 +93,13 @@ def test_a_sites_prices_reveal_the_others_total_only_to_the_quantisation_step(
     day = small(6).day() if is_lying else open_scenario("six-bus").day()
     if is_exact:
         monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
-        monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
+        monkeypatch.setattr(step_dual, "RECENT_HIDDEN_BITS", 0)
     limits = Limits.of(day.network)
-    rows = attack_total(day, limits, 4, SeededRandomness(1), at=at, is_lying=is_lying)
+    rows = attack_total_demand(day, limits, 4, SeededRandomness(1), iteration=at, is_lying=is_lying)
     assert rows, "the price lies between the tariffs somewhere"
     params = register_of(day)
-    least = PRICE_STEP_INITIAL if at == 1 else 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
-    step = least * params.unit * float(params.inverse_penalty_p.sum()) * day.network.base_mva
+    least = PRICE_STEP_INITIAL if at == 1 else 2.0 ** (step_dual.RECENT_HIDDEN_BITS - POWER_BITS)
+    step = least * params.price_unit * float(params.inverse_penalty_p.sum()) * day.network.base_mva
     if is_exact:
         assert rows[0].max_error < EXACT
     else:
@@ -105,7 +119,7 @@ def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
     monkeypatch.setattr(
         TaskSchedule, "_rebalance", lambda self, *_: rebalance(self, list(range(6)), [])
     )
-    monkeypatch.setattr(StallWatch, "select", lambda *_, **__: None)
+    monkeypatch.setattr(StallDetector, "select", lambda *_, **__: None)
     day, me = small(6).day(), 4
     limits, first, times = Limits.of(day.network), register_of(day), day.interval_count
     last: list[int] = []
@@ -117,28 +131,30 @@ def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
 
     def played() -> tuple[RecordingGroup, np.ndarray]:
         group = run_until_iteration(day, limits, SeededRandomness(1), {me: lie}, at)
-        states = [np.array(entry[:times]) for bus, entry in group.shared[at].items() if bus != me]
+        states = [
+            np.array(entry[:times]) for bus, entry in group.shared_states[at].items() if bus != me
+        ]
         rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]
         return group, sum(states) / 2.0**POWER_BITS + sum(rigid)
 
     # The test computes the ideal false state, which a real attacker would have to guess.
     group, others = played()
-    assert (group.schedule.registers[at].stiffness == stiffness).all()
+    assert (group.schedule.params_by_iteration[at].penalty_scale == stiffness).all()
     inverse_penalty = float(first.inverse_penalty_p.sum()) / stiffness
     share = np.random.default_rng(1).uniform(0.3, 0.7, times)
     aim = (first.sell + share * (first.buy - first.sell)) * inverse_penalty
     last += np.rint((aim - others) * 2.0**POWER_BITS).astype(np.int64).tolist()
     group, others = played()
-    active, local = group.schedule.bindings[at].active(), group._mine
+    active, local = group.schedule.active_sets[at].unpack(), group._local_sites
     intervals = [
         t
-        for t in group.schedule.fresh(at)
+        for t in group.schedule.recently_changed_intervals(at)
         if active.price[t] == FREE and FREE not in active.rows[t].values()
     ]
     assert len(intervals) >= 3, "its lie makes the price leave the tariff"
-    read = local.price_p[local.own.index(me)] * inverse_penalty - np.array(last) / 2.0**POWER_BITS
-    least = 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
-    step = least * first.unit * float(first.inverse_penalty_p.sum())
+    read = local.price_p[local.buses.index(me)] * inverse_penalty - np.array(last) / 2.0**POWER_BITS
+    least = 2.0 ** (step_dual.RECENT_HIDDEN_BITS - POWER_BITS)
+    step = least * first.price_unit * float(first.inverse_penalty_p.sum())
     assert np.abs(read - others)[intervals].max() > 0.3 * step
 
 
@@ -164,12 +180,12 @@ def test_a_site_that_lies_once_learns_its_neighbours_demand_only_to_the_price_st
     )
     day = replace(case, network=replace(case.network, branches=branches)).day()
     params = register_of(day)
-    least = 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
-    step = least * params.unit * float(params.inverse_penalty_p[[me, neighbour]].sum())
+    least = 2.0 ** (step_dual.RECENT_HIDDEN_BITS - POWER_BITS)
+    step = least * params.price_unit * float(params.inverse_penalty_p[[me, neighbour]].sum())
     monkeypatch.setattr(schedule, "RATINGS_INTERVAL", 2)
     assert neighbour_read(day, me, neighbour) > 0.05 * step
     monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
-    monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
+    monkeypatch.setattr(step_dual, "RECENT_HIDDEN_BITS", 0)
     assert neighbour_read(day, me, neighbour) < EXACT
 
 
@@ -183,11 +199,17 @@ def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
         return [*steps, *local[len(steps) :]] if kind == STATE and iteration == at else local
 
     group = run_until_iteration(day, Limits.of(day.network), SeededRandomness(1), {me: lie}, at)
-    local, active, errors = group._mine, group.schedule.bindings[at].active(), list[float]()
-    price = np.stack([local.price_p, local.price_q])[:, local.own.index(me)]
-    state = np.array(group.shared[at][neighbour][: 2 * times]).reshape(2, -1) / 2.0**POWER_BITS
+    local, active, errors = (
+        group._local_sites,
+        group.schedule.active_sets[at].unpack(),
+        list[float](),
+    )
+    price = np.stack([local.price_p, local.price_q])[:, local.buses.index(me)]
+    state = (
+        np.array(group.shared_states[at][neighbour][: 2 * times]).reshape(2, -1) / 2.0**POWER_BITS
+    )
     for t in range(times):
-        dual = step_dual._build_dual(group.schedule.registers[at], active, t)
+        dual = step_dual._build_dual(group.schedule.params_by_iteration[at], active, t)
         indices = list(dual.free)
         if not indices or indices[-1] == 0:
             continue
@@ -207,11 +229,11 @@ def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
     return max(errors)
 
 
-def giant(params: Register, at: int, guess: float, me: int) -> tuple[Change, int]:
+def giant(params: PublicParameters, at: int, guess: float, me: int) -> tuple[InputTamperer, int]:
     """Return a state that makes a price of ``-2**17 a`` appear to be between the tariffs."""
     times = params.interval_count
     ready = step_dual._encode_dual(params, ActiveSet([0] * times, [{} for _ in range(times)]), at)
-    slope = PRIME_FIELD.numbers(ready.factors.reshape(-1, 2))[0]
+    slope = PRIME_FIELD.numbers(ready.coefficients.reshape(-1, 2))[0]
 
     def looks_negative(value: int, bits: int = 78) -> bool:
         shifted = ((value + 2**bits + 3 * 2**23) * 4 + 3) % PRIME
@@ -256,7 +278,7 @@ def test_no_step_reveals_the_rent_or_a_shadow_price() -> None:
     day = case.day()
     ended = run_day(day, Limits.of(day.network))
     notices = [
-        message for _, to, message in ended.sent if isinstance(message, Notice) and to == SITES
+        message for _, to, message in ended.sent if isinstance(message, TaskOutput) and to == SITES
     ]
     opened = [msgspec.msgpack.decode(notice.result) for notice in notices]
     steps = [output for output in opened if "binding" in output]
@@ -266,7 +288,7 @@ def test_no_step_reveals_the_rent_or_a_shadow_price() -> None:
     for notice, output in zip(notices, opened, strict=True):
         if "binding" in output:  # Reactive prices are output only where a limit binds.
             congested = {t for t, _, status in output["binding"]["rows"] if status >= 0}
-            assert set(map(len, notice.own.values())) == {
+            assert set(map(len, notice.private_outputs.values())) == {
                 16 * (day.interval_count + len(congested))
             }
 
@@ -277,7 +299,9 @@ def test_stolen_long_term_keys_do_not_decrypt_old_messages_or_journals() -> None
     cast = cast_for(day, Limits.of(day.network))
     machines = [machine for machine in cast.machines.values() if isinstance(machine, SealedParty)]
     journals = [journal_of(machine) for machine in machines]
-    lasting = [SealedBox(PrivateKey(machine._box_key.reveal_to("a thief"))) for machine in machines]
+    lasting = [
+        SealedBox(PrivateKey(machine._long_term_key.reveal_to("a thief"))) for machine in machines
+    ]
     ended = run_cast(cast)
     sent = {
         message.signature: message
@@ -287,14 +311,18 @@ def test_stolen_long_term_keys_do_not_decrypt_old_messages_or_journals() -> None
     assert len(sent) > len(day.sites), (
         "bids, the settlement agent's message, states, answers and proofs"
     )
-    first = [message for message in sent.values() if message.boxes]
+    first = [message for message in sent.values() if message.party_payloads]
     assert len(first) == len(day.sites) + 1, "seeds of later messages follow from these"
     for submission in first:
-        for box, sealed in zip(lasting, submission.boxes, strict=True):
+        for box, sealed in zip(lasting, submission.party_payloads, strict=True):
             with pytest.raises(CryptoError):
                 box.decrypt(sealed)
     for journal in journals:
-        assert {type(record) for record in journal} == {Began, BidsCommitted, DayEnded}
+        assert {type(record) for record in journal} == {
+            AttemptRecord,
+            CommittedBidsRecord,
+            PartyOutcome,
+        }
 
 
 def journal_of(machine: SealedParty) -> list[Any]:
@@ -306,9 +334,7 @@ def journal_of(machine: SealedParty) -> list[Any]:
         effects = handle(event)
         for effect in effects:
             if isinstance(effect, Persist):
-                journal[:] = [
-                    entry for entry in journal if not isinstance(entry, effect.instead_of)
-                ]
+                journal[:] = [entry for entry in journal if not isinstance(entry, effect.replaces)]
                 journal.append(effect.record)
         return effects
 
@@ -327,7 +353,9 @@ def test_no_site_encrypts_its_bid_for_more_than_degree_long_term_keys() -> None:
         sent = [message.message for message in effects if isinstance(message, Send)]
         assert any(isinstance(message, Submission) for message in sent) == (count >= 2)
         if count < 2:
-            key = DayKey(group.agreement.day, party, bytes(PrivateKey.generate().public_key))
+            key = KeyAnnouncement(
+                group.agreement.day, party, bytes(PrivateKey.generate().public_key)
+            )
             group.handle(Received(party, key))
 
 
@@ -335,11 +363,13 @@ def test_a_mismatch_of_public_numbers_reveals_nothing() -> None:
     """Revealing keys and seeds to resolve it would let a party read all bids."""
     day = small(2).day()
     site = day.sites[4]
-    shape = Shape.of(site)
-    indices = parts_of(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)["load_p"]
+    shape = ProblemShape.of(site)
+    indices = split_into_parts(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)["load_p"]
     scale = 2.0**-POWER_BITS
-    load = Target("load", 0, client_of(4, BID), indices, site.load_p, "MW", scale)
-    rows, culprits = attack_dispute(day, Limits.of(day.network), load, SeededRandomness(1))
+    load = Target("load", 0, client_of(4, BID_LABEL), indices, site.load_p, "MW", scale)
+    rows, culprits = attack_with_other_parameters(
+        day, Limits.of(day.network), load, SeededRandomness(1)
+    )
     assert culprits == ("party-1",)
     assert rows[0].share_recovered == 0.0
     assert rows[0].max_error >= 0.3 * (rows[0].baseline_error or 0.0)
@@ -353,7 +383,7 @@ def test_a_party_that_announces_no_ephemeral_key_stops_nobody() -> None:
         def tamper(
             sender: NodeId, to: NodeId, message: Any, false_key: bytes | None = false_key
         ) -> Any:
-            if not isinstance(message, DayKey) or sender != "party-2":
+            if not isinstance(message, KeyAnnouncement) or sender != "party-2":
                 return message
             if false_key is None:
                 return None

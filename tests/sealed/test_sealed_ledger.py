@@ -12,7 +12,7 @@ import pytest
 from tests.support.sealed_days import cast_for, small
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.operations import ProposeIteration
 from veilgrid.ledger.day.replica import DayReplica
@@ -33,23 +33,28 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.inputs.client import submit_with_seeds
 from veilgrid.mpc.messages import Submission
-from veilgrid.sealed.iteration.inputs import BID
+from veilgrid.sealed.iteration.inputs import BID_LABEL
 from veilgrid.sealed.iteration.inputs import client_of as party_client
 from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.ledger.messages import (
-    KEPT,
-    PLEDGE_DOMAIN,
+    COMMITMENT_DOMAIN,
+    OFF_LEDGER_RECORDS,
     WIRE,
-    Openings,
-    Pledge,
-    Pledges,
-    Recorded,
-    Word,
-    Words,
-    is_genuine,
-    sign_pledge,
+    CommitmentBatch,
+    CommitmentSalts,
+    RecordingOutcome,
+    ReportCollector,
+    ResultReport,
+    SignedCommitment,
+    is_authentic,
+    sign_commitment,
 )
-from veilgrid.sealed.ledger.payment_check import AS_PAID, NOT_SHOWN, OTHERWISE, PayingOperator
+from veilgrid.sealed.ledger.payment_check import (
+    COMMITMENT_DIFFERS,
+    COMMITMENT_MATCHES,
+    COMMITMENT_UNOPENED,
+    SettlingOperator,
+)
 from veilgrid.sealed.ledger.record import commitment_of, verdict_of
 from veilgrid.sealed.ledger.roles import (
     RecordingSites,
@@ -57,11 +62,11 @@ from veilgrid.sealed.ledger.roles import (
     SealedOperator,
     SealedValidator,
 )
-from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.messages import AbortNotice
 from veilgrid.sealed.quorum import ABORT_TIMER
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.scheme import AGENT_NODE, SITES
-from veilgrid.sealed.site.journal_records import Proved, SiteOutcome
+from veilgrid.sealed.site.journal_records import PlanRecord, SiteOutcome
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import Secret, SeededRandomness
@@ -79,17 +84,17 @@ SIGNERS = {
 }
 
 
-def agreement() -> LedgerAgreement:
+def agreement() -> LedgerMembership:
     names = tuple(str(site.name) for site in DAY.sites)
     keys = {name: signer.verify_key for name, signer in SIGNERS.items()}
-    return LedgerAgreement(
+    return LedgerMembership(
         day="small",
         operator=OPERATOR,
         validators=VALIDATORS,
         workers=(),
         buses=names,
         flexible=tuple(DAY.flexible),
-        groups=dict.fromkeys(names, "sites"),
+        process_by_bus=dict.fromkeys(names, "sites"),
         keys=keys,
     )
 
@@ -121,19 +126,19 @@ class World:
 
     def recorder(self, name: NodeId) -> Any:
         journal = self.journals.get(name, [])
-        reports, signer = Words("small", self.parties, 1, journal), SIGNERS[name]
+        reports, signer = ReportCollector("small", self.parties, 1, journal), SIGNERS[name]
         if name == OPERATOR:
             records = [record for record in journal if isinstance(record, AgentRecord)]
             agreement, randomness = self.group.agreement, SeededRandomness(5)
             keys = {"signer": self.cast.machines[AGENT_NODE]._signer, "randomness": randomness}
             agent = SettlementAgent(
-                name, agreement, self.public.register.unit, records=records, **keys
+                name, agreement, self.public.public_parameters.price_unit, records=records, **keys
             )
             others = [record for record in journal if not isinstance(record, AgentRecord)]
             recorder = SealedOperator(name, self.told, reports, signer, others)
-            return PayingOperator(agent, recorder, self.told, others)
-        records = [record for record in journal if not isinstance(record, KEPT)]
-        inner = DayReplica(name, self.told, signer, records, tells_all=False)
+            return SettlingOperator(agent, recorder, self.told, others)
+        records = [record for record in journal if not isinstance(record, OFF_LEDGER_RECORDS)]
+        inner = DayReplica(name, self.told, signer, records, reports_outcomes=False)
         return SealedValidator(inner, self.told, reports, journal)
 
     def sites(self) -> RecordingSites:
@@ -181,11 +186,11 @@ class World:
                     self.outcomes.setdefault(name, []).append(outcome)
         return True
 
-    def recorded(self, name: str) -> Recorded | None:
+    def recorded(self, name: str) -> RecordingOutcome | None:
         outcomes = [
             outcome
             for outcome in self.outcomes.get(NodeId(name), [])
-            if isinstance(outcome, Recorded)
+            if isinstance(outcome, RecordingOutcome)
         ]
         return outcomes[-1] if outcomes else None
 
@@ -195,7 +200,7 @@ class World:
                 return
 
     @property
-    def word(self) -> Word:
+    def word(self) -> ResultReport:
         agreed = self.machines[NodeId("validator-1")].words.agreed
         assert agreed is not None
         return agreed
@@ -219,7 +224,7 @@ def test_every_validator_exports_what_an_outsider_accepts() -> None:
         assert export.public["status"] == "closed"
         data = exported_bytes(export.export)
         digests.add(hashlib.sha256(data).digest())
-        assert world.word.opened in data
+        assert world.word.outputs_digest in data
         assert all(digest in data for digest in world.word.bids.values())
     assert len(digests) == 1
     result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
@@ -236,8 +241,8 @@ def test_every_validator_exports_what_an_outsider_accepts() -> None:
     assert world.word.bids == {names[bus]: d for bus, d in world.group.bid_digests.items()}
 
 
-def falsify(report: Word) -> Word:
-    return msgspec.structs.replace(report, opened=FALSE, excluded=["a"])
+def falsify(report: ResultReport) -> ResultReport:
+    return msgspec.structs.replace(report, outputs_digest=FALSE, excluded=["a"])
 
 
 @pytest.mark.parametrize("order", [0, 1, 2])
@@ -246,7 +251,7 @@ def test_one_party_alone_does_not_get_a_false_record(order: int) -> None:
     spoke: list[NodeId] = []
 
     def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
-        if not isinstance(message, Word):
+        if not isinstance(message, ResultReport):
             return message
         if sender not in spoke:
             spoke.append(sender)
@@ -259,7 +264,7 @@ def test_one_party_alone_does_not_get_a_false_record(order: int) -> None:
         assert result is not None
         data = exported_bytes(result.export)
         assert FALSE not in data
-        assert world.word.opened in data
+        assert world.word.outputs_digest in data
         assert b"Absent" not in data
 
 
@@ -267,7 +272,7 @@ def test_more_parties_than_the_degree_can_lie() -> None:
     """This control shows that the test above would notice a recorded lie."""
 
     def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
-        is_liar = sender in ("party-1", "party-3") and isinstance(message, Word)
+        is_liar = sender in ("party-1", "party-3") and isinstance(message, ResultReport)
         return falsify(message) if is_liar else message
 
     world = World(tamper)
@@ -281,8 +286,8 @@ def test_an_operator_does_not_get_a_false_record() -> None:
     """The operator proposes, but validators accept only what the parties reported."""
 
     def tamper(_sender: NodeId, to: NodeId, message: Any) -> Any:
-        is_heard = to == OPERATOR and isinstance(message, Word)
-        return msgspec.structs.replace(message, opened=FALSE) if is_heard else message
+        is_heard = to == OPERATOR and isinstance(message, ResultReport)
+        return msgspec.structs.replace(message, outputs_digest=FALSE) if is_heard else message
 
     world = World(tamper)
     world.run()
@@ -312,10 +317,12 @@ def test_an_operator_cannot_pledge_for_a_site() -> None:
     """It would replace the site's commitment by its own."""
 
     def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
-        if sender != OPERATOR or not isinstance(message, Pledges):
+        if sender != OPERATOR or not isinstance(message, CommitmentBatch):
             return message
-        pledges = [msgspec.structs.replace(pledge, commitment=FALSE) for pledge in message.pledges]
-        return Pledges(message.day, pledges)
+        pledges = [
+            msgspec.structs.replace(pledge, commitment=FALSE) for pledge in message.commitments
+        ]
+        return CommitmentBatch(message.day, pledges)
 
     world = World(tamper)
     world.run(steps=6_000)
@@ -328,7 +335,7 @@ def test_a_site_that_writes_a_false_bid_digest_is_excluded_from_the_record() -> 
     digests = world.group.bid_digests
 
     def tamper(_sender: NodeId, _to: NodeId, message: Any) -> Any:
-        if isinstance(message, Word):
+        if isinstance(message, ResultReport):
             digests[2] = FALSE
         return message
 
@@ -344,7 +351,7 @@ def test_a_site_that_writes_a_false_bid_digest_is_excluded_from_the_record() -> 
 def test_a_site_that_sends_each_party_another_bid_does_not_stop_the_record() -> None:
     """None of its bids counts, so the parties' reports must not contain their own copies."""
     world = World()
-    group, client = world.group, party_client(2, BID)
+    group, client = world.group, party_client(2, BID_LABEL)
 
     def tamper(_sender: NodeId, to: NodeId, message: Any) -> Any:
         if not isinstance(message, Submission) or message.client != client:
@@ -354,7 +361,7 @@ def test_a_site_that_sends_each_party_another_bid_does_not_stop_the_record() -> 
             client,
             [0] * (len(message.correction) // 16),
             degree=1,
-            box_keys=group.agreement.box_keys,
+            encryption_keys=group.agreement.encryption_keys,
             signer=group._keys[2].signer,
             randomness=SeededRandomness(int(to[-1])),
         )[0]
@@ -380,12 +387,12 @@ def test_opening_one_sites_commitment_opens_no_other() -> None:
 @pytest.mark.parametrize("length", [0, 31, 64])
 def test_a_commitment_that_is_no_digest_is_not_pledged(length: int) -> None:
     """Commitments are concatenated, so a site must not be able to choose their length."""
-    plain = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
-    assert is_genuine(plain, agreement())
+    plain = sign_commitment("small", "a", 7, b"salt", SIGNERS["sites"])
+    assert is_authentic(plain, agreement())
     other = msgspec.structs.replace(plain, commitment=bytes(length))
     payload = msgspec.msgpack.encode((other.day, other.site, other.commitment))
-    signature = SIGNERS["sites"].sign(PLEDGE_DOMAIN, payload)
-    assert not is_genuine(msgspec.structs.replace(other, signature=signature), agreement())
+    signature = SIGNERS["sites"].sign(COMMITMENT_DOMAIN, payload)
+    assert not is_authentic(msgspec.structs.replace(other, signature=signature), agreement())
 
 
 def test_a_plan_that_fails_the_power_flow_is_not_accepted() -> None:
@@ -400,9 +407,9 @@ def test_a_plan_that_fails_the_power_flow_is_not_accepted() -> None:
 
 def test_a_site_that_pledges_nothing_does_not_stop_the_record() -> None:
     def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
-        if sender == SITES and isinstance(message, Pledges):
-            return Pledges(
-                message.day, [pledge for pledge in message.pledges if pledge.site != "c"]
+        if sender == SITES and isinstance(message, CommitmentBatch):
+            return CommitmentBatch(
+                message.day, [pledge for pledge in message.commitments if pledge.site != "c"]
             )
         return message
 
@@ -431,18 +438,18 @@ def test_the_operator_learns_which_party_aborted_the_day(
     effects: list[Effect] = []
     for party, name in zip(world.parties, blamed, strict=True):
         if name:
-            effects += operator.handle(Received(party, Stopped(day, 3, "cheated", [name])))
-        effects += operator.handle(Received(party, Word.without_result("small")))
+            effects += operator.handle(Received(party, AbortNotice(day, 3, "cheated", [name])))
+        effects += operator.handle(Received(party, ResultReport.without_result("small")))
     effects += operator.handle(TimerFired(ABORT_TIMER))
     ends = [effect.outcome for effect in effects if isinstance(effect, Decide)]
-    assert [outcome.culprits for outcome in ends if isinstance(outcome, Stopped)] == [named]
+    assert [outcome.culprits for outcome in ends if isinstance(outcome, AbortNotice)] == [named]
     assert len(ends) == 1
 
 
 class Hasty(SealedOperator):
     """An operator that closes bidding as soon as one site has written."""
 
-    def _close_bids(self, report: Word) -> list[Effect]:
+    def _close_bids(self, report: ResultReport) -> list[Effect]:
         self._are_bids_late = True
         return super()._close_bids(report)
 
@@ -480,37 +487,41 @@ def test_the_operator_learns_all_payments_and_matches_them_with_the_pledges() ->
     result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
     names = [str(site.name) for site in DAY.sites]
     by_site = accounts(world)
-    assert {pledge for _, pledge in by_site.values()} == {AS_PAID}
+    assert {pledge for _, pledge in by_site.values()} == {COMMITMENT_MATCHES}
     assert sum(round(paid * 1e6) for paid, _ in by_site.values()) == 0
     for bus, paid in result.payments.items():
         if bus != DAY.network.tree.root:
             assert by_site[names[bus]][0] == pytest.approx(paid, abs=1e-6)
 
 
-@pytest.mark.parametrize("lie", [OTHERWISE, NOT_SHOWN])
+@pytest.mark.parametrize("lie", [COMMITMENT_DIFFERS, COMMITMENT_UNOPENED])
 def test_a_site_that_pledges_another_amount_is_reported_to_the_operator(lie: str) -> None:
     """Validators record what they cannot open; the settlement agent can, and compares."""
 
     def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         if sender != SITES:
             return message
-        if isinstance(message, Openings) and lie == NOT_SHOWN:
-            return Openings(message.day, {k: v for k, v in message.salts.items() if k != "b"})
-        if isinstance(message, Pledges) and lie == OTHERWISE:
+        if isinstance(message, CommitmentSalts) and lie == COMMITMENT_UNOPENED:
+            return CommitmentSalts(
+                message.day, {k: v for k, v in message.salts.items() if k != "b"}
+            )
+        if isinstance(message, CommitmentBatch) and lie == COMMITMENT_DIFFERS:
             salt = world.group.salts()[2]
-            other = sign_pledge(message.day, "b", 7, salt, SIGNERS["sites"])
-            pledges = [other if pledge.site == "b" else pledge for pledge in message.pledges]
-            return Pledges(message.day, pledges)
+            other = sign_commitment(message.day, "b", 7, salt, SIGNERS["sites"])
+            pledges = [other if pledge.site == "b" else pledge for pledge in message.commitments]
+            return CommitmentBatch(message.day, pledges)
         return message
 
     world = World(tamper)
     world.run((*VALIDATORS, OPERATOR))
-    assert {site: pledge for site, (_, pledge) in accounts(world).items() if pledge != AS_PAID} == {
-        "b": lie
-    }
+    assert {
+        site: pledge
+        for site, (_, pledge) in accounts(world).items()
+        if pledge != COMMITMENT_MATCHES
+    } == {"b": lie}
 
 
-@pytest.mark.parametrize("after", ["Word", "Pledges", "Bid"])
+@pytest.mark.parametrize("after", ["ResultReport", "CommitmentBatch", "Bid"])
 def test_a_restarted_operator_and_validators_finish_the_record(after: str) -> None:
     """They request the off-ledger messages again."""
     seen: list[str] = []
@@ -527,7 +538,7 @@ def test_a_restarted_operator_and_validators_finish_the_record(after: str) -> No
     for name in (OPERATOR, NodeId("validator-1"), NodeId("validator-2")):
         world.restart(name)
     world.run((*VALIDATORS, OPERATOR))
-    assert {pledge for _, pledge in accounts(world).values()} == {AS_PAID}
+    assert {pledge for _, pledge in accounts(world).values()} == {COMMITMENT_MATCHES}
     for name in VALIDATORS:
         result = world.recorded(name)
         assert result is not None
@@ -535,7 +546,7 @@ def test_a_restarted_operator_and_validators_finish_the_record(after: str) -> No
         exported_bytes(result.export)
 
 
-@pytest.mark.parametrize("after", [Proved, SiteOutcome, ClientRecord])
+@pytest.mark.parametrize("after", [PlanRecord, SiteOutcome, ClientRecord])
 def test_restarted_sites_make_the_same_pledges(after: type) -> None:
     """They crash before learning their payments, before committing to them, and while writing."""
     world = World()
@@ -551,7 +562,7 @@ def test_restarted_sites_make_the_same_pledges(after: type) -> None:
     result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
     names = [str(site.name) for site in DAY.sites]
     seen = accounts(world)
-    assert {pledge for _, pledge in seen.values()} == {AS_PAID}
+    assert {pledge for _, pledge in seen.values()} == {COMMITMENT_MATCHES}
     assert sum(round(paid * 1e6) for paid, _ in seen.values()) == 0
     for bus, paid in result.payments.items():
         if bus != DAY.network.tree.root:
@@ -563,27 +574,30 @@ def test_restarted_sites_make_the_same_pledges(after: type) -> None:
 
 def test_messages_of_another_day_do_not_count() -> None:
     """Yesterday's commitment is validly signed under the same key, and so are the reports."""
-    ledger, reports = agreement(), Words("small", [NodeId("party-1"), NodeId("party-2")], 1)
-    pledge = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
-    assert is_genuine(pledge, ledger)
-    previous = sign_pledge("small run 0", "a", 7, b"salt", SIGNERS["sites"])
+    ledger, reports = (
+        agreement(),
+        ReportCollector("small", [NodeId("party-1"), NodeId("party-2")], 1),
+    )
+    pledge = sign_commitment("small", "a", 7, b"salt", SIGNERS["sites"])
+    assert is_authentic(pledge, ledger)
+    previous = sign_commitment("small run 0", "a", 7, b"salt", SIGNERS["sites"])
     for other in (
         previous,
         msgspec.structs.replace(previous, day="small"),
         msgspec.structs.replace(pledge, site="b"),
         msgspec.structs.replace(pledge, site="nobody"),
-        sign_pledge("small", "a", 7, b"salt", SIGNERS[OPERATOR]),
+        sign_commitment("small", "a", 7, b"salt", SIGNERS[OPERATOR]),
     ):
-        assert not is_genuine(other, ledger)
-    report = Word("small run 0", {}, [], FALSE, 0.0, is_accepted=True)
+        assert not is_authentic(other, ledger)
+    report = ResultReport("small run 0", {}, [], FALSE, 0.0, is_accepted=True)
     for party in reports.parties:
-        assert reports.take(party, report) == []
+        assert reports.record(party, report) == []
     today = msgspec.structs.replace(report, day="small")
-    assert reports.take(reports.parties[0], today) == []
-    assert reports.take(reports.parties[0], today) == []
-    assert reports.take(NodeId("sites"), today) == []
-    assert reports.agreed is None
-    assert reports.take(reports.parties[1], today) == [Persist(today)]
+    assert reports.record(reports.parties[0], today) == []
+    assert reports.record(reports.parties[0], today) == []
+    assert reports.record(NodeId("sites"), today) == []
+    assert reports.accepted is None
+    assert reports.record(reports.parties[1], today) == [Persist(today)]
 
 
 def test_a_record_is_finished_although_parties_and_sites_have_gone_for_good() -> None:
@@ -592,7 +606,7 @@ def test_a_record_is_finished_although_parties_and_sites_have_gone_for_good() ->
     recorders = [OPERATOR, *map(NodeId, VALIDATORS)]
     while not all(len(world.machines[name].view.bids) == len(DAY.sites) for name in recorders[1:]):
         assert world.step()
-    assert len(world.machines[OPERATOR].recorder.pledges) == len(DAY.sites)
+    assert len(world.machines[OPERATOR].recorder.commitments) == len(DAY.sites)
     assert not any(world.recorded(name) for name in recorders)
     world.queue.clear()
     world.timers.clear()
@@ -605,7 +619,7 @@ def test_a_record_is_finished_although_parties_and_sites_have_gone_for_good() ->
         result = world.recorded(name)
         assert result is not None
         assert result.public["status"] == "closed"
-    assert {pledge for _, pledge in accounts(world).values()} == {AS_PAID}
+    assert {pledge for _, pledge in accounts(world).values()} == {COMMITMENT_MATCHES}
 
 
 def test_restarted_validators_remember_the_pledges_that_they_received() -> None:
@@ -615,10 +629,10 @@ def test_restarted_validators_remember_the_pledges_that_they_received() -> None:
 
     def is_ready(name: NodeId) -> bool:
         machine = world.machines[name]
-        return machine.view.iteration == 2 and len(machine._received) == len(DAY.sites)
+        return machine.view.iteration == 2 and len(machine._received_commitments) == len(DAY.sites)
 
     world.meddle = lambda sender, _to, message: (
-        None if sender == OPERATOR and isinstance(message, Pledges) else message
+        None if sender == OPERATOR and isinstance(message, CommitmentBatch) else message
     )
     while not all(is_ready(name) for name in recorders):
         assert world.step()
@@ -629,14 +643,14 @@ def test_restarted_validators_remember_the_pledges_that_they_received() -> None:
         world.machines[name] = Gone()
     for name in recorders:
         world.restart(name)
-    until = world.now_ns + 2 * agreement().patience.site_ns
+    until = world.now_ns + 2 * agreement().timeouts.site_ns
     while world.now_ns < until:
         assert world.step()
     world.restart(OPERATOR)
     world.run((*VALIDATORS, OPERATOR))
     assert world.machines[recorders[0]].view.excluded == {}
     assert all(world.recorded(name) for name in recorders)
-    assert {pledge for _, pledge in accounts(world).values()} == {AS_PAID}
+    assert {pledge for _, pledge in accounts(world).values()} == {COMMITMENT_MATCHES}
 
 
 class Gone:
@@ -646,7 +660,10 @@ class Gone:
 
 def test_all_message_types_have_distinct_tags() -> None:
     """Two message types with one tag would be confused."""
-    report = Word("small", {"a": FALSE}, [], FALSE, 0.0, is_accepted=True)
-    for message in (report, Pledges("small", [Pledge("small", "a", FALSE, b"s")])):
+    report = ResultReport("small", {"a": FALSE}, [], FALSE, 0.0, is_accepted=True)
+    for message in (
+        report,
+        CommitmentBatch("small", [SignedCommitment("small", "a", FALSE, b"s")]),
+    ):
         data = msgspec.msgpack.encode(message)
         assert msgspec.msgpack.decode(data, type=WIRE) == message

@@ -9,7 +9,7 @@ import pytest
 from tests.support.sealed_days import small
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.pbft.export import check_export
-from veilgrid.sealed.ledger.record import SealedChain, commitment_of, digest_of_opened
+from veilgrid.sealed.ledger.record import SealedLedger, commitment_of, digest_of_public_outputs
 from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
 
@@ -18,17 +18,17 @@ PAYMENTS = {"s": 0, "a": 123_456_789, "b": -7_654_321, "c": 55_443_322, "d": 1_2
 
 
 @pytest.fixture(scope="module")
-def recorded() -> tuple[SealedChain, bytes, dict[str, object]]:
+def recorded() -> tuple[SealedLedger, bytes, dict[str, object]]:
     plan = plan_sealed(
         DAY, Limits.of(DAY.network), randomness=SeededRandomness(5), is_recorded=True
     )
-    assert isinstance(plan.record, SealedChain)
-    plan.record.settle(PAYMENTS)
-    return plan.record, plan.record.export(), plan.opened
+    assert isinstance(plan.ledger, SealedLedger)
+    plan.ledger.record_settlement(PAYMENTS)
+    return plan.ledger, plan.ledger.export(), plan.opened
 
 
 def test_the_export_is_accepted_and_a_changed_one_is_not(
-    recorded: tuple[SealedChain, bytes, dict[str, object]],
+    recorded: tuple[SealedLedger, bytes, dict[str, object]],
 ) -> None:
     _, export, _ = recorded
     checked = check_export(export, "ledger.json", None)
@@ -42,11 +42,11 @@ def test_the_export_is_accepted_and_a_changed_one_is_not(
 
 
 def test_it_holds_only_digests_of_bids_public_outputs_and_payments(
-    recorded: tuple[SealedChain, bytes, dict[str, object]],
+    recorded: tuple[SealedLedger, bytes, dict[str, object]],
 ) -> None:
     chain, export, opened = recorded
     data = b"".join(bytes.fromhex(record) for record in json.loads(export)["records"])
-    assert digest_of_opened(opened) in data
+    assert digest_of_public_outputs(opened) in data
     names = sorted(PAYMENTS)
     leaves = [commitment_of(name, PAYMENTS[name], chain.salts[name]) for name in names]
     assert hashlib.sha256(b"".join(leaves)).digest() in data

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from tests.sealed.test_sealed_certificate import Prepared, prepared_of
 from tests.support.sealed_days import small
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
-from veilgrid.plan.settlement import MICRO, make_whole, micro
-from veilgrid.sealed.proofs.bid import parts_of
+from veilgrid.plan.settlement import MICRO, make_whole, to_micro_units
+from veilgrid.sealed.proofs.bid import split_into_parts
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.make_whole import AMOUNT_BITS, Payments, apply_make_whole
 
@@ -23,7 +23,7 @@ AMOUNTS = st.integers(-(2**36), 2**36) | st.integers(-3, 3)
 
 
 def settle_in_cleartext(paid: list[int], gains: list[int], rent: int) -> Payments:
-    mpc = Plain()
+    mpc = CleartextEngine()
     shared = [mpc.constant([v * UP for v in entry]) for entry in (paid, gains, [rent])]
     return mpc.run(apply_make_whole(mpc, *shared))  # type: ignore[return-value]
 
@@ -48,9 +48,9 @@ def test_payments_on_shares_match_the_cleartext_rule(
     missing = -sum(gains) - rent
     losers = sum(gain < 0 for gain in gains)
     if missing <= 0:
-        assert result.worse_off == 0
+        assert result.worse_off_count == 0
     elif missing > 2**17:
-        assert result.worse_off == losers
+        assert result.worse_off_count == losers
 
 
 @pytest.fixture(scope="module", params=["truth", "asks more"])
@@ -74,28 +74,28 @@ def tight(request: pytest.FixtureRequest) -> Prepared:
 
 def test_a_day_is_settled_as_by_the_cleartext_rule(tight: Prepared) -> None:
     """The independent oracle uses each site's revealed amounts, in micro-units."""
-    result, unit = tight.certified(), tight.public.register.unit
-    assert not any(result.failed)
-    mpc, day = Plain(), tight.day
-    saved = result.costs_alone - result.own_costs - result.payments
-    collected = result.payments.claim(2**70).sum() - result.exchanged
+    result, unit = tight.certified(), tight.public.public_parameters.price_unit
+    assert not any(result.failure_counts)
+    mpc, day = CleartextEngine(), tight.day
+    saved = result.standalone_costs - result.device_costs - result.payments
+    collected = result.payments.with_bound(2**70).sum() - result.shared_exchange_cost
     paid: Payments = mpc.run(apply_make_whole(mpc, result.payments, saved, collected))  # type: ignore[assignment]
 
     def amounts(shared: object) -> list[int]:
-        return [micro(v / 2.0 ** (COST_BITS + 1) * unit) for v in decode(shared.data)]  # type: ignore[attr-defined]
+        return [to_micro_units(v / 2.0 ** (COST_BITS + 1) * unit) for v in decode(shared.data)]  # type: ignore[attr-defined]
 
-    marginal, values = amounts(result.payments), amounts(result.own_costs)
+    marginal, values = amounts(result.payments), amounts(result.device_costs)
     alone = [
-        micro(site.cost(x) + day.exchange_cost(site.demand_p(x)))
+        to_micro_units(site.cost(x) + day.exchange_cost(site.demand_p(x)))
         for site, x in zip(day.sites, tight.alone, strict=True)
     ]
-    np.testing.assert_allclose(amounts(result.costs_alone), alone, atol=2)
+    np.testing.assert_allclose(amounts(result.standalone_costs), alone, atol=2)
     gains = [a - o - p for a, o, p in zip(alone, values, marginal, strict=True)]
     assert min(gains) < -MICRO // 100, "somebody has to be made whole"
-    rent = sum(marginal) - amounts(result.exchanged)[0]
+    rent = sum(marginal) - amounts(result.shared_exchange_cost)[0]
     expected = [p + more for p, more in zip(marginal, make_whole(gains, rent), strict=True)]
     np.testing.assert_allclose(amounts(paid.payments), expected, atol=2)
-    assert paid.worse_off == 0
+    assert paid.worse_off_count == 0
     for gain, before, now in zip(gains, marginal, amounts(paid.payments), strict=True):
         assert gain + before - now >= -2, "nobody pays more than alone"
 
@@ -103,22 +103,22 @@ def test_a_day_is_settled_as_by_the_cleartext_rule(tight: Prepared) -> None:
 def test_an_infeasible_standalone_plan_is_detected(tight: Prepared) -> None:
     """A site that understated its stand-alone cost would be paid by all others."""
     for bus in tight.proofs:
-        cut = parts_of(tight.bids[bus], tight.public.shapes[bus].bid_parts)
+        cut = split_into_parts(tight.bids[bus], tight.public.shapes[bus].bid_parts)
         lie = cut["alone"].copy()
         lie[int(np.argmax(cut["upper"]))] = int(cut["upper"].max()) + 2**26
         bid = np.concatenate([lie if name == "alone" else values for name, values in cut.items()])
-        failed = tight.certified(bids={bus: bid}).failed
+        failed = tight.certified(bids={bus: bid}).failure_counts
         assert failed[bus] > 0
         assert not any(count for other, count in enumerate(failed) if other != bus)
 
 
 def test_no_standalone_plan_serves_a_site_better_than_its_cheapest(tight: Prepared) -> None:
     """Any other feasible plan costs more, so the site receives a smaller make-whole payment."""
-    truth = decode(tight.certified().costs_alone.data)
+    truth = decode(tight.certified().standalone_costs.data)
     for bus in tight.proofs:
-        cut = parts_of(tight.bids[bus], tight.public.shapes[bus].bid_parts)
+        cut = split_into_parts(tight.bids[bus], tight.public.shapes[bus].bid_parts)
         other = np.rint(tight.setpoints[bus] * 2.0**32).astype(np.int64)
         lie = np.concatenate([other if name == "alone" else values for name, values in cut.items()])
         result = tight.certified(bids={bus: lie})
-        assert not any(result.failed)
-        assert decode(result.costs_alone.data)[bus] >= truth[bus] - 2**45
+        assert not any(result.failure_counts)
+        assert decode(result.standalone_costs.data)[bus] >= truth[bus] - 2**45

@@ -9,21 +9,21 @@ import pytest
 from tests.support.sealed_days import (
     SETTINGS,
     SITES,
-    Change,
     Ended,
+    InputTamperer,
     LiarGroup,
     run_day,
     setpoints_of,
     small,
 )
-from veilgrid.coordination.site_step import SiteSteps
+from veilgrid.coordination.site_step import SiteSolver
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.field.fields import PRIME
-from veilgrid.mpc.messages import Said, Submission
+from veilgrid.mpc.messages import RoundMessage, Submission
 from veilgrid.sealed import scheme as sealed_day
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
-from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.messages import TaskOutput
 
 SCENARIO = small(2)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)
@@ -35,7 +35,7 @@ PROOF, BIDS, STATE, ANSWER, SITE_GAP = "certificate", "bids", "state", "answer",
 TIMES = 2 * DAY.interval_count
 
 
-def ended_of(lies: dict[int, Change], **more: Any) -> Ended:
+def ended_of(lies: dict[int, InputTamperer], **more: Any) -> Ended:
     ended = run_day(DAY, LIMITS, lies, settings=SHORT, **more)
     assert ended.sites is not None, ended.stopped
     return ended
@@ -55,7 +55,7 @@ def account(ended: Ended, bus: int) -> float:
     return ended.sites.payments[bus] + ended.sites.own_costs[bus]
 
 
-def on(kind: str, change: Any, iteration: int | None = None) -> Change:
+def on(kind: str, change: Any, iteration: int | None = None) -> InputTamperer:
     def lie(task: str, at: int, values: list[int]) -> list[int] | None:
         if task != kind or (iteration is not None and at != iteration):
             return values
@@ -156,17 +156,17 @@ def test_a_lie_without_effect_on_the_proof_gains_nothing(lie: str, honest: Ended
 class Pretender(LiarGroup):
     """A site that acts as if its fuel were cheaper than it bid."""
 
-    def _arrange(self) -> None:
-        super()._arrange()
+    def _set_up_local_sites(self) -> None:
+        super()._set_up_local_sites()
         members = [
             replace(self._sites[bus], linear=0.5 * self._sites[bus].linear)
             if bus == LIAR
             else self._sites[bus]
-            for bus in self._mine.own
+            for bus in self._local_sites.buses
         ]
-        actual, zeros = self._mine, np.zeros(len(members))
-        actual.alone_steps = SiteSteps(members, zeros, zeros, self._executor)
-        actual.update_penalties(actual.register)
+        actual, zeros = self._local_sites, np.zeros(len(members))
+        actual.unpenalised_subproblems = SiteSolver(members, zeros, zeros, self._executor)
+        actual.update_penalties(actual.public_parameters)
 
 
 def test_a_plan_that_is_feasible_but_not_optimal_is_named(
@@ -197,7 +197,7 @@ def test_a_replayed_message_counts_as_silence() -> None:
     assert ended.public["status"] == "converged"
 
 
-@pytest.mark.parametrize("what", [Said, Notice])
+@pytest.mark.parametrize("what", [RoundMessage, TaskOutput])
 @pytest.mark.parametrize("first", [10, 200])
 def test_a_silent_party_is_named_or_not_needed(what: type, first: int, honest: Ended) -> None:
     """A party that withholds what sites need must not get honest sites excluded."""
@@ -285,7 +285,7 @@ def test_a_multiplier_error_too_large_for_comparisons_is_named() -> None:
 @pytest.mark.parametrize("is_flexible", [False, True])
 def test_an_expensive_fallback_does_not_widen_the_others_tolerance(is_flexible: bool) -> None:
     """Gaps are relative to the cost, so a bid of half a million would let every report pass."""
-    unit = sealed_day.PublicDay.of(DAY, LIMITS).register.unit
+    unit = sealed_day.PublicDay.of(DAY, LIMITS).public_parameters.price_unit
 
     def dear(kind: str, _iteration: int, values: list[int]) -> list[int] | None:
         if kind == "bids":

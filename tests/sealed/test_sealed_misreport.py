@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from tests.support.sealed_days import small
-from veilgrid.coordination.public.public_day import costs_alone
+from veilgrid.coordination.public.public_day import standalone_costs
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -133,7 +133,7 @@ def test_a_make_whole_payment_reduces_the_gain_from_a_false_bid_by_its_amount(
     marginal, whole = (
         searcher.BidSearch(study(tool, scenario), 2, entry) for entry in (False, True)
     )
-    assert whole.bill == pytest.approx(costs_alone(scenario.day())[2], abs=0.01)
+    assert whole.bill == pytest.approx(standalone_costs(scenario.day())[2], abs=0.01)
     asks = tuple(searcher.markup_axes(whole.site, whole.study.tariff))
     gains = [search.evaluate(asks, (0.95, 0.5)).gains["agreed"] for search in (marginal, whole)]
     assert gains[0] > gains[1] > 0.0

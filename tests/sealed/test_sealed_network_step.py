@@ -8,29 +8,29 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import networks
-from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
+from veilgrid.coordination.network_step import NetworkStep, NetworkStepResult
 from veilgrid.coordination.public.public_parameters import (
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
-    Register,
-    power_steps,
+    PublicParameters,
+    power_to_fixed_point,
 )
-from veilgrid.grid.lindistflow import Correction, Limits, flows
+from veilgrid.grid.lindistflow import Limits, LimitTightening, linear_flows
 from veilgrid.grid.network import Network
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration import network_step as step
 from veilgrid.sealed.iteration.active_set import ActiveSet
-from veilgrid.sealed.iteration.dual import FRESH_GRAIN, StepResult
+from veilgrid.sealed.iteration.dual import RECENT_HIDDEN_BITS, StepResult
 from veilgrid.sealed.iteration.network_step import (
     PASSES_MAX,
-    exceeded_among,
-    limit_checks,
     network_step,
+    reveal_violated_among,
+    reveal_violated_rows,
 )
 
-SCALE = 2.0 ** (POWER_BITS + FACTOR_BITS)
+SCALE = 2.0 ** (POWER_BITS + COEFFICIENT_BITS)
 SHADOW_PRICE_MAX = 2e4
 
 
@@ -40,37 +40,41 @@ def register_of(
     sell: np.ndarray,
     inverse_penalty: np.ndarray,
     inner: float = 0.0,
-) -> Register:
+) -> PublicParameters:
     count = len(inverse_penalty) // 2
-    return Register(
+    return PublicParameters(
         limits=limits,
         buy=buy,
         sell=sell,
         inverse_penalty_p=inverse_penalty[:count],
         inverse_penalty_q=inverse_penalty[count:],
         shadow_price_max=SHADOW_PRICE_MAX,
-        inner=inner,
+        tightening_margin=inner,
     )
 
 
-def project(params: Register, state: np.ndarray, active: ActiveSet | None = None) -> StepResult:
+def project(
+    params: PublicParameters, state: np.ndarray, active: ActiveSet | None = None
+) -> StepResult:
     """Run the step on plain integers; ``state`` is (active then reactive bus, interval)."""
-    mpc, count = Plain(), params.bus_count
-    shared = [mpc.constant(power_steps(part).ravel()) for part in (state[:count], state[count:])]
-    start = ActiveSet.start(params) if active is None else active
+    mpc, count = CleartextEngine(), params.bus_count
+    shared = [
+        mpc.constant(power_to_fixed_point(part).ravel()) for part in (state[:count], state[count:])
+    ]
+    start = ActiveSet.initial(params) if active is None else active
     return mpc.run(network_step(mpc, params, shared[0], shared[1], start))  # type: ignore[return-value]
 
 
 def prices_of(result: StepResult) -> np.ndarray:
     """Return the prices of all buses, (active then reactive bus, interval), per per-unit."""
-    params = result.register
+    params = result.public_parameters
     buses = np.arange(params.bus_count)
     values = [result.prices(buses, is_reactive=kind) for kind in (False, True)]
     numbers = np.array([float(v) for part in values for v in decode(part.data)])
-    return numbers.reshape(2 * params.bus_count, -1) / SCALE * params.unit
+    return numbers.reshape(2 * params.bus_count, -1) / SCALE * params.price_unit
 
 
-def oracle(params: Register, state: np.ndarray) -> tuple[NetworkStep, NetworkTarget]:
+def oracle(params: PublicParameters, state: np.ndarray) -> tuple[NetworkStep, NetworkStepResult]:
     count = params.bus_count
     network = NetworkStep(
         params.limits,
@@ -80,14 +84,16 @@ def oracle(params: Register, state: np.ndarray) -> tuple[NetworkStep, NetworkTar
         params.inverse_penalty_q,
         SHADOW_PRICE_MAX,
     )
-    network.inner = params.inner
+    network.tightening_margin = params.tightening_margin
     return network, network.project(state[:count], state[count:])
 
 
-def check(params: Register, state: np.ndarray, start: ActiveSet | None = None) -> StepResult:
+def check(
+    params: PublicParameters, state: np.ndarray, start: ActiveSet | None = None
+) -> StepResult:
     """Compare with floating point: the targets, the unique prices, and feasibility."""
     network, target = oracle(params, state)
-    assume(not network.unmet())
+    assume(not network.saturated_constraints())
     result = project(params, state, start)
     assume(result.passes <= PASSES_MAX)  # A test below covers the steps that do not converge.
     inverse_penalty = np.concatenate([params.inverse_penalty_p, params.inverse_penalty_q])
@@ -98,25 +104,27 @@ def check(params: Register, state: np.ndarray, start: ActiveSet | None = None) -
     count = params.bus_count
     exchange = actual[:count].sum(axis=0)
     paid = np.array([float(decode(dual[:1])[0]) for dual in result.duals]) / 2.0**POWER_BITS
-    paid = paid * params.unit
+    paid = paid * params.price_unit
     assert (paid <= params.buy + 1e-6).all()
     assert (paid >= params.sell - 1e-6).all()
     assert (exchange[paid > params.sell + 1e-6] >= -3e-8).all()
     assert (exchange[paid < params.buy - 1e-6] <= 3e-8).all()
     if not params.limits.are_absent:
-        excess = params.limits.excess(flows(params.limits.tree, actual[:count], actual[count:]))
+        excess = params.limits.excess(
+            linear_flows(params.limits.tree, actual[:count], actual[count:])
+        )
         assert excess.max() <= 3e-8
     return result
 
 
 def random_case(
     network: Network, seed: int, scale: float, *, is_corrected: bool = False
-) -> tuple[Register, np.ndarray]:
+) -> tuple[PublicParameters, np.ndarray]:
     rng = np.random.default_rng(seed)
     limits, count, intervals = Limits.of(network), len(network.buses), 3
     if is_corrected:
         shape = (count, intervals)
-        change = Correction(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
+        change = LimitTightening(*(rng.uniform(0.0, most, shape) for most in (0.03, 0.03, 0.2)))
         limits = replace(limits, correction=change)
     inverse_penalty = rng.uniform(0.5, 2.0, 2 * count) * (rng.random(2 * count) < 0.7) * 0.01
     sell = rng.uniform(0.0, 50.0, intervals)
@@ -150,7 +158,7 @@ def test_without_limits_one_price_clears_each_interval(network: Network, seed: i
     params, state = random_case(network, seed, 1.0)
     params = replace(params, inverse_penalty_q=np.zeros(params.bus_count))
     result = check(params, state)
-    assert not result.active.binding()
+    assert not result.active.binding_rows()
 
 
 @given(network=networks(has_limits=False), load=st.sampled_from([1.0, -1.0]))
@@ -175,16 +183,19 @@ def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, see
     """The last check before a plan is accepted must see every row, ratings included."""
     params, demand = random_case(network, seed, 0.6, is_corrected=seed % 2 == 0)
     count, tolerance = params.bus_count, 1e-6
-    state = flows(params.limits.tree, demand[:count], demand[count:])
+    state = linear_flows(params.limits.tree, demand[:count], demand[count:])
     excess = params.limits.excess(state, np.arange(3))
     assume(not (np.abs(excess - tolerance) < 1e-7).any())
-    mpc = Plain()
-    shared = [mpc.constant(power_steps(part).ravel()) for part in (demand[:count], demand[count:])]
-    result = mpc.run(limit_checks(mpc, params, shared[0], shared[1], tolerance))
+    mpc = CleartextEngine()
+    shared = [
+        mpc.constant(power_to_fixed_point(part).ravel())
+        for part in (demand[:count], demand[count:])
+    ]
+    result = mpc.run(reveal_violated_rows(mpc, params, shared[0], shared[1], tolerance))
     truth = {(int(row), int(t)) for row, t in np.argwhere(excess > tolerance)}
     assert set(result) == truth  # type: ignore[call-overload]
     candidates = [(int(row), int(t)) for row, t in np.argwhere(np.isfinite(excess))[seed % 3 :: 3]]
-    among = mpc.run(exceeded_among(mpc, params, shared[0], shared[1], tolerance, candidates))
+    among = mpc.run(reveal_violated_among(mpc, params, shared[0], shared[1], tolerance, candidates))
     assert among == [entry for entry in candidates if entry in truth]
 
 
@@ -203,7 +214,9 @@ def test_states_far_beyond_the_network_still_give_possible_prices(
         patch.setattr(step, "PASSES_MAX", passes)
         result = project(params, state)
     for interval, dual in enumerate(result.duals):
-        price, *shadow_prices = (value / 2.0**POWER_BITS * params.unit for value in decode(dual))
+        price, *shadow_prices = (
+            value / 2.0**POWER_BITS * params.price_unit for value in decode(dual)
+        )
         assert params.sell[interval] - 1e-6 <= price <= params.buy[interval] + 1e-6
         assert all(
             -1e-6 <= shadow_price <= SHADOW_PRICE_MAX + 1e-6 for shadow_price in shadow_prices
@@ -216,10 +229,12 @@ def test_coarse_prices_move_by_whole_steps_towards_the_exact_ones(steps: float) 
     tree = open_scenario("six-bus").network.tree
     limits = Limits(tree=tree, squared_min=None, squared_max=None)
     params = register_of(limits, np.array([1.0]), np.array([0.0]), np.full(12, 0.01))
-    size, state = 2.0 ** (FRESH_GRAIN - POWER_BITS), np.full((12, 1), 0.004321)
-    previous, mpc = project(params, state), Plain()
-    moved = mpc.constant(power_steps(state[:6] + 0.01 * steps * size).ravel())
+    size, state = 2.0 ** (RECENT_HIDDEN_BITS - POWER_BITS), np.full((12, 1), 0.004321)
+    previous, mpc = project(params, state), CleartextEngine()
+    moved = mpc.constant(power_to_fixed_point(state[:6] + 0.01 * steps * size).ravel())
     result = mpc.run(
-        network_step(mpc, params, moved, moved, previous.active, fresh=[0], former=previous)
+        network_step(
+            mpc, params, moved, moved, previous.active, recently_changed=[0], previous=previous
+        )
     )
     assert prices_of(result)[0, 0] - prices_of(previous)[0, 0] == int(steps) * size

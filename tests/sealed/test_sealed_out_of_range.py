@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 
-from tests.support.sealed_days import Change, run_day, small
+from tests.support.sealed_days import InputTamperer, run_day, small
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
 from veilgrid.grid.lindistflow import Limits
@@ -29,18 +29,20 @@ def mine() -> Iterator[LocalSites]:
     """Yield the flexible sites of the day."""
     public = PublicDay.of(DAY, LIMITS)
     with ThreadPoolExecutor(1) as pool:
-        yield LocalSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, pool)
+        yield LocalSites(
+            dict(enumerate(DAY.sites)), list(public.flexible), public.public_parameters, pool
+        )
 
 
 def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: LocalSites) -> None:
     """Otherwise the parties would reject it as out of range and blame an honest site."""
-    mine.demand = np.ones((2, len(mine.own), 2))
+    mine.demand = np.ones((2, len(mine.buses), 2))
     mine.set_first_state()
     mine.demand = mine.demand + 1.0
     mine.update(2, 1.6)
     vectors = mine.next_states(FAR)
-    most = mine.register.state_max
-    for index, bus in enumerate(mine.own):
+    most = mine.public_parameters.state_max
+    for index, bus in enumerate(mine.buses):
         sent = np.abs(np.array(vectors[bus], dtype=np.int64))
         assert (sent == most[:, bus].ravel()).all()
         retained = np.abs(mine.state[:, index]) * 2.0**POWER_BITS
@@ -53,18 +55,18 @@ def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shar
     mine: LocalSites, price: float
 ) -> None:
     """Such numbers would crash its process, and with it all sites in that process."""
-    for bus in mine.own:
+    for bus in mine.buses:
         mine.store_prices(bus, np.full(TIMES, price), is_ray=False)
-    mine.demand = np.ones((2, len(mine.own), 2))
-    mine.setpoints = [0.5 * (site.lower + site.upper) for site in mine.members]
+    mine.demand = np.ones((2, len(mine.buses), 2))
+    mine.setpoints = [0.5 * (site.lower + site.upper) for site in mine.problems]
     mine.update(2, 1.6)
-    answers, states = mine.answers(), mine.next_states(FAR)
+    answers, states = mine.solution_vectors(), mine.next_states(FAR)
     sent = [abs(int(value)) for vector in [*answers.values(), *states.values()] for value in vector]
     assert max(sent) < 2**126
-    assert np.abs(mine.price_p).max() == PRICE_ACCEPTED_MAX * mine.register.unit
+    assert np.abs(mine.price_p).max() == PRICE_ACCEPTED_MAX * mine.public_parameters.price_unit
 
 
-def giant(size: int) -> Change:
+def giant(size: int) -> InputTamperer:
     def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
         return [size] * TIMES + values[TIMES:] if kind == STATE and iteration >= 3 else values
 

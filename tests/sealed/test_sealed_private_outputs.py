@@ -12,12 +12,12 @@ from tests.support.sealed_days import Ended, cast_for, run_day, setpoints_of, sm
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, NodeId, Received, TimerFired
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, words_of
-from veilgrid.mpc.messages import Receipt, Said
+from veilgrid.mpc.messages import Receipt, RoundMessage
 from veilgrid.sealed import scheme as sealed_day
-from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.messages import TaskOutput
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.scheme import SITES
-from veilgrid.study.attacks.sealed_adversaries import DeviantParty
+from veilgrid.study.attacks.sealed_adversaries import MaliciousParty
 
 LIAR = NodeId("party-2")
 SCENARIO = small(2)
@@ -29,18 +29,20 @@ def honest() -> Ended:
     return run_day(DAY, LIMITS)
 
 
-def broadcasts_by_task(ended: Ended) -> list[list[Said]]:
+def broadcasts_by_task(ended: Ended) -> list[list[RoundMessage]]:
     """Return one party's broadcasts, by task."""
-    out: dict[bytes, list[Said]] = {}
+    out: dict[bytes, list[RoundMessage]] = {}
     for sender, _, message in ended.sent:
-        if sender == LIAR and isinstance(message, Said):
+        if sender == LIAR and isinstance(message, RoundMessage):
             out.setdefault(message.session, []).append(message)
     return list(out.values())
 
 
-def notices(ended: Ended, sender: NodeId = LIAR) -> list[Notice]:
+def notices(ended: Ended, sender: NodeId = LIAR) -> list[TaskOutput]:
     return [
-        message for name, _, message in ended.sent if name == sender and isinstance(message, Notice)
+        message
+        for name, _, message in ended.sent
+        if name == sender and isinstance(message, TaskOutput)
     ]
 
 
@@ -50,7 +52,7 @@ def with_deviant(monkeypatch: pytest.MonkeyPatch, task: int, index: int) -> Ende
     def created(name: NodeId, *rest: Any, **more: Any) -> SealedParty:
         if name != LIAR:
             return SealedParty(name, *rest, **more)
-        party = DeviantParty(name, *rest, **more)
+        party = MaliciousParty(name, *rest, **more)
         party.task_number, party.round_number = task, index
         return party
 
@@ -63,7 +65,7 @@ def test_a_party_that_alters_a_price_or_a_payment_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, kind: str
 ) -> None:
     """Three shares of degree one contradict each other without showing which is wrong."""
-    paid = [notice.task for notice in notices(honest) if notice.own]
+    paid = [notice.task for notice in notices(honest) if notice.private_outputs]
     task = paid[0] if kind == "state" else paid[-1]
     last = max(entry.round for entry in broadcasts_by_task(honest)[task])
     ended = with_deviant(monkeypatch, task, last)
@@ -76,7 +78,7 @@ def test_a_party_that_alters_a_price_or_a_payment_aborts_the_day(
 def test_a_party_that_alters_a_preprocessed_comparison_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, place: int
 ) -> None:
-    task = [notice.task for notice in notices(honest) if notice.own][-2]
+    task = [notice.task for notice in notices(honest) if notice.private_outputs][-2]
     assert max(entry.round for entry in broadcasts_by_task(honest)[task]) == 7, (
         "a last step has openings alone"
     )
@@ -86,10 +88,12 @@ def test_a_party_that_alters_a_preprocessed_comparison_aborts_the_day(
 
 def test_false_notices_from_one_party_change_nothing(honest: Ended) -> None:
     def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
-        if sender != LIAR or not isinstance(message, Notice):
+        if sender != LIAR or not isinstance(message, TaskOutput):
             return message
-        bent = {bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.own.items()}
-        return msgspec.structs.replace(message, own=bent)
+        bent = {
+            bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.private_outputs.items()
+        }
+        return msgspec.structs.replace(message, private_outputs=bent)
 
     ended = run_day(DAY, LIMITS, meddle=tamper)
     assert ended.sites is not None
@@ -105,7 +109,7 @@ def elements(data: bytes) -> list[int]:
 
 def test_masked_outputs_are_uniform_and_no_pad_is_used_twice(honest: Ended) -> None:
     """Prices change little between tasks, but the masked outputs must differ uniformly."""
-    outputs = [notice.own for notice in notices(honest) if notice.own]
+    outputs = [notice.private_outputs for notice in notices(honest) if notice.private_outputs]
     numbers = [elements(by_bus[bus]) for by_bus in outputs for bus in sorted(by_bus)]
     spread = [value for number in numbers for value in number]
     assert len(set(spread)) == len(spread)

@@ -14,11 +14,11 @@ import pytest
 
 from tests.support.sealed_days import IS_NIGHTLY, Ended, cast_for, run_cast, small
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.coordination.public.public_parameters import PublicParameters
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.engine import PUBLIC_MISMATCH
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.messages import RoundMessage
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration.active_set import ActiveSet, next_active_set
 from veilgrid.sealed.iteration.dual import coefficients_digest
@@ -30,14 +30,14 @@ KERNELS = ("Haswell", "Sandybridge", "Nehalem")
 def digest_of_many_steps() -> str:
     """Return a digest of the public numbers of network steps with up to four binding rows."""
     day = open_scenario().day()
-    params = PublicDay.of(day, Limits.of(day.network)).register
+    params = PublicDay.of(day, Limits.of(day.network)).public_parameters
     count, times = params.bus_count, params.interval_count
     random, digest = np.random.default_rng(1), hashlib.sha256()
     for _ in range(5 if IS_NIGHTLY else 2):
-        active = ActiveSet.start(params)
+        active = ActiveSet.initial(params)
         for _ in range(4):
             rows = [("row", t, int(random.integers(count + 1, 2 * count))) for t in range(times)]
-            active = next_active_set(params, active, rows, [], set(), is_single=False)
+            active = next_active_set(params, active, rows, [], set(), is_one_at_a_time=False)
             digest.update(coefficients_digest(params, active))
     return digest.hexdigest()
 
@@ -67,14 +67,14 @@ class _Rounded(dict[Any, Any]):
         self._is_late = is_late
 
     def __setitem__(self, key: Any, ready: Any) -> None:
-        if ready.factors.size and (ready.dual.numbers or not self._is_late):
-            other = ready.factors.copy()
+        if ready.coefficients.size and (ready.dual.numbers or not self._is_late):
+            other = ready.coefficients.copy()
             other.reshape(-1, 2)[0, 0] += np.uint64(1)
-            ready = ready._replace(factors=other)
+            ready = ready._replace(coefficients=other)
         super().__setitem__(key, ready)
 
 
-class _Early(Register):
+class _Early(PublicParameters):
     """Public parameters whose matrices are rounded differently."""
 
     is_late = False
@@ -96,7 +96,7 @@ def test_a_party_with_other_public_numbers_is_detected_before_they_touch_shares(
     cast = cast_for(day, Limits.of(day.network))
     schedule = cast.machines[NodeId("party-1")].schedule  # type: ignore[attr-defined]
     fields_by_name = {
-        field.name: getattr(schedule.register, field.name) for field in fields(Register)
+        field.name: getattr(schedule.register, field.name) for field in fields(PublicParameters)
     }
     schedule.register = (_Late if is_late else _Early)(**fields_by_name)
     ended: Ended = run_cast(cast)
@@ -109,6 +109,6 @@ def test_a_party_with_other_public_numbers_is_detected_before_they_touch_shares(
         == reasons["sites"]
         == (PUBLIC_MISMATCH, ["party-1"])
     )
-    messages = [message for _, _, message in ended.sent if isinstance(message, Said)]
+    messages = [message for _, _, message in ended.sent if isinstance(message, RoundMessage)]
     last = {message.round for message in messages if message.session == messages[-1].session}
     assert is_late or last == {0}, "a share was said under other numbers"

@@ -13,20 +13,20 @@ from veilgrid.cli.audit import audit_summary
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.lindistflow import Limits, linear_flows
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.audit import Audit
 from veilgrid.study.leakage.ground_truth import demands_of
 from veilgrid.study.leakage.revealed_values import (
-    VOLTAGES,
+    EXACT_VOLTAGES_ROLE,
     attack_equations,
     attack_losses,
-    attack_opened,
+    attack_public_outputs,
     attack_signs,
     voltage_equations,
 )
-from veilgrid.study.leakage.score import Recovered, is_self_predictable
-from veilgrid.study.leakage.views import RecordedViews, record
+from veilgrid.study.leakage.score import RecoveryResult, is_self_predictable
+from veilgrid.study.leakage.views import RecordedViews, record_views
 
 GAS, OIL, LAST, PARENT = 3, 4, 4, 3
 
@@ -35,21 +35,21 @@ GAS, OIL, LAST, PARENT = 3, 4, 4, 3
 def refused() -> tuple[Day, RecordedViews]:
     """Record a day whose first plan the AC power flow rejects."""
     day = REFUSED.day()
-    return day, record(day, Limits.of(day.network), SeededRandomness(3))
+    return day, record_views(day, Limits.of(day.network), SeededRandomness(3))
 
 
 def test_no_permitted_view_recovers_a_number_from_a_rejected_plan(
     refused: tuple[Day, RecordedViews],
 ) -> None:
-    result, controls = attack_opened(*refused, OIL)
-    roles = {row.role for row in result if "of a rejected plan" in row.how}
+    result, controls = attack_public_outputs(*refused, OIL)
+    roles = {row.role for row in result if "of a rejected plan" in row.method}
     assert roles == {"ledger and public", "operator", "any one other site"}
     for row in result:
-        assert row.is_in_table or row.share_recovered == 0.0, row
+        assert row.is_public_by_design or row.share_recovered == 0.0, row
     read = [row for row in controls if row.role == "all other sites together"]
-    assert any("voltages" in row.how and row.share_recovered == 1.0 for row in read)
-    assert any("sums" in row.how and row.share_recovered == 1.0 for row in read)
-    assert any(row.role == VOLTAGES for row in controls)
+    assert any("voltages" in row.method and row.share_recovered == 1.0 for row in read)
+    assert any("sums" in row.method and row.share_recovered == 1.0 for row in read)
+    assert any(row.role == EXACT_VOLTAGES_ROLE for row in controls)
 
 
 def test_attacks_on_a_rejected_plan_are_scored_against_that_plan(
@@ -57,7 +57,9 @@ def test_attacks_on_a_rejected_plan_are_scored_against_that_plan(
 ) -> None:
     """Otherwise the attacks would be scored against another plan, and would always fail."""
     day, views = refused
-    result = next(output for output in views.opened if output.get("electrical", {}).get("shown"))
+    result = next(
+        output for output in views.public_outputs if output.get("electrical", {}).get("shown")
+    )
     demands = demands_of(day, views, result["task"])
     exact = ac_flow(day.network.tree, *demands).magnitude
     beyond = {(int(b), int(t)) for b, t in np.argwhere(exact < day.network.voltage_min_pu)}
@@ -76,7 +78,7 @@ def test_voltages_of_a_bus_and_its_parent_would_reveal_the_demand_of_a_leaf(
     """This is why no voltage is revealed. Voltages at their common limit leak nothing."""
     day = REFUSED.day()
     limits, demands = Limits.of(day.network), day.demands(day.load_only)
-    voltage = flows(limits.tree, *demands).voltage_squared
+    voltage = linear_flows(limits.tree, *demands).voltage_squared
     stands = {
         (bus, t): float(voltage[bus, t]) if is_open else 0.98**2
         for bus in (PARENT, LAST)
@@ -97,7 +99,10 @@ def test_exact_differences_would_reveal_a_branch_flow(is_coarse: bool) -> None:
     """Losses of one branch are far below the rounding step."""
     day = REFUSED.day()
     tree, demands = day.network.tree, day.demands(day.load_only)
-    exact, linear = ac_flow(tree, *demands).magnitude ** 2, flows(tree, *demands).voltage_squared
+    exact, linear = (
+        ac_flow(tree, *demands).magnitude ** 2,
+        linear_flows(tree, *demands).voltage_squared,
+    )
     # At the end of the feeder: the branch before adds the same to both of its ends.
     lost = linear - exact
     step = STEP if is_coarse else 2.0**-32
@@ -122,18 +127,18 @@ def test_signs_that_follow_one_site_leak_its_load(refused: tuple[Day, RecordedVi
     sites = tuple(site if bus == GAS else entry for bus, entry in enumerate(day.sites))
     plan = replace(views.coordination, setpoints=day.load_only)
     reported = {"stiffer": np.flatnonzero(high).tolist(), "softer": []}
-    seen = replace(views, coordination=plan, opened=[reported])
+    seen = replace(views, coordination=plan, public_outputs=[reported])
     (row,) = attack_signs(replace(day, sites=sites), seen, GAS)
     assert row.share_recovered == 1.0
-    (row,) = attack_signs(replace(day, sites=sites), replace(seen, opened=[]), GAS)
+    (row,) = attack_signs(replace(day, sites=sites), replace(seen, public_outputs=[]), GAS)
     assert row.share_recovered == 0.0
 
 
 def test_the_verdict_reports_a_leak_if_a_private_value_was_recovered() -> None:
     """A verdict that is the same whatever the attacks find would be worthless."""
-    row = Recovered("load", "party 1", 0.0, 1.0, "MW", "test", baseline_error=1.0)
+    row = RecoveryResult("load", "party 1", 0.0, 1.0, "MW", "test", baseline_error=1.0)
     assert audit_summary(Audit("sealed", "c", (row,)))["verdict"].startswith("LEAK: party 1")
-    allowed = row._replace(is_in_table=True)
+    allowed = row._replace(is_public_by_design=True)
     assert audit_summary(Audit("sealed", "c", (allowed,)))["verdict"].startswith("No private value")
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.sealed_days import run_day, small
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.devices import Device, ElectricVehicleCharger, FlexibleLoad
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
@@ -47,7 +47,7 @@ def with_device(device: Device) -> Scenario:
 def test_the_public_shape_does_not_reveal_when_a_car_comes_and_goes(device: object) -> None:
     """The sparsity pattern is public, so it must not depend on the charging window."""
     days = [with_device(device(*window)).day() for window in ((0, 2), (1, 4))]  # type: ignore[operator]
-    shapes = [Shape.of(day.sites[2]) for day in days]
+    shapes = [ProblemShape.of(day.sites[2]) for day in days]
     for name in ("rows", "columns", "is_equality", "has_lower", "has_upper", "curved"):
         np.testing.assert_array_equal(getattr(shapes[0], name), getattr(shapes[1], name))
     sizes = {len(bid_of(day.sites[2], 128.0, day.uncontrolled[2])) for day in days}
@@ -68,6 +68,6 @@ def test_the_minimum_turnover_reveals_loads_only_coarsely() -> None:
     values = set()
     for factor in (1.0, 1.01, 1.02, 1.03):
         day = replace(scenario, load_p_mw=factor * scenario.load_p_mw).day()
-        values.add(PublicDay.of(day, Limits.of(scenario.network)).turnover_min)
+        values.add(PublicDay.of(day, Limits.of(scenario.network)).reference_cost_min)
     assert len(values) <= 2
     assert all(np.log2(result) == round(np.log2(result)) for result in values)

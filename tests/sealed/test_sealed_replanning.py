@@ -10,19 +10,19 @@ import pytest
 from tests.support.sealed_days import Ended, plan_and_record, setpoints_of, small
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.coordination.public.public_parameters import power_to_fixed_point
 from veilgrid.grid.ac_power_flow import ac_flow
-from veilgrid.grid.ac_power_flow import electrical_check as checked
+from veilgrid.grid.ac_power_flow import check_ac_limits as checked
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.lindistflow import Limits, linear_flows
 from veilgrid.grid.loss_margins import tighten_limits
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.messages import Notice
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check
-from veilgrid.sealed.proofs.loss_margins import narrowed
+from veilgrid.sealed.messages import TaskOutput
+from veilgrid.sealed.proofs.ac_power_flow import check_power_flow
+from veilgrid.sealed.proofs.loss_margins import tighten_by_losses
 
 CERTIFIED = {
     *("failed", "unlike", "is_close", "exceeded", "cost", "gap", "rent", "exchange_cost"),
@@ -39,9 +39,9 @@ REFUSED = replace(small(2, low=0.98), load_p_mw=1.2 * small(2).load_p_mw)
 
 def shown_of(day: Day, limits: Limits, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
     """Check demands as the parties do, but in cleartext."""
-    mpc, params = Plain(), PublicDay.of(day, limits).register
-    shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]
-    result = mpc.run(electrical_check(mpc, params, *shared, is_shown=True))
+    mpc, params = CleartextEngine(), PublicDay.of(day, limits).public_parameters
+    shared = [mpc.constant(power_to_fixed_point(part).ravel().tolist()) for part in demand]
+    result = mpc.run(check_power_flow(mpc, params, *shared, reveals_model_errors=True))
     return result["shown"]  # type: ignore[no-any-return,index]
 
 
@@ -75,10 +75,10 @@ def test_limits_are_tightened_as_in_cleartext_and_only_where_they_are_violated(
     demand = day.demands(day.load_only)
     shown = shown_of(day, limits, demand)
     network, tree = scenario.network, scenario.network.tree
-    exact, linear = ac_flow(tree, *demand), flows(tree, *demand)
+    exact, linear = ac_flow(tree, *demand), linear_flows(tree, *demand)
     expected = tighten_limits(network, limits, *demand).correction
     voltage_limits = network.voltage_limits_pu
-    actual = narrowed(limits, voltage_limits, day.interval_count, shown).correction
+    actual = tighten_by_losses(limits, voltage_limits, day.interval_count, shown).correction
     assert actual is not None
     assert expected is not None
     low = exact.magnitude < network.voltage_min_pu - 1e-6
@@ -124,9 +124,9 @@ def test_a_tightened_limit_is_never_widened_again() -> None:
     day, limits = REFUSED.day(), Limits.of(REFUSED.network)
     shown = shown_of(day, limits, day.demands(day.load_only))
     voltage_limits, times = REFUSED.network.voltage_limits_pu, 2
-    once = narrowed(limits, voltage_limits, times, shown)
+    once = tighten_by_losses(limits, voltage_limits, times, shown)
     less = {"low": [[b, t, 0.5 * missed] for b, t, missed in shown["low"]]}
-    twice = narrowed(once, voltage_limits, times, less)
+    twice = tighten_by_losses(once, voltage_limits, times, less)
     assert once.correction is not None
     assert twice.correction is not None
     assert once.correction.low.any()
@@ -138,7 +138,7 @@ def test_what_was_rounded_down_is_added_again() -> None:
     day, limits = high_and_over().day(), Limits.of(high_and_over().network)
     shown = {"low": [[2, 0, 0.0]], "high": [[3, 1, 0.0]], "over": [[1, 0, 0.0]]}
     voltage_limits = tuple(np.full(len(day.sites), limit) for limit in (0.95, 1.02))
-    result = narrowed(limits, voltage_limits, day.interval_count, shown).correction
+    result = tighten_by_losses(limits, voltage_limits, day.interval_count, shown).correction
     assert result is not None
     assert result.low[2, 0] >= 0.5 * STEP
     assert result.high[3, 1] >= 0.5 * STEP
@@ -170,10 +170,10 @@ def test_a_rejected_plan_reveals_only_its_violations_and_is_not_paid(again: Ende
     certificates = {
         message.task: msgspec.msgpack.decode(message.result)
         for _, _, message in again.sent
-        if isinstance(message, Notice) and b"electrical" in message.result
+        if isinstance(message, TaskOutput) and b"electrical" in message.result
     }
-    notices = [message for _, _, message in again.sent if isinstance(message, Notice)]
-    paid = {message.task for message in notices if message.own}
+    notices = [message for _, _, message in again.sent if isinstance(message, TaskOutput)]
+    paid = {message.task for message in notices if message.private_outputs}
     *earlier, last = sorted(certificates)
     assert len(earlier) == len(again.public["refused"])
     assert last in paid

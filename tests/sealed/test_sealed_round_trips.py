@@ -14,7 +14,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, Compute, Computed, Decide, Received, Send, TimerFired
 from veilgrid.mpc import Party
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.messages import AbortNotice, PartyOutcome
 from veilgrid.sealed.party import task_runner
 
 DAYS = {
@@ -23,7 +23,7 @@ DAYS = {
 }
 
 
-def journey(day: Day, party_count: int) -> tuple[int, DayEnded]:
+def journey(day: Day, party_count: int) -> tuple[int, PartyOutcome]:
     """Run a day on which computing takes no time and every message one unit.
 
     Returns
@@ -46,10 +46,10 @@ def journey(day: Day, party_count: int) -> tuple[int, DayEnded]:
                     case Compute(job, kernel, arguments):
                         done = Computed(job, kernel(*arguments))
                         heapq.heappush(queue, (now, next(order), name, done))
-                    case Decide(DayEnded() as day_ended):
+                    case Decide(PartyOutcome() as day_ended):
                         outcomes.append(day_ended)
                     case Decide(outcome):
-                        assert not isinstance(outcome, Stopped), outcome
+                        assert not isinstance(outcome, AbortNotice), outcome
                         ended[name] = now
     assert len(outcomes) == party_count
     assert ended.keys() == {SITES, AGENT_NODE}
@@ -62,7 +62,7 @@ def test_a_party_counts_every_message_on_the_critical_path(status: str, party_co
     """Otherwise the model would predict a wrong duration for distant parties."""
     at, outcome = journey(DAYS[status], party_count)
     assert outcome.public["status"] == status
-    assert outcome.trip_count == at
+    assert outcome.message_delay_count == at
     assert outcome.round_count < at
 
 

@@ -10,18 +10,18 @@ from tests.support.sealed_world import VICTIM, World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.messages import Submission
-from veilgrid.sealed.iteration.inputs import AGENT
+from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import (
-    Again,
-    Collected,
-    Collecting,
-    DayEnded,
-    DayOver,
-    Notice,
-    Stopped,
+    AbortNotice,
+    AgentOutcome,
+    AgentSubmissionRecord,
+    EndOfDayNotice,
+    NewAttemptNotice,
+    PartyOutcome,
+    TaskOutput,
 )
-from veilgrid.sealed.site.settlement_agent import balanced
+from veilgrid.sealed.site.settlement_agent import balance_payments
 
 SCENARIO = small(1)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)
@@ -46,7 +46,7 @@ def test_the_agent_learns_the_same_payments_as_the_sites_and_they_add_up(honest:
     owed = certificate["exchange_cost"] + certificate["rent"]
     assert sum(paid(honest).values()) == pytest.approx(owed, abs=2 * abs(certificate["gap"]) + 1e-6)
     root = DAY.network.tree.root
-    balanced_ = balanced(paid(honest), root)
+    balanced_ = balance_payments(paid(honest), root)
     assert sum(round(amount * 1e6) for amount in balanced_.values()) == 0
     assert balanced_[root] == pytest.approx(paid(honest)[root] - owed, abs=1e-3)
     assert honest.agent is not None
@@ -75,30 +75,33 @@ def test_the_agents_output_is_sent_to_nobody_else(honest: Ended) -> None:
     recipients = [
         to
         for _, to, message in honest.sent
-        if isinstance(message, Notice | DayOver) and AGENT in message.own
+        if isinstance(message, TaskOutput | EndOfDayNotice)
+        and SETTLEMENT_AGENT_BUS in message.private_outputs
     ]
     assert set(recipients) == {AGENT_NODE}
     outputs = [
-        message.own
+        message.private_outputs
         for _, to, message in honest.sent
-        if isinstance(message, DayOver) and to == AGENT_NODE
+        if isinstance(message, EndOfDayNotice) and to == AGENT_NODE
     ]
-    assert [set(entry) for entry in outputs] == [{AGENT}] * 3
+    assert [set(entry) for entry in outputs] == [{SETTLEMENT_AGENT_BUS}] * 3
     sites = {
         bus
         for _, to, message in honest.sent
-        if to == SITES and isinstance(message, Notice)
-        for bus in message.own
+        if to == SITES and isinstance(message, TaskOutput)
+        for bus in message.private_outputs
     }
-    assert AGENT not in sites
+    assert SETTLEMENT_AGENT_BUS not in sites
 
 
 def test_one_party_cannot_send_the_agent_other_amounts(honest: Ended) -> None:
     def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
-        if sender != LIAR or not isinstance(message, DayOver) or to != AGENT_NODE:
+        if sender != LIAR or not isinstance(message, EndOfDayNotice) or to != AGENT_NODE:
             return message
-        bent = {bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.own.items()}
-        return msgspec.structs.replace(message, own=bent)
+        bent = {
+            bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.private_outputs.items()
+        }
+        return msgspec.structs.replace(message, private_outputs=bent)
 
     assert paid(run_day(DAY, LIMITS, meddle=tamper)) == paid(honest)
 
@@ -127,7 +130,7 @@ def test_an_infeasible_day_ends_for_the_agent_too() -> None:
     scenario = overloaded()
     ended = run_day(scenario.day(), Limits.of(scenario.network))
     assert ended.public["status"] == "infeasible"
-    assert ended.agent == Collected({}, ended.public)
+    assert ended.agent == AgentOutcome({}, ended.public)
 
 
 @pytest.mark.parametrize("at", [0, 3, 60, 900])
@@ -142,7 +145,10 @@ def test_an_agent_that_was_killed_learns_all_payments(at: int, honest: Ended) ->
     result = world.outcomes[AGENT_NODE][0]
     assert result.payments == world.outcomes[SITES][0].payments
     assert result.payments.keys() == paid(honest).keys()
-    assert [type(record) for record in world.journals[AGENT_NODE]] == [Collecting, Collected]
+    assert [type(record) for record in world.journals[AGENT_NODE]] == [
+        AgentSubmissionRecord,
+        AgentOutcome,
+    ]
 
 
 def test_an_agent_that_missed_the_end_is_notified() -> None:
@@ -175,7 +181,9 @@ def test_a_party_lost_at_gate_closure_makes_the_agent_commit_again() -> None:
     while not world.outcomes.get(AGENT_NODE) and world.step():
         pass
     assert world.outcomes[AGENT_NODE][0].payments == world.outcomes[SITES][0].payments
-    records = [record for record in world.journals[AGENT_NODE] if isinstance(record, Collecting)]
+    records = [
+        record for record in world.journals[AGENT_NODE] if isinstance(record, AgentSubmissionRecord)
+    ]
     assert [record.attempt for record in records] == [0, 1]
     assert records[0].seeds != records[1].seeds
 
@@ -188,10 +196,10 @@ def test_the_agent_learns_of_an_abort_and_its_culprit() -> None:
     while not world.outcomes.get(AGENT_NODE) and world.step():
         pass
     result = world.outcomes[AGENT_NODE][0]
-    assert isinstance(result, Stopped)
+    assert isinstance(result, AbortNotice)
     assert result.culprits == [VICTIM]
     assert not any(
-        isinstance(message, DayEnded)
+        isinstance(message, PartyOutcome)
         for outcomes in world.outcomes.values()
         for message in outcomes
     )
@@ -206,13 +214,13 @@ def test_a_single_partys_notice_has_no_effect_on_the_agent(honest: Ended) -> Non
     over = next(
         message
         for _, to, message in honest.sent
-        if isinstance(message, DayOver) and to == AGENT_NODE
+        if isinstance(message, EndOfDayNotice) and to == AGENT_NODE
     )
     from veilgrid.machine import Received
 
     lies = [
-        Again(day, 1, is_from_bids=True),
-        Stopped(day, 3, "no", ["party-1"]),
+        NewAttemptNotice(day, 1, repeats_bidding=True),
+        AbortNotice(day, 3, "no", ["party-1"]),
         msgspec.structs.replace(over, day=day),
     ]
     for lie in lies:

@@ -6,7 +6,7 @@ import numpy as np
 
 from tests.support.sealed_days import small
 from veilgrid.grid.day import Day
-from veilgrid.sealed.disclosure_check import small_groups
+from veilgrid.sealed.disclosure_check import find_small_groups
 
 
 def rated(**ratings: float) -> Day:
@@ -20,7 +20,8 @@ def rated(**ratings: float) -> Day:
 
 def test_a_rating_that_one_or_two_sites_can_reach_is_reported() -> None:
     groups = {
-        small_group.branch: small_group for small_group in small_groups(rated(b=0.3, c=0.3, d=0.3))
+        small_group.branch: small_group
+        for small_group in find_small_groups(rated(b=0.3, c=0.3, d=0.3))
     }
     assert {name: group.sites for name, group in groups.items()} == {"c": ("c", "d"), "d": ("d",)}
     day = rated(d=0.3)
@@ -32,4 +33,4 @@ def test_a_rating_that_one_or_two_sites_can_reach_is_reported() -> None:
 
 
 def test_a_rating_that_nobody_can_reach_is_not_reported() -> None:
-    assert small_groups(rated(b=0.3, c=9.0, d=2.0)) == []
+    assert find_small_groups(rated(b=0.3, c=9.0, d=2.0)) == []

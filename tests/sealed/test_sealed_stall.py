@@ -11,8 +11,8 @@ import pytest
 from tests.sealed.test_sealed_malicious_sites import LIAR, Pretender
 from tests.support.sealed_days import (
     SETTINGS,
-    Change,
     Ended,
+    InputTamperer,
     LiarGroup,
     cast_for,
     check_every_cycle,
@@ -20,22 +20,22 @@ from tests.support.sealed_days import (
     run_day,
     small,
 )
-from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.anderson import ResidualBalancing
 from veilgrid.coordination.outcome import Interrupted, RunStatus
-from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.coordination.public.public_parameters import PublicParameters
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed import scheme as sealed_day
 from veilgrid.sealed.iteration.past_states import inverse_penalties
-from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.messages import TaskOutput
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.site import SiteGroup
-from veilgrid.sealed.stall_watch import SpotCheck, StallWatch
-from veilgrid.sealed.task_kinds import ANSWER, STATE
+from veilgrid.sealed.stall_watch import SpotCheck, StallDetector
+from veilgrid.sealed.task_kinds import SOLUTION, STATE
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attacks.stalling import STRATEGIES, stalling
+from veilgrid.study.attacks.stalling import STRATEGIES, make_stalling_site
 
 STRANGE = "its states or reports do not follow from its bid"
 TIGHT = small(2, rating=0.55, low=0.97).day()
@@ -43,11 +43,13 @@ PLAIN = small(2).day()
 
 
 def results_of(ended: Ended) -> list[dict[str, Any]]:
-    notices = {message.task: message for _, _, message in ended.sent if isinstance(message, Notice)}
+    notices = {
+        message.task: message for _, _, message in ended.sent if isinstance(message, TaskOutput)
+    }
     return [msgspec.msgpack.decode(notice.result) for notice in notices.values()]
 
 
-def until_excluded(day: Day, lies: dict[int, Change]) -> TaskSchedule:
+def until_excluded(day: Day, lies: dict[int, InputTamperer]) -> TaskSchedule:
     """Run a day until it ends or a site is excluded."""
     cast = cast_for(day, Limits.of(day.network))
     cast.group.__class__ = LiarGroup
@@ -58,7 +60,7 @@ def until_excluded(day: Day, lies: dict[int, Change]) -> TaskSchedule:
             raise Interrupted
 
     with cast.pool, suppress(Interrupted):
-        sealed_day.step_in_memory(cast.machines, watch)
+        sealed_day.run_in_memory(cast.machines, watch)
     return cast.group.schedule
 
 
@@ -72,28 +74,33 @@ def honest_run() -> tuple[Ended, list[str]]:
 
         def _read_outputs(self, values: Any, result: Any) -> None:
             super()._read_outputs(values, result)
-            schedule, actual = self.schedule, self._mine
-            inverses = inverse_penalties(schedule.register, actual.own)
+            schedule, actual = self.schedule, self._local_sites
+            inverses = inverse_penalties(schedule.public_parameters, actual.buses)
             if "products" in result:
-                window = schedule.rule.window
-                images = np.array([(actual._images[k] / inverses**0.5).ravel() for k in window])
-                steps = images - [(actual._points[k] / inverses**0.5).ravel() for k in window]
+                window = schedule.mixing_rule.window
+                images = np.array(
+                    [(actual._updated_states[k] / inverses**0.5).ravel() for k in window]
+                )
+                steps = images - [(actual._start_states[k] / inverses**0.5).ravel() for k in window]
                 hops = np.diff(images, axis=0)
                 for key, vectors in (("products", steps), ("hop_products", hops)):
                     np.testing.assert_allclose(result[key][-1], vectors @ vectors[-1], atol=1e-8)
                 compared.append("products")
             if schedule.task.kind == STATE:
-                price = np.stack([actual.price_p, actual.price_q]) / schedule.register.unit
+                price = (
+                    np.stack([actual.price_p, actual.price_q])
+                    / schedule.public_parameters.price_unit
+                )
                 self.past[schedule.task.iteration] = price, actual.targets, inverses
             if "stiffer" in result:
                 moved = np.zeros((2, TIGHT.interval_count))
-                for k in schedule.balanced_moves:
+                for k in schedule.balancing_iterations:
                     (price, target, weight), before = self.past[k], self.past[k - 1]
                     moved[0] += ((price - before[0]) ** 2 * weight).sum(axis=(0, 1))
                     moved[1] += ((target - before[1]) ** 2 / weight).sum(axis=(0, 1))
                 expected = [
                     np.flatnonzero(entry > 1e-12).tolist()
-                    for entry in IntervalBalance.excess(*moved)
+                    for entry in ResidualBalancing.excess_movement(*moved)
                 ]
                 assert [result["stiffer"], result["softer"]] == expected
                 compared.append("balance")
@@ -112,7 +119,7 @@ def honest_iterations(honest_run: tuple[Ended, list[str]]) -> int:
 def test_a_stalling_site_is_excluded_within_twice_the_honest_iterations(
     strategy: str, honest_iterations: int
 ) -> None:
-    schedule = until_excluded(TIGHT, {LIAR: stalling(strategy, TIGHT.interval_count)})
+    schedule = until_excluded(TIGHT, {LIAR: make_stalling_site(strategy, TIGHT.interval_count)})
     assert set(schedule.excluded) == {LIAR}
     assert len(schedule.history) <= 2 * honest_iterations
 
@@ -127,14 +134,14 @@ def test_false_inner_products_cannot_be_reported_and_false_images_are_found() ->
     length, lengths = 2 * day.interval_count, set()
 
     def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
-        if kind in (STATE, ANSWER):
+        if kind in (STATE, SOLUTION):
             lengths.add((kind, len(values)))
-        if kind != ANSWER or iteration == 1:
+        if kind != SOLUTION or iteration == 1:
             return values
         return values[:-length] + [value + 2**28 for value in values[-length:]]
 
     schedule = until_excluded(day, {4: lie})
-    assert lengths == {(STATE, length), (STATE, 2 * length), (ANSWER, 2 * length + 1)}
+    assert lengths == {(STATE, length), (STATE, 2 * length), (SOLUTION, 2 * length + 1)}
     assert schedule.excluded == {4: STRANGE}
     assert len(schedule.history) <= 60
 
@@ -146,15 +153,15 @@ def test_honest_sites_pass_every_spot_check_and_only_the_verdict_is_revealed(
     """The day has reactive power, a battery, quadratic costs, mixing and changing penalties."""
     check_every_cycle(monkeypatch)
     if is_clipped:  # Once penalties change, states run into a bound; the check must allow for it.
-        original = Register.state_max.func
+        original = PublicParameters.state_max.func
         low = property(
             lambda self: original(self) if self.stiffness is None else original(self) * 0 + 2**29
         )
-        monkeypatch.setattr(Register, "state_max", low)
+        monkeypatch.setattr(PublicParameters, "state_max", low)
     settings = replace(SETTINGS, iteration_count_max=13 if is_clipped else 200)
     cast = cast_for(TIGHT, Limits.of(TIGHT.network), settings=settings)
     ended = run_cast(cast)
-    assert (np.abs(cast.group._mine.state).max() == 2.0**-3) == is_clipped
+    assert (np.abs(cast.group._local_sites.state).max() == 2.0**-3) == is_clipped
     assert ended.public["status"] == ("iteration_limit" if is_clipped else "converged")
     assert ended.excluded == {}
     results = results_of(ended)
@@ -194,10 +201,10 @@ def test_at_the_iteration_limit_every_site_takes_its_fallback_and_no_payment_is_
         np.testing.assert_array_equal(x, site.uncontrolled)
 
 
-def watched(residuals: list[float], interval_count: int = 4) -> StallWatch:
-    watch = StallWatch(interval_count)
+def watched(residuals: list[float], interval_count: int = 4) -> StallDetector:
+    watch = StallDetector(interval_count)
     for iteration, residual in enumerate(residuals, 3):
-        watch.note_step(iteration, residual**2)
+        watch.record_residual(iteration, residual**2)
     return watch
 
 

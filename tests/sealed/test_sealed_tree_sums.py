@@ -2,9 +2,9 @@
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import factors
+from veilgrid.coordination.public.public_parameters import coefficients_to_fixed_point
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.field.fields import Words, decode, encode_words
+from veilgrid.mpc.field.fields import UInt64Array, decode, encode_words
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration.tree_sums import lossless_drops, path_sums, subtree_sums
 
@@ -13,11 +13,11 @@ BEHIND = TREE.subtree.toarray().astype(np.int64).astype(object)
 """(branch, bus): one if the bus is fed by that branch, directly or indirectly."""
 
 
-def words(values: np.ndarray) -> Words:
+def words(values: np.ndarray) -> UInt64Array:
     return encode_words(values.astype(np.int64)).reshape(*values.shape, 2)
 
 
-def numbers(encoded: Words) -> list[list[int]]:
+def numbers(encoded: UInt64Array) -> list[list[int]]:
     return np.array(decode(encoded.reshape(-1, 2)), object).reshape(encoded.shape[:2]).tolist()
 
 
@@ -40,7 +40,7 @@ def test_drops_add_up_along_the_path_from_the_substation() -> None:
     paths[:, TREE.root] = 0
     assert numbers(path_sums(TREE, words(active))) == (paths @ active).tolist()
     r, x = (
-        factors(2.0 * values).astype(object)[:, np.newaxis]
+        coefficients_to_fixed_point(2.0 * values).astype(object)[:, np.newaxis]
         for values in (TREE.resistance_pu, TREE.reactance_pu)
     )
     result = lossless_drops(TREE, words(active), words(reactive))

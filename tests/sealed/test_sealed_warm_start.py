@@ -6,20 +6,20 @@ import msgspec
 import pytest
 
 from tests.support.sealed_days import small
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.sealed.scheme import plan_sealed
-from veilgrid.sealed.warm_start import Start
+from veilgrid.sealed.warm_start import WarmStart
 from veilgrid.secret import SeededRandomness
 
 
-def planned(day: Day, start: object = None) -> Coordination:
+def planned(day: Day, start: object = None) -> CoordinationResult:
     return plan_sealed(day, Limits.of(day.network), randomness=SeededRandomness(1), start=start)
 
 
 @pytest.fixture(scope="module")
-def first() -> tuple[Day, Coordination]:
+def first() -> tuple[Day, CoordinationResult]:
     day = small(3, low=0.975).day()
     return day, planned(day)
 
@@ -37,18 +37,18 @@ def test_an_incompatible_warm_start_is_reported_and_ignored(first) -> None:
     """Another site's targets, or another number of intervals, are worse than a cold start."""
     day, cold = first
     start = cold.warm
-    assert isinstance(start, Start)
-    assert start.misfit(day) is None
+    assert isinstance(start, WarmStart)
+    assert start.mismatch(day) is None
     longer = small(8).day()
     others = replace(start, names=("x", *start.names[1:]))
-    without = replace(start, last_states=msgspec.structs.replace(start.last_states, own=[1]))
+    without = replace(start, last_states=msgspec.structs.replace(start.last_states, buses=[1]))
     based = replace(start, base_mva=10.0 * start.base_mva)
     differ = "flexible sites differ"
     cases = ((start, longer, "intervals"), (others, day, differ), (without, day, differ))
     for misfit, other_day, reason in (*cases, (based, day, "base")):
-        assert reason in (misfit.misfit(other_day) or "")
-        assert Start.fitted(misfit, other_day) is None
-    assert Start.fitted(None, day) is None
+        assert reason in (misfit.mismatch(other_day) or "")
+        assert WarmStart.usable_states(misfit, other_day) is None
+    assert WarmStart.usable_states(None, day) is None
     assert planned(day, others).iteration_count == cold.iteration_count
 
 
@@ -57,5 +57,5 @@ def test_a_rejected_plan_warm_starts_the_next_one() -> None:
     day = small(rating=0.5).day()
     result = planned(day)
     assert result.status is RunStatus.CONVERGED
-    (refused,) = result.refused
+    (refused,) = result.rejected_plans
     assert result.iteration_count < refused.iteration_count

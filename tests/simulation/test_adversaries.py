@@ -27,15 +27,15 @@ from veilgrid.machine import (
 )
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import (
+    Equivocating,
+    FaultModel,
     Replaying,
     Rushing,
     SameOutcomes,
     Silent,
     Tampering,
     Twins,
-    TwoFaced,
     Violation,
-    Weather,
     World,
     sweep,
     tampered,
@@ -61,7 +61,7 @@ def twins(rng: random.Random, quorum: int) -> Machine:
 
 def two_faced(rng: random.Random, quorum: int) -> Machine:
     fooled = rng.sample(HONEST, rng.randrange(1, 3))
-    return TwoFaced(
+    return Equivocating(
         honest(LIAR, quorum), rng, fooled, mutate=lambda _, message: type(message)(OTHER)
     )
 
@@ -83,7 +83,7 @@ def world_with(adversary: str, seed: int, quorum: int = 3) -> World:
     builds: dict[NodeId, Any] = {node: lambda _, node=node: honest(node, quorum) for node in HONEST}
     builds[LIAR] = lambda _: CAST[adversary](rng, quorum)
     agree = SameOutcomes(lambda _: 0, lambda value: value, HONEST)
-    weather = Weather(delay_max_ns=10**7, repeat_probability=0.2, reorder_probability=0.3)
+    weather = FaultModel(delay_max_ns=10**7, repeat_probability=0.2, reorder_probability=0.3)
     world = World(builds, seed, weather, messages=MESSAGES, checkers=[agree])
     if not world.run(3_000):
         raise Violation("a broadcast among four ends within 3000 steps")
@@ -186,7 +186,7 @@ def test_adversaries_alter_only_messages() -> None:
     for adversary in (
         Silent(Chatty()),
         Tampering(Chatty(), random.Random(1)),
-        TwoFaced(Chatty(), random.Random(1), HONEST),
+        Equivocating(Chatty(), random.Random(1), HONEST),
         Replaying(Chatty(), random.Random(1), NODES, 1.0),
     ):
         assert rest(adversary.handle(start)) == rest(true)
@@ -204,7 +204,7 @@ def test_tampering_changes_the_given_types_only() -> None:
     assert sent[:2] == [Initial(1), Initial(1)]
     assert isinstance(sent[2], Echo)
     assert sent[2] != Echo(2)
-    assert tampering.lie_count == 1
+    assert tampering.tamper_count == 1
 
 
 def test_a_two_faced_node_sends_the_same_lie_to_all_its_victims() -> None:
@@ -213,7 +213,7 @@ def test_a_two_faced_node_sends_the_same_lie_to_all_its_victims() -> None:
             message = Initial(1)
             return [Send(node, message) for node in NODES]
 
-    adversary = TwoFaced(Broadcaster(), random.Random(1), HONEST[:2])
+    adversary = Equivocating(Broadcaster(), random.Random(1), HONEST[:2])
     sent = [effect.message for effect in adversary.handle(TimerFired("t"))]
     assert sent[0] == sent[3] == Initial(1)
     assert sent[1] == sent[2] != Initial(1)

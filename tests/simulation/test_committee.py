@@ -34,22 +34,30 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import prss
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.messages import RoundMessage
 from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
 from veilgrid.mpc.session.messages import (
     SILENCE_ROUNDS,
-    Call,
-    Entered,
     Exclusion,
     Outcome,
+    RoundCall,
+    RoundEntered,
     RoundVerdict,
     provably_faulty,
-    refusal,
     signed_call,
     signed_verdict,
+    validate_call,
 )
-from veilgrid.runtime.simulator import Replaying, Rushing, Silent, Tampering, Twins, Weather, World
+from veilgrid.runtime.simulator import (
+    FaultModel,
+    Replaying,
+    Rushing,
+    Silent,
+    Tampering,
+    Twins,
+    World,
+)
 
 P1, P2, P3 = NodeId("p1"), NodeId("p2"), NodeId("p3")
 
@@ -103,13 +111,13 @@ def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Mach
         COORDINATOR,
         member._program_of,
         clients=member._clients,
-        box_key=member._box_key,
+        decryption_key=member._decryption_key,
         signer=member._signer,
         verify_keys=member._keys,
         randomness=type(member._randomness)(rng.randrange(10**6)),  # type: ignore[call-arg]
         intake_ns=member._intake_ns,
-        patience_ns=member._patience_ns,
-        patience_count=member._patience_count,
+        timeout_ns=member._timeout_ns,
+        retry_count=member._retry_count,
         mailbox_of=member._mailbox_of,
     )
     names = [*member.terms.parties, COORDINATOR]
@@ -133,7 +141,7 @@ def cast(name: str, at: int) -> Wrap:
         case "replay":
             return lambda m, member, rng: Replaying(m, rng, member.terms.parties, 0.3)
         case "tamper":
-            return lambda m, member, rng: Tampering(m, rng, (Said,), probability=0.3)  # noqa: ARG005
+            return lambda m, member, rng: Tampering(m, rng, (RoundMessage,), probability=0.3)  # noqa: ARG005
         case "rush":
             return lambda m, member, rng: Rushing(
                 Liar(m, member, rng, at, two_faced=False),
@@ -238,13 +246,13 @@ def test_a_stopped_committee_reports_how_many_parties_are_needed() -> None:
     """Two of three parties remain, which is too few for any degree."""
     report = report_of(Committees(3, 1, 1).world(corrupt={P2: cast("two faces", 4)}))
     assert [entry.culprits for entry in report.rounds] == [["p2"]]
-    assert report.stopped == "2 parties are left, 3 are needed for the agreed least degree"
+    assert report.stopped == "2 parties are left, 3 are needed for the agreed minimum degree"
 
 
 def test_the_degree_is_not_lowered_unless_the_deployment_allows_it() -> None:
     report = report_of(Committees(5, 2, 1).world(corrupt={P3: cast("two faces", 4)}))
     assert [entry.culprits for entry in report.rounds] == [["p3"]]
-    assert report.stopped == "4 parties are left, 5 are needed for the agreed least degree"
+    assert report.stopped == "4 parties are left, 5 are needed for the agreed minimum degree"
 
 
 def four_party_trial(seed: int) -> str:
@@ -358,7 +366,11 @@ def test_a_restarted_coordinator_reuses_no_round_number() -> None:
     assert isinstance(effects[0], Persist), "durable before it is said"
     again = committees.coordinator([effects[0].record], 1).handle(TimerFired(START))
     numbers = [
-        {e.message.number for e in batch if isinstance(e, Send) and isinstance(e.message, Call)}
+        {
+            e.message.number
+            for e in batch
+            if isinstance(e, Send) and isinstance(e.message, RoundCall)
+        }
         for batch in (effects, again)
     ]
     assert numbers == [{1}, {2}]
@@ -398,10 +410,10 @@ def test_a_result_needs_more_equal_verdicts_than_corrupt_parties() -> None:
 # -- invalid calls
 
 
-def call_of(committees: Committees, members: list[int], exclusions: list[Exclusion]) -> Call:
+def call_of(committees: Committees, members: list[int], exclusions: list[Exclusion]) -> RoundCall:
     terms = committees.terms
     degree = terms.degree_of(len(members))
-    plain = Call(terms.committee, 9, 0, members, degree, exclusions)
+    plain = RoundCall(terms.committee, 9, 0, members, degree, exclusions)
     return signed_call(plain, committees.signers[COORDINATOR])
 
 
@@ -414,28 +426,28 @@ def verdict_of(
     return signed_verdict(plain, committees.signers[terms.parties[party_index - 1]])
 
 
-def refused(committees: Committees, call: Call) -> str:
-    return refusal(call, committees.terms, committees.keys[COORDINATOR], committees.keys)[0]
+def refused(committees: Committees, call: RoundCall) -> str:
+    return validate_call(call, committees.terms, committees.keys[COORDINATOR], committees.keys)[0]
 
 
 def test_a_coordinator_cannot_choose_its_committee() -> None:
     """A colluding coordinator could otherwise pick three parties that see every input."""
     committees = Committees(5, 2, 1, degree_min=1)
     assert refused(committees, call_of(committees, [1, 2, 3, 4, 5], [])) == ""
-    assert "without a reason" in refused(committees, call_of(committees, [1, 2, 3, 4], []))
+    assert "without evidence" in refused(committees, call_of(committees, [1, 2, 3, 4], []))
     verdicts = [verdict_of(committees, party_index, "cheated", [5]) for party_index in (1, 2)]
     few = Exclusion(8, [1, 2, 3, 4, 5], 2, verdicts)
-    assert "without a reason" in refused(committees, call_of(committees, [1, 2, 3, 4], [few]))
+    assert "without evidence" in refused(committees, call_of(committees, [1, 2, 3, 4], [few]))
     whole = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, verdict_of(committees, 3, "cheated", [5])])
     assert refused(committees, call_of(committees, [1, 2, 3, 4], [whole])) == ""
-    assert "somebody who cheated" in refused(
+    assert "a party that cheated" in refused(
         committees, call_of(committees, [1, 2, 3, 4, 5], [whole])
     )
     forged = msgspec.structs.replace(verdict_of(committees, 4, "cheated", [5]), party_index=3)
     third = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, forged])
-    assert "does not stand" in refused(committees, call_of(committees, [1, 2, 3, 4], [third]))
+    assert "exclusion is invalid" in refused(committees, call_of(committees, [1, 2, 3, 4], [third]))
     twice = Exclusion(8, [1, 2, 3, 4, 5], 2, [*verdicts, verdicts[0]])
-    assert "does not stand" in refused(committees, call_of(committees, [1, 2, 3, 4], [twice]))
+    assert "exclusion is invalid" in refused(committees, call_of(committees, [1, 2, 3, 4], [twice]))
     low = msgspec.structs.replace(call_of(committees, [1, 2, 3, 4, 5], []), degree=1)
     assert "not signed" in refused(committees, low)
     low = signed_call(msgspec.structs.replace(low, signature=b""), committees.signers[COORDINATOR])
@@ -466,12 +478,14 @@ def test_a_party_enters_each_round_number_once() -> None:
     effects = member.handle(Received(COORDINATOR, call))
     records = [effect.record for effect in effects if isinstance(effect, Persist)]
     assert isinstance(effects[0], Persist), "durable before anything is said"
-    assert [type(record) for record in records] == [Entered]
+    assert [type(record) for record in records] == [RoundEntered]
     again = committees.member(P1, records)
     for late in (call, other):
         for party in (member, again):
             replies = party.handle(Received(COORDINATOR, late))
-            assert not [e for e in replies if isinstance(e, Send) and isinstance(e.message, Said)]
+            assert not [
+                e for e in replies if isinstance(e, Send) and isinstance(e.message, RoundMessage)
+            ]
     assert member.handle(Received(P2, call)) == [], "calls come from the coordinator"
 
 
@@ -487,7 +501,7 @@ def trial(seed: int) -> str:
     if rng.random() < 0.75:
         name = rng.choice(CAST)
         corrupt[NodeId(f"p{rng.randint(1, n)}")] = cast(name, rng.randrange(14))
-    weather = Weather.draw(rng, crashed_max=1)
+    weather = FaultModel.sample(rng, crashed_max=1)
     world = Committees(n, degree, seed, degree_min=1).world(weather, corrupt, task_count=2)
     world.run(rng.choice([300, 1000, 4000]), until=is_done)
     was_done = is_done(world)

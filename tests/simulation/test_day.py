@@ -8,30 +8,36 @@ import pytest
 
 from tests.support.small_day import small_day, small_scenario
 from tests.support.sweep_size import sweep_size
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.errors import ConfigError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import client_of
 from veilgrid.machine import NodeId
-from veilgrid.masked.messages import CHEAPEST, MESSAGES, DayResult, MaskSeed, StepEnded
+from veilgrid.masked.messages import BEST_RESPONSE, MESSAGES, DayResult, MaskSeed, StepEnded
 from veilgrid.masked.scheme import plan_masked
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.runtime.simulator import Violation
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, World
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.simulation.day import (
     STEP_MAX,
-    MaskSeeds,
-    MoneyAndPower,
+    MaskSeedChecker,
+    SettlementChecker,
     agreement_for,
-    day_builds,
+    machine_factories,
     result_of,
     simulate_day,
 )
-from veilgrid.study.simulation.faults import Crash, Faults, Liar, WeatherFaults, check_faults
+from veilgrid.study.simulation.faults import (
+    ByzantineNode,
+    Crash,
+    Faults,
+    NetworkFaultSettings,
+    check_faults,
+)
 
 DAY = small_day()
-STORM = WeatherFaults(
+STORM = NetworkFaultSettings(
     loss=0.03, repeat=0.03, reorder=0.03, partition=0.1, crash=0.002, clock_skew=0.1
 )
 NODES = ("operator", "validator-1", "worker-1", "site-1")
@@ -39,7 +45,7 @@ NODES = ("operator", "validator-1", "worker-1", "site-1")
 
 @cache
 def optimum() -> float:
-    return DAY.cost(central(DAY, Limits.of(DAY.network)).setpoints)
+    return DAY.cost(plan_central(DAY, Limits.of(DAY.network)).setpoints)
 
 
 def test_a_fault_free_day_costs_the_optimum() -> None:
@@ -56,12 +62,14 @@ def test_a_fault_free_day_costs_the_optimum() -> None:
 def test_a_deployment_takes_the_iterations_of_run() -> None:
     """The processes get serialised arguments, and the sites are spread over several processes."""
     plan = plan_masked(DAY, Limits.of(DAY.network), SeededRandomness(1)).coordination
-    builds = day_builds(DAY, agreement_for(DAY, Faults()), 1, Faults())
-    memory = InMemory({name: build([]) for name, build in builds.items()})
+    builds = machine_factories(DAY, agreement_for(DAY, Faults()), 1, Faults())
+    memory = InMemoryRunner({name: build([]) for name, build in builds.items()})
     outcomes = memory.outcomes[NodeId("operator")]
     memory.run_until(lambda: bool(outcomes) and isinstance(outcomes[-1], DayResult), STEP_MAX)
     *steps, result = outcomes
-    moved = [step.dual for step in steps if isinstance(step, StepEnded) and step.kind != CHEAPEST]
+    moved = [
+        step.dual for step in steps if isinstance(step, StepEnded) and step.kind != BEST_RESPONSE
+    ]
     assert plan.warm.powers.any()
     assert result.status == "converged"
     assert moved == pytest.approx([entry.dual for entry in plan.history], rel=1e-3)
@@ -73,7 +81,7 @@ def test_a_day_that_the_tariff_solves_is_settled_after_one_iteration() -> None:
     assert (simulated.outcome, simulated.violations) == ("converged", ())
     assert simulated.result is not None
     assert (simulated.result.iterations, simulated.result.steps) == (1, 2)
-    best = day.cost(central(day, Limits.of(day.network)).setpoints)
+    best = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     assert simulated.result.cost == pytest.approx(best, rel=2e-4)
 
 
@@ -96,7 +104,7 @@ def test_nodes_that_crash_before_the_final_verification_fetch_the_missing_steps(
     names = [NodeId(f"{roles[0]}-{k}") for k in (1, 2)] + [NodeId(role) for role in roles[1:]]
     seed, faults = 1, Faults()
     agreement = agreement_for(DAY, faults)
-    world = World(day_builds(DAY, agreement, seed, faults), seed, messages=MESSAGES)
+    world = World(machine_factories(DAY, agreement, seed, faults), seed, messages=MESSAGES)
 
     def is_over(world: World) -> bool:
         operator: Any = world.machine(NodeId("operator"))
@@ -112,7 +120,7 @@ def test_nodes_that_crash_before_the_final_verification_fetch_the_missing_steps(
     assert result is not None
     assert result.status == "converged"
     assert result.cost == pytest.approx(optimum(), rel=2e-4)
-    MoneyAndPower(DAY, agreement, [client_of(bus) for bus in agreement.buses]).finished(world)
+    SettlementChecker(DAY, agreement, [client_of(bus) for bus in agreement.buses]).finished(world)
 
 
 SLOW = pytest.mark.slow
@@ -122,7 +130,7 @@ LATER = [pytest.param(kind, marks=SLOW) for kind in ("infeasible", "suboptimal",
 @pytest.mark.parametrize("kind", ["stale", "silent", *LATER])
 def test_a_dishonest_worker_is_replaced(kind: str) -> None:
     """A worker's solution is verified, so it can only cause a delay."""
-    simulated = simulate_day(DAY, 3, Faults(liar=(Liar(node="worker-1", kind=kind),)))
+    simulated = simulate_day(DAY, 3, Faults(liar=(ByzantineNode(node="worker-1", kind=kind),)))
     assert (simulated.outcome, simulated.violations) == ("converged", ())
     assert simulated.result is not None
     assert simulated.result.cost == pytest.approx(optimum(), rel=2e-4)
@@ -133,7 +141,7 @@ def test_a_dishonest_worker_is_replaced(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["wrong-verdicts", "twins", pytest.param("silent", marks=SLOW)])
 def test_one_dishonest_validator_changes_nothing(kind: str) -> None:
     """Up to f of 3f + 1 validators may be Byzantine."""
-    simulated = simulate_day(DAY, 4, Faults(liar=(Liar(node="validator-1", kind=kind),)))
+    simulated = simulate_day(DAY, 4, Faults(liar=(ByzantineNode(node="validator-1", kind=kind),)))
     assert (simulated.outcome, simulated.violations) == ("converged", ())
     assert simulated.result is not None
     assert simulated.result.cost == pytest.approx(optimum(), rel=2e-4)
@@ -144,7 +152,9 @@ def test_one_dishonest_validator_changes_nothing(kind: str) -> None:
 )
 def test_a_site_that_does_not_cooperate_is_excluded_and_the_rest_balances(kind: str) -> None:
     """The site is fixed at its forecast, and the others neither wait nor pay for it."""
-    simulated = simulate_day(DAY, 5, Faults(liar=(Liar(node="site:b", kind=kind, since=3),)))
+    simulated = simulate_day(
+        DAY, 5, Faults(liar=(ByzantineNode(node="site:b", kind=kind, since=3),))
+    )
     assert (simulated.outcome, simulated.violations) == ("converged", ())
     assert simulated.result is not None
     assert simulated.result.excluded == ("b",)
@@ -160,14 +170,16 @@ def test_the_same_seed_takes_the_same_steps() -> None:
 
 def test_two_crashed_validators_stop_the_day() -> None:
     """Without a quorum nothing may be settled, and the simulation must report that."""
-    adversaries = tuple(Liar(node=f"validator-{k}", kind="silent", since=2) for k in (1, 2))
+    adversaries = tuple(
+        ByzantineNode(node=f"validator-{k}", kind="silent", since=2) for k in (1, 2)
+    )
     simulated = simulate_day(DAY, 6, Faults(liar=adversaries), step_max=15_000)
     assert simulated.outcome == "stalled"
 
 
 def test_a_mask_seed_on_the_wire_is_seen() -> None:
     """The checker for leaked secrets must be able to fail."""
-    seeds = MaskSeeds()
+    seeds = MaskSeedChecker()
     seeds.persisted(NodeId("site-1"), MaskSeed("site:a", b"s" * 32))
     frame = msgspec.msgpack.encode(MaskSeed("site:a", b"s" * 32))
     with pytest.raises(Violation, match="site:a"):
@@ -178,9 +190,12 @@ def test_all_errors_of_a_faults_file_are_reported_at_once() -> None:
     """The user can then correct the file in one pass."""
     faults = Faults(
         validators=5,
-        weather=WeatherFaults(loss=2.0),
+        weather=NetworkFaultSettings(loss=2.0),
         crash=(Crash(node="nobody", at_step=0),),
-        liar=(Liar(node="worker-1", kind="twins"), Liar(node="site:zz", kind="silent")),
+        liar=(
+            ByzantineNode(node="worker-1", kind="twins"),
+            ByzantineNode(node="site:zz", kind="silent"),
+        ),
     )
     with pytest.raises(ConfigError) as caught:
         check_faults(faults, NODES, ("a", "b"), "faults.toml")

@@ -11,9 +11,9 @@ import pytest
 from tests.support.small_day import small_day
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.errors import ConfigError
-from veilgrid.ledger.day.attestation import Assessor, Quote
+from veilgrid.ledger.day.attestation import EvidenceVerifier, QuoteFunction
 from veilgrid.ledger.day.operations import Admit, decode_operation
 from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import NodeId
@@ -21,12 +21,12 @@ from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.study.simulation import day as simulated
 from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import (
-    EVIDENCE,
+    INVALID_EVIDENCE_KINDS,
+    ByzantineNode,
     Crash,
     Faults,
-    Liar,
-    WeatherFaults,
-    WrongEvidence,
+    InvalidEvidence,
+    NetworkFaultSettings,
     check_faults,
 )
 
@@ -63,21 +63,21 @@ LIES = {
 class AttestationSetup:
     """The evidence of each process and the policy of each validator."""
 
-    others: ClassVar[dict[str, Quote]] = {}
+    others: ClassVar[dict[str, QuoteFunction]] = {}
 
     def __init__(self, lies: dict[str, str], policies: dict[str, Policy] | None = None) -> None:
-        self.assessors: dict[str, PolicyAssessor] = {}
+        self.assessors: dict[str, PolicyVerifier] = {}
         self._shown = simulate_attestation(lies, tuple(VALIDATORS), 1)
         self._policies = policies or {}
 
-    def __call__(self, name: str) -> tuple[Quote, Assessor | None]:
+    def __call__(self, name: str) -> tuple[QuoteFunction, EvidenceVerifier | None]:
         quote, _ = self._shown(name)
         quote = self.others.get(name, quote)
         if not name.startswith("validator"):
             return quote, None
         rules = self._policies.get(name, POLICY)
         randomness = SeededRandomness(sum(name.encode()))
-        self.assessors[name] = PolicyAssessor(rules, randomness, lambda: NOW_S)
+        self.assessors[name] = PolicyVerifier(rules, randomness, lambda: NOW_S)
         return quote, self.assessors[name]
 
 
@@ -114,7 +114,7 @@ class Run:
             record = msgspec.msgpack.decode(data, type=Record)
             operation = decode_operation(record.operation)
             if isinstance(operation, Admit):
-                ballots[record.client, operation.who] = operation
+                ballots[record.client, operation.participant] = operation
         return ballots
 
 
@@ -152,7 +152,7 @@ def test_every_honest_validator_rejects_invalid_evidence(
 
 def test_an_attested_day_finishes_under_network_faults() -> None:
     """Lost, duplicated and late messages and crashes exclude nobody."""
-    storm = WeatherFaults(loss=0.05, repeat=0.05, reorder=0.05, crash=0.001)
+    storm = NetworkFaultSettings(loss=0.05, repeat=0.05, reorder=0.05, crash=0.001)
     crash = (Crash(node="validator-2", at_step=1), Crash(node="site-1", at_step=2))
     run = Run({}, Faults(weather=storm, crash=crash), seed=3)
     assert (run.day.outcome, run.day.violations) == ("converged", ())
@@ -175,16 +175,16 @@ def test_a_validator_with_forged_evidence_votes_no_more_and_the_day_ends() -> No
     run = Run({"validator-4": "forged"})
     assert (run.day.outcome, run.day.violations) == ("converged", ())
     machine: Any = run._world.machine(NodeId("validator-1"))
-    assert machine.replica.service.state.convicted == {"validator-4": "evidence refused"}
+    assert machine.replica.service.state.disqualified == {"validator-4": "evidence refused"}
 
 
-class RevokingLater(PolicyAssessor):
+class RevokingLater(PolicyVerifier):
     """A verifier that switches to a policy with a revoked root during the day."""
 
     revoking = msgspec.structs.replace(POLICY)
     asked = 0
 
-    def ask(self, subject: str, public_key: bytes) -> bytes | None:
+    def challenge(self, subject: str, public_key: bytes) -> bytes | None:
         self.asked += 1
         if self.asked == 15:
             self.replace_policy(self.revoking)
@@ -199,10 +199,13 @@ def test_a_revocation_during_the_day_excludes_the_site() -> None:
     revoked = Revoked(roots=(other.root_key.hex(),))
     RevokingLater.revoking = msgspec.structs.replace(policy, revoked=revoked)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(AttestationSetup, "others", {"site-2": quote_by(other, lambda: NOW_S)})
-        patch.setattr(sys.modules[__name__], "PolicyAssessor", RevokingLater)
+        patch.setattr(
+            AttestationSetup, "others", {"site-2": make_quote_function(other, lambda: NOW_S)}
+        )
+        patch.setattr(sys.modules[__name__], "PolicyVerifier", RevokingLater)
         slow = Faults(
-            site_processes=len(BUSES), liar=(Liar(node="worker-1", kind="silent", since=3),)
+            site_processes=len(BUSES),
+            liar=(ByzantineNode(node="worker-1", kind="silent", since=3),),
         )
         policies = dict.fromkeys(VALIDATORS, policy)
         run = Run({}, slow, policies=policies)
@@ -219,17 +222,17 @@ def test_a_revocation_during_the_day_excludes_the_site() -> None:
     admissions = [
         operation
         for operation in operations
-        if isinstance(operation, Admit) and operation.who == "site:a"
+        if isinstance(operation, Admit) and operation.participant == "site:a"
     ]
     assert {True, False} == {ballot.is_accepted for ballot in admissions}
 
 
 def test_every_kind_of_invalid_evidence_is_simulated_and_unknown_kinds_are_reported() -> None:
     """The user can then correct the faults file in one pass."""
-    assert set(LIES) == set(EVIDENCE)
+    assert set(LIES) == set(INVALID_EVIDENCE_KINDS)
     wrong = (
-        WrongEvidence(node="site-1", kind="forged"),
-        WrongEvidence(node="operator", kind="stolen"),
+        InvalidEvidence(node="site-1", kind="forged"),
+        InvalidEvidence(node="operator", kind="stolen"),
     )
     nodes = ("operator", "site-1", *VALIDATORS)
     with pytest.raises(ConfigError) as caught:

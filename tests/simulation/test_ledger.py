@@ -20,7 +20,7 @@ from tests.support.ledger_runs import (
 )
 from tests.support.ledger_world import REPLICAS
 from tests.support.sweep_size import sweep_size
-from veilgrid.runtime.simulator import CALM, Violation, World, replay_command, sweep
+from veilgrid.runtime.simulator import NO_FAULTS, Violation, World, replay_command, sweep
 
 ROOT = Path(__file__).parents[2]
 SEEDS = sweep_size(20, 120)
@@ -51,7 +51,7 @@ def test_the_simulations_inject_crashes_view_changes_and_state_transfers() -> No
         for node in REPLICAS:
             kinds = [type(record).__name__ for record in world.records(node)]
             views += kinds.count("EnteredView")
-            transfers += kinds.count("Installed")
+            transfers += kinds.count("SnapshotStored")
     assert crashes > 60
     assert views > 30
     assert transfers > 5
@@ -86,7 +86,7 @@ def test_a_quorum_of_two_survives_without_adversaries() -> None:
     """Without an adversary, this bug is not detected on a fault-free network."""
     with MUTATIONS["quorum 2 of 4"]():
         for seed in range(30):
-            ledger_world("honest", seed, weather=CALM)
+            ledger_world("honest", seed, weather=NO_FAULTS)
 
 
 @pytest.mark.parametrize("late", [0, 1])
@@ -100,7 +100,7 @@ def test_a_crash_at_any_persist_point_loses_nothing(late: int) -> None:
             world = World(
                 ledger_builds(4),
                 point,
-                CALM,
+                NO_FAULTS,
                 messages=MESSAGES,
                 checkers=checkers(REPLICAS),
                 crash_points={node: [2 * point + late]},

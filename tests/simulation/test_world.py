@@ -40,14 +40,14 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.runtime.simulator import (
-    CALM,
+    NO_FAULTS,
     Checker,
     Durability,
+    FaultModel,
     NoSecretOnWire,
     Violation,
-    Weather,
     World,
-    canary_forms,
+    canary_encodings,
     replay_command,
     sweep,
 )
@@ -59,12 +59,12 @@ COUNT, TOTAL = 8, 36
 A, B = NodeId("a"), NodeId("b")
 
 
-def agreeing(seed: int, weather: Weather = CALM, rounds: int = 20, **options: Any) -> World:
+def agreeing(seed: int, weather: FaultModel = NO_FAULTS, rounds: int = 20, **options: Any) -> World:
     builds = {name: lambda _, name=name: Agreement(name, NAMES, rounds) for name in NAMES}
     return World(builds, seed, weather, messages=MESSAGES, **options)
 
 
-def counting(seed: int, weather: Weather = CALM, **options: Any) -> World:
+def counting(seed: int, weather: FaultModel = NO_FAULTS, **options: Any) -> World:
     builds = {COUNTER: Counter, CLIENT: lambda _: Client(COUNTER, COUNT)}
     return World(builds, seed, weather, messages=MESSAGES, **options)
 
@@ -93,7 +93,7 @@ class Honest(Checker):
 
 def any_weather(seed: int) -> World:
     """Check safety under random faults, and liveness within a step budget once they stop."""
-    world = counting(seed, Weather.draw(random.Random(seed)), checkers=[Honest()])
+    world = counting(seed, FaultModel.sample(random.Random(seed)), checkers=[Honest()])
     world.run(300, until=is_answered)
     world.heal()
     if not world.run(2_000, until=is_answered):
@@ -107,8 +107,8 @@ def test_a_durable_counter_is_safe_under_faults_and_live_without_them() -> None:
     assert report.crash_count > 50, "the weather was rough"
 
 
-@pytest.mark.parametrize("weather", [CALM, Weather.draw(random.Random(3))])
-def test_the_same_seed_takes_the_same_steps(weather: Weather) -> None:
+@pytest.mark.parametrize("weather", [NO_FAULTS, FaultModel.sample(random.Random(3))])
+def test_the_same_seed_takes_the_same_steps(weather: FaultModel) -> None:
     def run(seed: int) -> tuple[str, int, int]:
         world = agreeing(seed, weather)
         world.run(2_000)
@@ -173,7 +173,7 @@ class Careless(Counter):
 
 def careless(seed: int, kind: type[Counter]) -> World:
     builds = {COUNTER: kind, CLIENT: lambda _: Client(COUNTER, COUNT)}
-    weather = Weather(repeat_probability=0.2, loss_probability=0.1, crash_probability=0.1)
+    weather = FaultModel(repeat_probability=0.2, loss_probability=0.1, crash_probability=0.1)
     world = World(builds, seed, weather, messages=MESSAGES, checkers=[Honest()])
     world.run(2_000, until=is_answered)
     return world
@@ -240,7 +240,7 @@ class Talker:
         return []
 
 
-def heard(weather: Weather, seed: int = 5, count: int = 400) -> list[int]:
+def heard(weather: FaultModel, seed: int = 5, count: int = 400) -> list[int]:
     builds = {A: lambda _: Talker(B, count), B: lambda _: Talker(A, 0)}
     world = World(builds, seed, weather, messages=MESSAGES)
     assert world.run(100_000)
@@ -248,7 +248,7 @@ def heard(weather: Weather, seed: int = 5, count: int = 400) -> list[int]:
 
 
 def test_each_network_fault_has_its_specified_effect() -> None:
-    slow = dataclasses.replace(CALM, delay_min_ns=1000, delay_max_ns=1000)
+    slow = dataclasses.replace(NO_FAULTS, delay_min_ns=1000, delay_max_ns=1000)
     everything = list(range(400))
     assert heard(slow) == everything
     lossy = heard(dataclasses.replace(slow, loss_probability=0.3))
@@ -277,7 +277,7 @@ def test_a_partition_separates_its_sides_and_nothing_else() -> None:
 
 
 def test_random_partitions_start_and_heal() -> None:
-    weather = Weather(partition_probability=0.5)
+    weather = FaultModel(partition_probability=0.5)
     blocked = 0
     for seed in range(20):
         world = counting(seed, weather)
@@ -352,7 +352,7 @@ def test_skewed_clocks_run_at_their_own_rate() -> None:
 
     times = set()
     for seed in range(10):
-        world = World({A: lambda _: Clock(B, 0)}, seed, Weather(clock_skew=0.2))
+        world = World({A: lambda _: Clock(B, 0)}, seed, FaultModel(clock_skew=0.2))
         world.run(10)
         assert 0.8e9 <= world.now_ns <= 1.2e9
         times.add(world.now_ns)
@@ -360,7 +360,7 @@ def test_skewed_clocks_run_at_their_own_rate() -> None:
 
 
 def test_no_more_nodes_are_down_than_the_fault_model_allows() -> None:
-    weather = Weather(step_crash_probability=0.2, crashed_max=2)
+    weather = FaultModel(step_crash_probability=0.2, crashed_max=2)
     world, most = agreeing(1, weather, rounds=10**6), 0
     for _ in range(2000):
         world.run(1)
@@ -399,14 +399,14 @@ def test_canaries_are_found_in_every_form_and_not_by_chance() -> None:
         "meter-4711",
         b"\x01" * 9,
     ):
-        for form in canary_forms(value):
+        for form in canary_encodings(value):
             checker = NoSecretOnWire({"planted": value})
             checker.sent(A, B, Vote(1, 1), b"harmless " * 20)
             with pytest.raises(Violation, match="canary planted left a for b in a Vote"):
                 checker.sent(A, B, Vote(1, 1), b"prefix" + form + b"suffix")
     for short in ("abc", b"abc", 7, -70_000):
-        with pytest.raises(InvariantError, match="told from chance"):
-            canary_forms(short)
+        with pytest.raises(InvariantError, match="too long to occur by chance"):
+            canary_encodings(short)
 
 
 def test_a_canary_in_a_message_is_found_by_the_world_and_not_printed() -> None:

@@ -17,10 +17,11 @@ from veilgrid.source import sender as module
 PARTIES = [fresh_signer() for _ in range(3)]
 ABOUT = (1, b"session", (1, 2, 3), 1)
 VOUCHED = tuple(
-    (k, wire.sign_statement("c", wire.ROUND, one, *ABOUT)) for k, one in enumerate(PARTIES, 1)
+    (k, wire.sign_statement("c", wire.ROUND_DOMAIN, one, *ABOUT))
+    for k, one in enumerate(PARTIES, 1)
 )
 OFFER = wire.RoundOffer(
-    wire.Opening(*ABOUT, 60, VOUCHED), 30, 60, wire.ReadingForm(1, 1, 0, (2, 1))
+    wire.RoundAnnouncement(*ABOUT, 60, VOUCHED), 30, 60, wire.ReadingEncoding(1, 1, 0, (2, 1))
 )
 
 
@@ -30,14 +31,16 @@ class Coordinator:
     def __init__(self) -> None:
         self.signers, self.readings = PARTIES, []
 
-    def ask(self, _method: str, _path: str, message: Any, *_: Any) -> Any:
-        if isinstance(message, wire.Joining):
-            about = wire.about_keys(message.enrolment, message.registration)
-            receipts = [wire.sign_statement("c", wire.RECEIPT, one, *about) for one in self.signers]
-            return wire.Answer("registered", receipts=tuple(receipts))
+    def request(self, _method: str, _path: str, message: Any, *_: Any) -> Any:
+        if isinstance(message, wire.JoinRequest):
+            about = wire.registration_fields(message.enrolment, message.registration)
+            receipts = [
+                wire.sign_statement("c", wire.RECEIPT_DOMAIN, one, *about) for one in self.signers
+            ]
+            return wire.CoordinatorResponse("registered", receipts=tuple(receipts))
         if isinstance(message, wire.Reading):
             self.readings.append(message)
-            return wire.Answer("unregistered")
+            return wire.CoordinatorResponse("unregistered")
         return OFFER
 
     def close(self) -> None:
@@ -84,25 +87,28 @@ def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
     summary, pages = result_page.paginate(whole)
     signers = PARTIES[: 1 if lie == "one signer" else 2]
     signed = {
-        f"p{k}": one.sign(result_page.SUMMARY, summary).hex() for k, one in enumerate(signers)
+        f"p{k}": one.sign(result_page.SUMMARY_DOMAIN, summary).hex()
+        for k, one in enumerate(signers)
     }
-    line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(summary), signed)).decode()
-    ask = coordinator.ask
+    line = msgspec.json.encode(wire.SignedResult(msgspec.Raw(summary), signed)).decode()
+    ask = coordinator.request
 
     def answered(method: str, path: str, message: Any, *more: Any) -> Any:
         if not isinstance(message, wire.Reading):
             return ask(method, path, message, *more)
-        own, other = result_page.pages_for(pages, "s", wire.mark_of(message.submission.correction))
+        own, other = result_page.pages_for(
+            pages, "s", wire.message_hash(message.submission.correction)
+        )
         bent = {
             "another page": pages[pages.index(own) - 1],
             "a changed page": own.replace('"s"', '"t"'),
         }
         assert len(line + own + other) < len(whole) / 20
-        return wire.Answer(
+        return wire.CoordinatorResponse(
             "figure", summary="" if lie == "nothing" else line, pages=(bent.get(lie, own), other)
         )
 
-    coordinator.ask = answered
+    coordinator.request = answered
     result = sender.send(sender.offer(30), 2.0)
     assert not result.is_counted
     assert ("not signed" if lie else "left out") in result.reason
@@ -113,7 +119,7 @@ def test_a_source_rests_until_the_parties_have_lost_its_reading(
     both: tuple[Any, Coordinator],
 ) -> None:
     sender, coordinator = both
-    answers = [None, wire.Answer("again"), None]
-    coordinator.ask = lambda *_: answers.pop(0)
-    sender.rest(msgspec.structs.replace(OFFER, hold_s=3600, ask_s=1), lambda: False)
+    answers = [None, wire.CoordinatorResponse("again"), None]
+    coordinator.request = lambda *_: answers.pop(0)
+    sender.rest(msgspec.structs.replace(OFFER, hold_s=3600, poll_interval_s=1), lambda: False)
     assert answers == [None]

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 from nacl.public import PrivateKey
 
-from veilgrid.analytics.aggregate.query import Source, plan_of
-from veilgrid.analytics.reputation.weights import TrustSettings
-from veilgrid.committee.config import Agreed, CommitteeFile, SourceEntry
+from veilgrid.analytics.aggregate.query import Source, plan_round
+from veilgrid.analytics.reputation.weights import ReputationSettings
+from veilgrid.committee.config import QueryConfig, SingleQueryFile, SourceEntry
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs import registered_keys
-from veilgrid.mpc.session.messages import Terms
+from veilgrid.mpc.session.messages import CommitteeTerms
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 from veilgrid.source import sharing
@@ -21,7 +21,7 @@ from veilgrid.source import sharing
 READINGS = (-4.0, -3.2, 0.0, 0.1234565, 2.5, 7.0, 11.0, 11.000002, 1e9, float("inf"), float("nan"))
 
 
-def agreed(function: str, *, baseline: float | None = None) -> Agreed:
+def agreed(function: str, *, baseline: float | None = None) -> QueryConfig:
     sources = tuple(
         SourceEntry(
             name=f"meter-{k}",
@@ -33,9 +33,9 @@ def agreed(function: str, *, baseline: float | None = None) -> Agreed:
         )
         for k in range(12)
     )
-    file = CommitteeFile(format=1, function=function, every_s=60, window_s=5.0, source=sources)
+    file = SingleQueryFile(format=1, function=function, every_s=60, window_s=5.0, source=sources)
     party_names = tuple(NodeId(f"p{k}") for k in range(1, 4))
-    return Agreed("street", file, Terms(b"street", party_names, 1))
+    return QueryConfig("street", file, CommitteeTerms(b"street", party_names, 1))
 
 
 @pytest.mark.parametrize("baseline", [None, 2.0])
@@ -43,17 +43,17 @@ def agreed(function: str, *, baseline: float | None = None) -> Agreed:
 def test_a_reading_is_written_as_the_plan_writes_it(function: str, baseline: float | None) -> None:
     """This includes a reading out of bounds, which must fail only in the parties' validation."""
     committee = agreed(function, baseline=baseline)
-    question = committee.file.question()
+    question = committee.file.aggregate_spec()
     listed = [
         Source(one.name, one.tier, one.lower, one.upper, one.baseline)
         for one in committee.file.source
     ]
-    plan = plan_of(question, listed, TrustSettings())
+    plan = plan_round(question, listed, ReputationSettings())
     for row, source in enumerate(plan.names):
-        form = committee.form(source)
+        form = committee.encoding(source)
         expected = plan.encode(np.array(READINGS), np.full(len(READINGS), row))
         for reading, elements in zip(READINGS, expected.tolist(), strict=True):
-            assert sharing.elements_of(form, reading) == elements, (source, reading)
+            assert sharing.encode_reading(form, reading) == elements, (source, reading)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (4, 1), (5, 2)])
@@ -63,22 +63,22 @@ def test_keys_and_messages_are_octet_by_octet_those_of_registered_clients(
     boxes = [bytes(PrivateKey(bytes([k]) * 32).public_key) for k in range(1, n + 1)]
     signer = Signer(Secret(bytes(range(32))))
     said, masters, codes = sharing.register(
-        b"scope", "meter", degree, boxes, signer, SeededRandomness(7).octets
+        b"scope", "meter", degree, boxes, signer, SeededRandomness(7).random_bytes
     )
     theirs, keys = registered_keys.register(
         b"scope",
         "meter",
         degree=degree,
-        box_keys=boxes,
+        encryption_keys=boxes,
         signer=signer,
         randomness=SeededRandomness(7),
     )
-    assert keys.masters == Secret(masters)
-    assert keys.codes == Secret(codes)
+    assert keys.master_seeds == Secret(masters)
+    assert keys.mac_keys == Secret(codes)
     admitted = registered_keys.admit(
         msgspec.convert(said, registered_keys.Registration, from_attributes=True),
         b"scope",
-        registered_keys.Enrolled(signer.verify_key),
+        registered_keys.EnrolledClient(signer.verify_key),
         1,
         n,
         degree,

@@ -17,10 +17,10 @@ from veilgrid.source import messages as wire
 from veilgrid.source import sharing
 
 PATH = Path(__file__).parents[1] / "vectors" / "source.json"
-LINEAR = wire.ReadingForm(1000.0, 1.0, -5000, (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 977))
-BINS = wire.ReadingForm(10.0, 2.0, 0, (1, 2, 4, 5), (0, 4, 8, 16), (1, 2, 4))
+LINEAR = wire.ReadingEncoding(1000.0, 1.0, -5000, (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 977))
+BINS = wire.ReadingEncoding(10.0, 2.0, 0, (1, 2, 4, 5), (0, 4, 8, 16), (1, 2, 4))
 ORDERS = PATH.with_name("order.json")
-ORDER = wire.OrderForm(
+ORDER = wire.OrderEncoding(
     1000.0, (1, 2, 4, 8, 16, 32, 64, 128, 256, 489), (1, 2, 2), 10.0, 0.5, (1, 2, 4, 8, 16, 9), 2
 )
 PAD = 151656561575033913508218386289087673641
@@ -44,28 +44,32 @@ def fixed() -> dict[str, Any]:
     signer, inviter = Signer(Secret(SEED)), Signer(Secret(INVITATION))
     masters = {members: bytes([sum(members)]) * 16 for members in sharing.sets_of(3, DEGREE)}
     codes = [bytes([200 + number]) * 16 for number in (1, 2, 3)]
-    elements = sharing.elements_of(LINEAR, -4.2)
+    elements = sharing.encode_reading(LINEAR, -4.2)
     said = sharing.submission_of(SESSION, SOURCE, elements, masters, codes)
     key = signer.verify_key
-    about = wire.about_reading(said)
+    about = wire.reading_fields(said)
     return {
         "elements": [
-            {"form": form, "reading": reading, "elements": sharing.elements_of(form, reading)}
+            {"form": form, "reading": reading, "elements": sharing.encode_reading(form, reading)}
             for form, reading in READINGS
         ],
         "scope": wire.scope_of(COMMITTEE, MEMBERS, DEGREE, LINEAR).hex(),
         "signed": {
-            "domain": wire.ENROLMENT,
+            "domain": wire.ENROLMENT_DOMAIN,
             "statement": wire.statement(COMMITTEE, SOURCE, key).hex(),
-            "canonical": canonical(wire.ENROLMENT, wire.statement(COMMITTEE, SOURCE, key)).hex(),
+            "canonical": canonical(
+                wire.ENROLMENT_DOMAIN, wire.statement(COMMITTEE, SOURCE, key)
+            ).hex(),
         },
         "enrolment": wire.Enrolment(
-            SOURCE, key, wire.sign_statement(COMMITTEE, wire.ENROLMENT, inviter, SOURCE, key)
+            SOURCE, key, wire.sign_statement(COMMITTEE, wire.ENROLMENT_DOMAIN, inviter, SOURCE, key)
         ),
         "masters": [[list(members), master.hex()] for members, master in masters.items()],
         "codes": [code.hex() for code in codes],
         "session": SESSION.hex(),
-        "reading": wire.Reading(said, wire.sign_statement(COMMITTEE, wire.READING, signer, *about)),
+        "reading": wire.Reading(
+            said, wire.sign_statement(COMMITTEE, wire.READING_DOMAIN, signer, *about)
+        ),
     }
 
 
@@ -73,18 +77,18 @@ def fixed_orders() -> dict[str, Any]:
     """Return the vectors for encoding orders and for decoding a traded quantity."""
     masters = {members: bytes([sum(members)]) * 16 for members in sharing.sets_of(3, DEGREE)}
     written = [
-        {"quantity": one, "price": price, "elements": sharing.elements_of_order(ORDER, one, price)}
+        {"quantity": one, "price": price, "elements": sharing.encode_order(ORDER, one, price)}
         for one, price in LIMITS
     ]
     size = len(written[0]["elements"])
-    opened = [(PAD + award * sharing.AWARD_PARTS) % sharing.PRIME for award in (250, 0, -3)]
+    opened = [(PAD + award * sharing.AWARD_SCALE) % sharing.PRIME for award in (250, 0, -3)]
     padded = [one.to_bytes(16, "little") for one in opened]
-    awards = [sharing.award_of(ORDER, one, SESSION, size, masters) for one in padded]
+    awards = [sharing.decode_award(ORDER, one, SESSION, size, masters) for one in padded]
     return {
         "form": ORDER,
         "orders": written,
         "scope": wire.scope_of(COMMITTEE, MEMBERS, DEGREE, ORDER).hex(),
-        "question": wire.scoped(COMMITTEE, "trade"),
+        "question": wire.signing_name(COMMITTEE, "trade"),
         "masters": [[list(members), master.hex()] for members, master in masters.items()],
         "session": SESSION.hex(),
         "awards": [
@@ -100,7 +104,7 @@ def made() -> dict[str, Any]:
     scope = wire.scope_of(COMMITTEE, MEMBERS, DEGREE, LINEAR)
     signer = Signer(Secret(SEED))
     said, _, _ = sharing.register(scope, SOURCE, DEGREE, public, signer, lambda _: next(drawn))
-    opened = opened_by_parties(said.boxes)
+    opened = opened_by_parties(said.ciphertexts)
     return {
         "keys": {
             "source": SEED.hex(),
@@ -135,7 +139,7 @@ def test_the_registration_of_the_vectors_opens_and_holds() -> None:
     said = msgspec.convert(
         written["registration"], wire.SourceRegistration, builtin_types=(), strict=False
     )
-    opened = opened_by_parties(said.boxes)
+    opened = opened_by_parties(said.ciphertexts)
     assert opened == written["opened"]
     plain = msgspec.msgpack.encode(msgspec.structs.replace(said, signature=b""))
     assert verify(Signer(Secret(SEED)).verify_key, "mpc/1/registration", plain, said.signature)

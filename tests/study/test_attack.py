@@ -8,22 +8,22 @@ from threadpoolctl import threadpool_limits
 
 from tests.masked.test_masked import yingkou
 from tests.support.sweep_size import IS_NIGHTLY
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.masked.masking.site_problem import site_form
-from veilgrid.masked.masking.transform import draw_mask
+from veilgrid.masked.masking.transform import generate_mask
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks import dispatcher
-from veilgrid.study.attacks.cases import ATTACKED, CASES, attack_plan, default_site
+from veilgrid.study.attacks.cases import ATTACKABLE_SCHEMES, CASES, attack_plan, default_site
 from veilgrid.study.attacks.dispatcher import PREMIUMS
-from veilgrid.study.leakage.audit import AUDITED, audit
+from veilgrid.study.leakage.audit import AUDITABLE_SCHEMES, audit
 from veilgrid.study.leakage.masked import _attack_linkability
-from veilgrid.study.leakage.outsider import Sizes, audit_public, shape_from
-from veilgrid.study.leakage.score import EXACT
+from veilgrid.study.leakage.outsider import MessageSizes, audit_public, infer_shape
+from veilgrid.study.leakage.score import RECOVERY_TOLERANCE
 
 EXPECTED = {
     "dishonest-site": dict.fromkeys(("neighbour", "exchange"), "succeeded"),
@@ -52,7 +52,9 @@ def honest(name: str, scheme: str) -> DayPlan:
     return _PLANS[name, scheme]
 
 
-@pytest.mark.parametrize("scheme", [s for s in ATTACKED if s != "sealed"])  # in tests/sealed
+@pytest.mark.parametrize(
+    "scheme", [s for s in ATTACKABLE_SCHEMES if s != "sealed"]
+)  # in tests/sealed
 @pytest.mark.parametrize("case", CASES)
 def test_each_attack_has_the_expected_outcome_under_each_scheme(
     case: str, scheme: str, monkeypatch: pytest.MonkeyPatch
@@ -79,7 +81,9 @@ def test_each_attack_has_the_expected_outcome_under_each_scheme(
 def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
     """If validators accept everything, the favoured plan must succeed."""
     limit_premiums(monkeypatch, "ledger")
-    monkeypatch.setattr("veilgrid.masked.variants.plain_ledger.plan_refusal", lambda *_: "")
+    monkeypatch.setattr(
+        "veilgrid.masked.variants.plain_ledger.plan_rejection_reason", lambda *_: ""
+    )
     result = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
     assert result.outcome == "succeeded"
     assert result.culprit is None
@@ -153,11 +157,13 @@ def test_payments_reveal_energies_under_a_flat_tariff() -> None:
     scenario = open_scenario("six-bus")
     day = scenario.day()
     flat = replace(day, buy=np.full_like(day.buy, 40.0), sell=np.full_like(day.sell, 40.0))
-    plan = central(flat, Limits.of(replace(scenario.network, voltage_min_pu=None)))
+    plan = plan_central(flat, Limits.of(replace(scenario.network, voltage_min_pu=None)))
     price = np.full((len(day.sites), day.interval_count), 40.0)
     plan = replace(plan, price_p=price, price_q=np.zeros_like(price))
     site = flat.flexible[0]
-    problem = draw_mask(site_form(flat.sites[site], 1.0).problem, SeededRandomness(1)).masked()
+    problem = generate_mask(
+        site_form(flat.sites[site], 1.0).problem, SeededRandomness(1)
+    ).masked_problem()
     rows = {row.quantity: row for row in audit_public(flat, plan, site, problem)}
     assert rows["energy of the day"].share_recovered == 1.0
     assert rows["net demand"].share_recovered < 0.5
@@ -171,13 +177,13 @@ def test_message_lengths_reveal_the_devices(name: str, has_limits: bool) -> None
     named_site = next((s for s in day.sites if s.name == name), None)
     site = named_site or day.sites[day.flexible[-1]]
     form = site_form(site, 1.0, 1.0 if has_limits else 0.0)
-    problem = draw_mask(form.problem, SeededRandomness(1)).masked()
+    problem = generate_mask(form.problem, SeededRandomness(1)).masked_problem()
     count = day.interval_count
     storages = sum(span.group == "energy" for span in site.spans)
-    assert shape_from(Sizes.of(problem), count) == (len(site.linear) / count, storages)
+    assert infer_shape(MessageSizes.of(problem), count) == (len(site.linear) / count, storages)
 
 
-@pytest.mark.parametrize("scheme", [s for s in AUDITED if s not in ("masked", "sealed")])
+@pytest.mark.parametrize("scheme", [s for s in AUDITABLE_SCHEMES if s not in ("masked", "sealed")])
 def test_the_audit_scores_the_leakage_of_each_scheme(scheme: str) -> None:
     plan = honest("six-bus", scheme)
     site = next(i for i, s in enumerate(plan.day.sites) if s.name == "village")
@@ -189,7 +195,7 @@ def test_the_audit_scores_the_leakage_of_each_scheme(scheme: str) -> None:
     else:
         whole = "coordinator" if scheme == "exchange" else "all neighbours together"
         assert rows["net demand", whole].share_recovered == 1.0
-        assert rows["net demand", whole].max_error <= EXACT
+        assert rows["net demand", whole].max_error <= RECOVERY_TOLERANCE
         assert rows["cost coefficients", "neighbour"].share_recovered == 0.0
 
 

@@ -10,8 +10,8 @@ from contextlib import nullcontext
 import numpy as np
 
 from tests.support.billing_oracle import as_array, community_terms
-from veilgrid.billing.run_local import run_on_shares
-from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.run_local import run_under_mpc
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.totals import compute_totals
 from veilgrid.runtime.supervisor.wiring import Relays
 
@@ -30,7 +30,7 @@ def main(key, members, round_trip_ms):
     terms, readings = community_terms(synthetic_month(members), key)
     started_s = time.perf_counter()
     with Relays(round_trip_ms / 2000) if round_trip_ms else nullcontext() as wiring:
-        run = run_on_shares(terms, readings, None, 3, wiring=wiring)
+        run = run_under_mpc(terms, readings, None, 3, wiring=wiring)
     wall_s = time.perf_counter() - started_s
     error = np.abs(as_array(run.result.totals) - as_array(compute_totals(terms, readings))).max()
     print(
@@ -40,14 +40,14 @@ def main(key, members, round_trip_ms):
     )
     for process in run.processes:
         print(
-            f"  {process.node}: {process.peak_memory_octets / 1e6:.0f} MB peak memory, "
-            f"{process.processor_seconds:.1f} CPU s, {process.octets_sent / 1e6:.0f} MB sent"
+            f"  {process.node}: {process.peak_memory_bytes / 1e6:.0f} MB peak memory, "
+            f"{process.processor_seconds:.1f} CPU s, {process.bytes_sent / 1e6:.0f} MB sent"
         )
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("key", choices=KEYS)
+    parser.add_argument("key", choices=SHARING_KEYS)
     parser.add_argument("members", type=int)
     parser.add_argument("--round-trip-ms", type=float, default=0.0, help="Delay on every link.")
     main(**vars(parser.parse_args()))

@@ -19,9 +19,9 @@ import msgspec
 import numpy as np
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.next_day import with_keys
+from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.service.bill_status import RunStatus, status_path
 from veilgrid.deploy.service.bills import Archive
 from veilgrid.deploy.service.controller import Controller
@@ -78,7 +78,9 @@ class BillingService:
             options += ["--request", home / name / f"{name}.request"]
         veilgrid("init", self.dso, "--scenario", home / "street", *options)
         path, rules = self.dso / "deployment.toml", {"patience_s": 5, **rules}
-        path.write_text(with_keys(path.read_text(), {k: json.dumps(v) for k, v in rules.items()}))
+        path.write_text(
+            set_toml_keys(path.read_text(), {k: json.dumps(v) for k, v in rules.items()})
+        )
         veilgrid("key", "rotate", self.dso)
         for name in members:
             veilgrid("join", home / name, self.dso / "bundles" / f"{name}.bundle")
@@ -111,10 +113,10 @@ class BillingService:
     def publish(self, day: date) -> None:
         """Store a day's bulletin on the hosts of the operator, the parties and the members."""
         horizon = horizon_of(day)
-        inputs = DayInputs(
-            turn=str(day),
+        inputs = OperatorInputs(
+            run_id=str(day),
             name="street",
-            directory=(self.dso / "deployment.toml").read_text(),
+            membership_text=(self.dso / "deployment.toml").read_text(),
             horizon=horizon,
             buy=tuple((1e3 * buying_prices(day)).tolist()),
             sell=(80.0,) * horizon.interval_count,
@@ -122,12 +124,12 @@ class BillingService:
             estimated={},
             warnings=(),
         )
-        bulletin = Bulletin(inputs=inputs, register=b"", left_out={})
+        bulletin = DailyInputs(inputs=inputs, encoded_parameters=b"", excluded={})
         for node in self.nodes():
             save_record(self.settings(node), str(day), bulletin)
 
     def write_readings(self, name: str, day: date, net_kwh: np.ndarray) -> None:
-        folder = self.settings(f"{name}-site").own_folder / str(day)
+        folder = self.settings(f"{name}-site").owner_folder / str(day)
         folder.mkdir(exist_ok=True)
         (folder / "readings_kwh.csv").write_text(readings_table(BUSES[name], day, net_kwh))
 

@@ -1,4 +1,4 @@
-"""Print how far colluding devices bend a sum of ratios, by ways of cutting off [figures 3.5].
+"""Print how far colluding devices bend a sum of ratios, by ways of cutting off [analytics 3.5].
 
 Plain numbers, because on shares the same comes out (tests/analytics/test_robust.py):
 ``python -m tests.support.collusion_table``. The last rows are SimBench's household profiles, where

@@ -8,17 +8,17 @@ from veilgrid.ledger.day.operations import (
     Bid,
     CloseBids,
     CloseDay,
+    CommitBeacon,
     OpenDay,
     Operation,
     ProposeIteration,
     ProposeSettlement,
     RevealBeacon,
-    SealBeacon,
-    seal_of,
-    subject_of,
+    beacon_commitment_of,
+    proposal_digest_of,
 )
 from veilgrid.ledger.day.state import Roles
-from veilgrid.ledger.pbft.messages import Configuration, Member, Notary, keys_of
+from veilgrid.ledger.pbft.messages import Configuration, Member, SigningContext, keys_of
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
@@ -42,7 +42,7 @@ def coordination_of(genesis: Configuration) -> DayApplication:
     """Make the application of a day."""
     validators = tuple(member.node for member in genesis.replicas)
     return DayApplication(
-        Roles("operator", validators), Notary(genesis.digest()), keys_of(genesis.replicas)
+        Roles("operator", validators), SigningContext(genesis.digest()), keys_of(genesis.replicas)
     )
 
 
@@ -59,12 +59,12 @@ def course() -> list[tuple[str, Operation]]:
         ("operator", OpenDay(DAY, SITES, 0)),
         *((site, Bid(DAY, digest(site))) for site in SITES),
         (SITES[0], Bid(DAY, digest("another"))),
-        *((v, SealBeacon(DAY, seal_of(x, v, DAY))) for v, x in values.items()),
+        *((v, CommitBeacon(DAY, beacon_commitment_of(x, v, DAY))) for v, x in values.items()),
         ("operator", CloseBids(DAY)),
         *((v, RevealBeacon(DAY, x)) for v, x in values.items()),
         ("operator", step),
-        *((v, Approve(DAY, subject_of(step), True)) for v in values),
+        *((v, Approve(DAY, proposal_digest_of(step), True)) for v in values),
         ("operator", payments),
-        *((v, Approve(DAY, subject_of(payments), True)) for v in values),
+        *((v, Approve(DAY, proposal_digest_of(payments), True)) for v in values),
         ("operator", CloseDay(DAY)),
     ]

@@ -5,8 +5,8 @@ import hashlib
 from veilgrid.ledger.pbft.messages import (
     Configuration,
     Member,
-    Notary,
     Request,
+    SigningContext,
     encode,
     signed_request,
 )
@@ -26,7 +26,7 @@ def members(names: tuple[str, ...]) -> tuple[Member, ...]:
 
 
 GENESIS = Configuration(0, members(VALIDATORS), members(CLIENTS))
-NOTARY = Notary(GENESIS.digest())
+NOTARY = SigningContext(GENESIS.digest())
 
 
 def request(number: int, client: str = CLIENTS[0], operation: bytes = b"x") -> Request:

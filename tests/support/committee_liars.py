@@ -9,7 +9,7 @@ from veilgrid.mpc.session.messages import Record
 from veilgrid.mpc.session.run_local import MemberArguments, build_member
 from veilgrid.runtime.simulator import Silent
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 
 class _LowBitLiar(Liar):
@@ -24,7 +24,7 @@ def tampering(
     arguments: MemberArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
     """A party that flips a bit of what it says in one round, and signs that."""
@@ -37,7 +37,7 @@ def silent(
     arguments: MemberArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
     """A party that hears everything and, after its first steps, says nothing."""
@@ -49,7 +49,7 @@ def stalling(
     arguments: MemberArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
     """An honest party whose first life hangs in the middle of the round, until it is killed."""

@@ -8,12 +8,14 @@ from typing import Any
 import numpy as np
 
 from tests.support.committee_under_load import FAILURE, TIERS, TRIM, UPPER
-from veilgrid.analytics.reputation.weights import TrustSettings, weights_for
+from veilgrid.analytics.reputation.weights import ReputationSettings, compute_weights
 
 
 def trimmed_mean(figure: dict[str, Any], counted: dict[int, Any], count: int) -> float:
-    """Exact up to 256 sources; beyond, within what the bins allow that are cut [figures 3.3]."""
-    weights = weights_for([TIERS[k % 3] for k in range(count)], [1.0] * count, TrustSettings())
+    """Exact up to 256 sources; beyond, within what the bins allow that are cut [analytics 3.3]."""
+    weights = compute_weights(
+        [TIERS[k % 3] for k in range(count)], [1.0] * count, ReputationSettings()
+    )
     order = sorted(counted, key=lambda k: counted[k][0])
     values, shares = np.array([counted[k][0] for k in order]), weights[order] / weights[order].sum()
     ends = np.append(0, shares.cumsum())

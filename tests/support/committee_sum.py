@@ -3,8 +3,8 @@
 from functools import partial
 from typing import Any
 
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program
+from veilgrid.mpc.inputs.batch import BulkMailbox, receive_batch
 from veilgrid.mpc.inputs.layout import Layout, Number
 
 LAYOUT = Layout((Number("value", 0, 2**30),))
@@ -17,8 +17,8 @@ def mailbox_of(_: int) -> Any:
 def program_of(count_min: int, mailbox: Mailbox) -> Program:
     """Take inputs, check them, open their sum."""
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        batch = yield from bulk_intake(mpc, mailbox, count_min)
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
+        batch = yield from receive_batch(mpc, mailbox, count_min)
         opened = yield from mpc.open(batch.number("value").sum())
         return {"sum": str(opened[0]), "clients": batch.clients}
 

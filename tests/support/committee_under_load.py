@@ -57,23 +57,25 @@ def is_lying(number: int) -> bool:
 
 def follow(sender: Sender, number: int) -> None:
     """Send as a meter does, and write down what was sent in which round."""
-    draw = random.Random(f"{number} {sender.question}")
+    draw = random.Random(f"{number} {sender.query}")
     while True:
-        offer = sender.offer(3600)
+        offer = sender.wait_for_round(3600)
         value = draw.randint(1, UPPER) + (UPPER if is_lying(number) else 0)
-        if sender.question == "mean":
+        if sender.query == "mean":
             value -= round(draw.uniform(0, 0.9), 3)
         said = [value * draw.choice((-1, 1)), draw.randint(0, 200)] if offer.order else value
         result = sender.send(offer, Order(*said) if offer.order else said)
         if result is None or not result.figure:
             continue
         if sender.is_held or not offer.hold_s:
-            line = [sender.question, result.round, number, said, result.award]
+            line = [sender.query, result.round, number, said, result.award]
             os.write(1, json.dumps(line).encode() + b"\n")
         if sender.is_held:
             lasts_s = draw.expovariate(0.01) * offer.every_s
             changes = time.monotonic() + lasts_s
-            sender.rest(offer, lambda changes=changes: time.monotonic() >= changes, lasts_s)
+            sender.wait_while_held(
+                offer, lambda changes=changes: time.monotonic() >= changes, lasts_s
+            )
 
 
 def play_sources(folder: Path, questions: list[str]) -> None:
@@ -84,7 +86,7 @@ def play_sources(folder: Path, questions: list[str]) -> None:
     for path in folder.glob("*.invitation"):
         sender = Sender(read_invitation(path), path.with_suffix(".source"), lambda _: None)
         for question in questions:
-            given = sender.about(question), int(path.stem.removeprefix("m"))
+            given = sender.for_query(question), int(path.stem.removeprefix("m"))
             threading.Thread(target=follow, args=given, daemon=True).start()
     sys.stdin.read()  # Until who started it ends.
 
@@ -124,7 +126,7 @@ class Hosts:
             self.call("join", name, f"o1/bundles/{name}.bundle")
 
     def start(self, host: str, name: str, *command: object) -> subprocess.Popen[bytes]:
-        with self.network.inside(host), (self.folder / f"{name}.log").open("ab") as log:
+        with self.network.launch_context(host), (self.folder / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
                 list(map(str, command)),
                 stdin=subprocess.PIPE,
@@ -154,7 +156,10 @@ class Hosts:
         """Ask a process of the first host."""
         opener = urllib.request.OpenerDirector()  # Any status is an answer.
         opener.add_handler(urllib.request.HTTPHandler())
-        with self.network.inside("o1"), opener.open(f"http://127.0.0.1:{port}{path}") as answer:
+        with (
+            self.network.launch_context("o1"),
+            opener.open(f"http://127.0.0.1:{port}{path}") as answer,
+        ):
             return answer.read().decode()
 
     def processor_s(self) -> Counter[str]:
@@ -231,7 +236,7 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
         ],
     )
     if asked.then_ms:
-        hosts.network.delay(asked.then_ms / 2000)
+        hosts.network.set_delay(asked.then_ms / 2000)
         began, start = time.monotonic(), len(seen)
         while (passed := time.monotonic() - began) < min(asked.seconds, 60):
             seen.append(next(figures))

@@ -12,17 +12,24 @@ from nacl.public import PrivateKey
 from tests.support.mpc_committee import resigned
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
+from veilgrid.mpc.inputs.batch import BulkMailbox, receive_batch
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox, submit
 from veilgrid.mpc.inputs.layout import Layout, Number
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.messages import RoundMessage
 from veilgrid.mpc.party.party import Program
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.session.coordinator import Gateway, RoundCoordinator, RoundReport
 from veilgrid.mpc.session.member import CommitteeMember
-from veilgrid.mpc.session.messages import Call, Entered, Message, Outcome, Terms
+from veilgrid.mpc.session.messages import CommitteeTerms, Message, Outcome, RoundCall, RoundEntered
 from veilgrid.mpc.shares import concatenate
-from veilgrid.runtime.simulator import CALM, Checker, NoSecretOnWire, Violation, Weather, World
+from veilgrid.runtime.simulator import (
+    NO_FAULTS,
+    Checker,
+    FaultModel,
+    NoSecretOnWire,
+    Violation,
+    World,
+)
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 
@@ -37,10 +44,10 @@ Wrap = Callable[[Machine, CommitteeMember, random.Random], Machine]
 def program_of(mailbox: Mailbox) -> Program:
     """The sum of all inputs, and the product of the first with itself modulo nothing."""
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        batch = yield from bulk_intake(mpc, mailbox, 1)
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
+        batch = yield from receive_batch(mpc, mailbox, 1)
         values = batch.number("value")
-        square = yield from mpc.inner(values, values)
+        square = yield from mpc.inner_product(values, values)
         opened = yield from mpc.open(concatenate([values.sum(), square]))
         return {
             "opened": [str(value) for value in opened],
@@ -61,7 +68,7 @@ class Committees:
 
     def __init__(self, n: int, degree: int, seed: int, *, degree_min: int | None = None) -> None:
         names = tuple(NodeId(f"p{party_index}") for party_index in range(1, n + 1))
-        self.terms = Terms(b"sim %d" % seed, names, degree, degree_min)
+        self.terms = CommitteeTerms(b"sim %d" % seed, names, degree, degree_min)
         self.seed = seed
         self.signers = {
             name: Signer(Secret(hashlib.sha256(name.encode()).digest()))
@@ -73,36 +80,36 @@ class Committees:
         }
 
     def member(self, name: NodeId, records: Sequence[Any]) -> CommitteeMember:
-        clients = {client: Enrolled(self.keys[NodeId(client)]) for client in SECRETS}
+        clients = {client: EnrolledClient(self.keys[NodeId(client)]) for client in SECRETS}
         return CommitteeMember(
             name,
             self.terms,
             COORDINATOR,
             program_of,
             clients=clients,
-            box_key=Secret(bytes(self.boxes[name])),
+            decryption_key=Secret(bytes(self.boxes[name])),
             signer=self.signers[name],
             verify_keys=self.keys,
             # The same stream in every life: nothing may depend on a fresh one.
             randomness=SeededRandomness(1000 * self.seed + self.terms.parties.index(name)),
             records=records,
             intake_ns=SECOND_NS,
-            patience_ns=SECOND_NS // 2,
-            patience_count=6,
+            timeout_ns=SECOND_NS // 2,
+            retry_count=6,
             mailbox_of=partial(BulkMailbox, layout=LAYOUT),
         )
 
     def coordinator(self, records: Sequence[Any], task_count: int) -> RoundCoordinator:
         randomness = SeededRandomness(self.seed + 77)
 
-        def made(call: Call, session: bytes) -> list[Any]:
+        def made(call: RoundCall, session: bytes) -> list[Any]:
             return [
                 submit(
                     session,
                     client,
                     LAYOUT.encode({"value": [value]})[0],
                     degree=call.degree,
-                    box_keys=[
+                    encryption_keys=[
                         bytes(self.boxes[name].public_key)
                         for name in self.terms.names(call.members)
                     ],
@@ -121,12 +128,12 @@ class Committees:
             gateway=Gateway(self.terms, COORDINATOR, made, self.keys),
             records=records,
             resend_ns=SECOND_NS,
-            patience_ns=25 * SECOND_NS,
+            timeout_ns=25 * SECOND_NS,
         )
 
     def world(
         self,
-        weather: Weather = CALM,
+        weather: FaultModel = NO_FAULTS,
         corrupt: Mapping[NodeId, Wrap] | None = None,
         *,
         task_count: int = 1,
@@ -188,7 +195,7 @@ class OneAnswer(Checker):
         self._entered: dict[tuple[NodeId, int], bytes] = {}
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, _: bytes) -> None:
-        if sender not in self._honest or not isinstance(message, Said):
+        if sender not in self._honest or not isinstance(message, RoundMessage):
             return
         shared = (sender, message.session, message.round)
         for key, text in ((shared, message.shared), ((*shared, to), message.private)):
@@ -196,7 +203,7 @@ class OneAnswer(Checker):
                 raise Violation(f"{sender} said two things in round {message.round}")
 
     def persisted(self, node: NodeId, record: Any) -> None:
-        if node not in self._honest or not isinstance(record, Entered):
+        if node not in self._honest or not isinstance(record, RoundEntered):
             return
         if (node, record.number) in self._entered:
             raise Violation(f"{node} entered round {record.number} twice")
@@ -222,7 +229,7 @@ class Liar:
     def handle(self, event: Event) -> list[Effect]:
         told, out = 0, []
         for effect in self._machine.handle(event):
-            is_said = isinstance(effect, Send) and isinstance(effect.message, Said)
+            is_said = isinstance(effect, Send) and isinstance(effect.message, RoundMessage)
             if not is_said or effect.message.round != self._at:
                 out.append(effect)
                 continue
@@ -231,7 +238,7 @@ class Liar:
             out.append(effect if is_spared else Send(effect.to, self._changed(effect)))
         return out
 
-    def _changed(self, effect: Send) -> Said:
+    def _changed(self, effect: Send) -> RoundMessage:
         said = effect.message
         party = self._member.parties[said.session]
         if said.shared:

@@ -11,13 +11,13 @@ import click
 from click.testing import CliRunner
 
 from veilgrid.cli import cli
-from veilgrid.deploy.daily.bulletin import Bulletin
-from veilgrid.deploy.daily.member import fetch_bulletin
-from veilgrid.deploy.daily.operator import BulletinService
+from veilgrid.deploy.daily.member import fetch_daily_inputs
+from veilgrid.deploy.daily.messages import DailyInputs
+from veilgrid.deploy.daily.operator import DailyInputsService
 from veilgrid.deploy.daily.store import settings_for_run
-from veilgrid.deploy.day_files import at_gate_closure
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.next_day import with_keys
+from veilgrid.deploy.day_files import snapshot_at_gate_closure
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.sealed_inputs import SealedInputs, read_sealed_inputs
 from veilgrid.deploy.settings import Settings, read_settings
 
@@ -38,7 +38,7 @@ class Community:
     def __init__(self, home: Path, *, is_new: bool = True) -> None:
         self.home, self.dso = home, home / "dso"
         self._now_s = 0.0
-        self.service = BulletinService(lambda: self.settings("operator"), lambda: self._now_s)
+        self.service = DailyInputsService(lambda: self.settings("operator"), lambda: self._now_s)
         if not is_new:
             return
         veilgrid("new", "street", home / "street")
@@ -52,7 +52,7 @@ class Community:
             free.bind(("127.0.0.1", 0))
             keys = {"bulletin_port": str(free.getsockname()[1])}
         directory = self.dso / "deployment.toml"
-        directory.write_text(with_keys(directory.read_text(), keys))
+        directory.write_text(set_toml_keys(directory.read_text(), keys))
         veilgrid("key", "rotate", self.dso)
         for name in ("anna", "ben"):
             veilgrid("join", home / name, self.dso / "bundles" / f"{name}.bundle")
@@ -61,7 +61,9 @@ class Community:
         host = self.home / node.removesuffix("-site") if node.endswith("-site") else self.dso
         return read_settings(host / "nodes" / f"{node}.toml")
 
-    def open(self, turn: Turn, sites: Iterable[str], *, retries: bool = False) -> Bulletin:
+    def open(
+        self, turn: PlanningRun, sites: Iterable[str], *, retries: bool = False
+    ) -> DailyInputs:
         """Open a run with the parties and these site processes; the service must be listening."""
         deadline, failed = time.monotonic() + 120, threading.Event()
 
@@ -77,15 +79,17 @@ class Community:
 
         nodes = [*PARTIES, *sites]
         with ThreadPoolExecutor(len(nodes)) as pool:
-            fetches = [pool.submit(fetch_bulletin, self.settings(n), turn, pause) for n in nodes]
+            fetches = [
+                pool.submit(fetch_daily_inputs, self.settings(n), turn, pause) for n in nodes
+            ]
             try:
-                bulletin = self.service.open(turn, let_time_pass, retries=retries)
+                bulletin = self.service.publish(turn, let_time_pass, retries=retries)
                 assert all(fetch.result() == bulletin for fetch in fetches)
             finally:
                 failed.set()
         return bulletin
 
-    def known(self, node: str, turn: Turn, bulletin: Bulletin) -> SealedInputs:
+    def known(self, node: str, turn: PlanningRun, bulletin: DailyInputs) -> SealedInputs:
         """Return what a process plans with; this fails if its data do not fit the register."""
         settings = settings_for_run(self.settings(node), turn, bulletin)
-        return read_sealed_inputs(at_gate_closure(settings, turn, bulletin.inputs))
+        return read_sealed_inputs(snapshot_at_gate_closure(settings, turn, bulletin.inputs))

@@ -8,13 +8,13 @@ import argparse
 import sys
 
 from tests.support.small_day import small_day
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.study.simulation.day import simulate_day
-from veilgrid.study.simulation.faults import Crash, Faults, WeatherFaults
+from veilgrid.study.simulation.faults import Crash, Faults, NetworkFaultSettings
 
-STORM = WeatherFaults(
+STORM = NetworkFaultSettings(
     loss=0.03, repeat=0.03, reorder=0.03, partition=0.1, crash=0.002, clock_skew=0.1
 )
 NODES = ("operator", "validator-1", "worker-1", "site-1")
@@ -41,7 +41,7 @@ def main() -> int:
     options.add_argument("--first", type=int, default=0)
     chosen = options.parse_args()
     day = small_day()
-    optimum = day.cost(central(day, Limits.of(day.network)).setpoints)
+    optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
     faults = 0
     for seed in range(chosen.first, chosen.first + chosen.seeds):
         what = fault(day, optimum, seed)

@@ -8,28 +8,28 @@ import msgspec
 
 from tests.support.ledger_world import FAST, GENESIS, REPLICAS, SIGNERS, Register, cheap_verify
 from veilgrid.ledger.pbft.messages import (
-    NOTHING,
+    EMPTY_BATCH,
     Batch,
     Checkpoint,
     Commit,
     NewView,
-    Notary,
     Prepare,
-    Prepared,
+    PreparedCertificate,
     PrePrepare,
+    ReplicaSignature,
     Reply,
+    SigningContext,
     StatePart,
     ViewChange,
-    Vouch,
     batch_digest,
 )
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import Snapshot
-from veilgrid.ledger.pbft.view_change_rules import new_view_statement, statement_of
+from veilgrid.ledger.pbft.view_change_rules import new_view_statement, view_change_statement
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
-from veilgrid.runtime.simulator import Replaying, Silent, Tampering, Twins, TwoFaced, tampered
+from veilgrid.runtime.simulator import Equivocating, Replaying, Silent, Tampering, Twins, tampered
 
-NOTARY = Notary(GENESIS.digest(), cheap_verify)
+NOTARY = SigningContext(GENESIS.digest(), cheap_verify)
 replace = msgspec.structs.replace
 
 
@@ -52,7 +52,7 @@ def signed(node: NodeId, message: Any) -> Any:
         case Checkpoint():
             kind, place = "checkpoint", (message.summary,)
         case ViewChange():
-            kind, place = "view-change", statement_of(message)
+            kind, place = "view-change", view_change_statement(message)
         case NewView():
             kind, place = "new-view", new_view_statement(message)
         case Reply():
@@ -74,15 +74,15 @@ def signed_lie(node: NodeId) -> Callable[[random.Random, Any], Any]:
 
     def lie(rng: random.Random, message: Any) -> Any:
         if isinstance(message, PrePrepare):
-            batch = NOTHING
+            batch = EMPTY_BATCH
             if message.batch is not None and len(message.batch.requests) > 1:
                 batch = Batch(message.batch.requests[::-1][rng.randrange(2) :])
             changed = replace(message, batch=batch, digest=batch_digest(batch))
         elif isinstance(message, Prepare | Commit):
-            other = rng.choice([batch_digest(NOTHING), rng.randbytes(32)])
+            other = rng.choice([batch_digest(EMPTY_BATCH), rng.randbytes(32)])
             changed = replace(message, digest=other)
         elif isinstance(message, StatePart) and rng.random() < 0.7:
-            changed = replace(message, octets=forged(message.octets))
+            changed = replace(message, octets=forged(message.data))
         else:
             changed = tampered(rng, message)
         try:
@@ -149,7 +149,7 @@ class Forging:
         self._machine = machine
 
     def _forged(self, change: ViewChange) -> ViewChange:
-        signer, view, digest = SIGNERS[self._machine.me], change.view - 1, batch_digest(NOTHING)
+        signer, view, digest = SIGNERS[self._machine.me], change.view - 1, batch_digest(EMPTY_BATCH)
         low = change.stable.summary.sequence if change.stable else 0
         prepared = []
         for sequence in range(low + 1, low + 5):
@@ -158,8 +158,8 @@ class Forging:
             proposal = NOTARY.sign(signer, "pre-prepare", *statement)
             primary = GENESIS.primary(view)
             backups = [node for node in REPLICAS if node != primary][:2]
-            vouches = tuple(Vouch(node, own) for node in backups)
-            prepared.append(Prepared(*statement, proposal, vouches))
+            vouches = tuple(ReplicaSignature(node, own) for node in backups)
+            prepared.append(PreparedCertificate(*statement, proposal, vouches))
         return signed(self._machine.me, replace(change, prepared=tuple(prepared)))
 
     def handle(self, event: Event) -> list[Effect]:
@@ -182,7 +182,7 @@ class CoveringUp:
         for effect in self._machine.handle(event):
             if isinstance(effect, Send) and isinstance(effect.message, NewView):
                 new = effect.message
-                digest = batch_digest(NOTHING)
+                digest = batch_digest(EMPTY_BATCH)
                 first = 1 + max(
                     (c.stable.summary.sequence for c in new.view_changes if c.stable), default=0
                 )
@@ -190,12 +190,12 @@ class CoveringUp:
                     NOTARY.sign(
                         SIGNERS[self._machine.me], "pre-prepare", new.view, first + index, digest
                     )
-                    for index in range(len(new.proposals))
+                    for index in range(len(new.proposal_signatures))
                 )
                 effects.append(
                     Send(
                         effect.to,
-                        signed(self._machine.me, replace(new, proposals=proposals)),
+                        signed(self._machine.me, replace(new, proposal_signatures=proposals)),
                     )
                 )
             else:
@@ -222,7 +222,7 @@ CAST: dict[str, Liar] = {
         honest(node, records), rng, (), 0.3, signed_lie(node)
     ),
     "unsigned": lambda rng, node, records: Tampering(honest(node, records), rng, (), 0.5),
-    "two-faced": lambda rng, node, records: TwoFaced(
+    "two-faced": lambda rng, node, records: Equivocating(
         honest(node, records),
         rng,
         rng.sample([n for n in REPLICAS if n != node], rng.randrange(1, 3)),
@@ -237,7 +237,7 @@ CAST: dict[str, Liar] = {
         honest(node, records), rng, (Checkpoint, StatePart), 1.0, signed_lie(node)
     ),
     "amnesic": lambda _, node, __: honest(node, ()),
-    "repeating": lambda rng, node, records: TwoFaced(
+    "repeating": lambda rng, node, records: Equivocating(
         honest(node, records), rng, REPLICAS, (PrePrepare,), repeating_lie(node)
     ),
     "replaying": lambda rng, node, records: Replaying(honest(node, records), rng, REPLICAS, 0.3),

@@ -62,7 +62,7 @@ def checkpoint_unchecked() -> Iterator[None]:
             state = self.application.decode(snapshot.state)
         except msgspec.DecodeError:
             return None
-        core = snapshot.core
+        core = snapshot.metadata
         service = replace(
             self,
             configuration=core.configuration,
@@ -70,12 +70,16 @@ def checkpoint_unchecked() -> Iterator[None]:
             records=list(snapshot.records),
             clients=dict(core.clients),
             approvals=dict(core.approvals),
-            change=core.change,
+            reconfiguration=core.reconfiguration,
         )
-        service.sequence, service.head, service.state = core.sequence, core.head, state
+        service.sequence, service.batch_chain_digest, service.state = (
+            core.sequence,
+            core.batch_chain_digest,
+            state,
+        )
         return service
 
-    with patch.object(Service, "restored", believing):
+    with patch.object(Service, "restore", believing):
         yield
 
 

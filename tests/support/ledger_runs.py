@@ -22,7 +22,7 @@ from tests.support.ledger_world import (
 from veilgrid.ledger.pbft.messages import MESSAGES
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.machine import NodeId
-from veilgrid.runtime.simulator import Violation, Weather, World
+from veilgrid.runtime.simulator import FaultModel, Violation, World
 
 SAFETY_STEPS = 3_000
 LIVENESS_STEPS = 20_000
@@ -34,11 +34,11 @@ def ledger_world(
     *,
     replica: Callable[..., Replica] = Replica,
     requests: int = 6,
-    weather: Weather | None = None,
+    weather: FaultModel | None = None,
 ) -> World:
     """Safety in any weather beside one liar, then liveness for everybody honest."""
     rng = random.Random(seed)
-    weather = weather or Weather.draw(rng)
+    weather = weather or FaultModel.sample(rng)
     liars: dict[Any, Any] = {}
     honest = list(REPLICAS)
     if adversary != "honest":
@@ -78,7 +78,7 @@ def _check_journal(world: World, node: NodeId) -> None:
         return
     again = honest_replica(node, world.records(node))
     one, other = live.service, again.service
-    if other.summary(other.moment()) != one.summary(one.moment()):
+    if other.summary(other.current_version()) != one.summary(one.current_version()):
         raise Violation(f"the journal of {node} does not lead to its state")
     if (again.window.low, again.views.view) != (live.window.low, live.views.view):
         raise Violation(f"the journal of {node} does not lead to its watermark and view")

@@ -9,22 +9,28 @@ import msgspec
 
 from veilgrid.ledger.pbft.client import Client
 from veilgrid.ledger.pbft.messages import (
-    Anchored,
-    CaughtUp,
+    BatchExecuted,
+    CheckpointCertified,
     Commit,
     Configuration,
-    Confirmed,
     Diverged,
     Executed,
     Member,
     Prepare,
     PrePrepare,
+    SnapshotInstalled,
     ViewChange,
 )
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import Context
 from veilgrid.ledger.pbft.settings import ReplicaSettings
-from veilgrid.ledger.pbft.wal_records import Accepted, Committed, EnteredView, Left, Locked
+from veilgrid.ledger.pbft.wal_records import (
+    BatchCommitted,
+    BatchPrepared,
+    EnteredView,
+    ProposalAccepted,
+    ViewChangeSent,
+)
 from veilgrid.machine import Machine, NodeId
 from veilgrid.runtime.simulator import Checker, Durability, SameOutcomes, Violation, World
 from veilgrid.secret import Secret
@@ -34,7 +40,7 @@ REPLICAS = [NodeId(f"r{index}") for index in range(4)]
 CLIENTS = [NodeId(f"c{index}") for index in range(2)]
 MILLISECOND_NS = 1_000_000
 FAST = ReplicaSettings(
-    interval=8,
+    checkpoint_interval=8,
     window_length=16,
     pipeline=3,
     view_timeout_ns=300 * MILLISECOND_NS,
@@ -112,11 +118,11 @@ class LogBeforeVote(Checker):
             return
         logged = self._logged[node]
         match record:
-            case Accepted(p):
+            case ProposalAccepted(p):
                 logged.add(("proposal", p.view, p.sequence, p.digest))
-            case Locked(p):
+            case BatchPrepared(p):
                 logged.add(("commit", p.view, p.sequence, p.digest))
-            case Left(change):
+            case ViewChangeSent(change):
                 logged.add(("leave", change.view))
             case EnteredView(new):
                 logged.add(("enter", new.view))
@@ -150,7 +156,7 @@ class ExactlyOnce(Checker):
         self.last: dict[tuple[NodeId, str], int] = {}
 
     def decided(self, node: NodeId, outcome: Any) -> None:
-        if node not in self._honest or not isinstance(outcome, Confirmed | CaughtUp):
+        if node not in self._honest or not isinstance(outcome, BatchExecuted | SnapshotInstalled):
             return
         for octets in outcome.records:
             _, _, client, number, _, _ = msgspec.msgpack.decode(octets)
@@ -161,7 +167,7 @@ class ExactlyOnce(Checker):
 
 
 def confirmed_key(outcome: Any) -> Any:
-    return outcome.sequence if isinstance(outcome, Confirmed) else None
+    return outcome.sequence if isinstance(outcome, BatchExecuted) else None
 
 
 def confirmed_value(outcome: Any) -> Any:
@@ -169,11 +175,13 @@ def confirmed_value(outcome: Any) -> Any:
 
 
 def promised(outcome: Any) -> Any:
-    return (outcome.sequence, outcome.digest) if isinstance(outcome, Confirmed) else None
+    return (outcome.sequence, outcome.digest) if isinstance(outcome, BatchExecuted) else None
 
 
 def evidenced(record: Any) -> Any:
-    return (record.proof.sequence, record.proof.digest) if isinstance(record, Committed) else None
+    return (
+        (record.proof.sequence, record.proof.digest) if isinstance(record, BatchCommitted) else None
+    )
 
 
 class SameCheckpoint(Checker):
@@ -188,7 +196,7 @@ class SameCheckpoint(Checker):
             return
         if isinstance(outcome, Diverged):
             raise Violation(f"{node} diverged at {outcome.sequence}")
-        if isinstance(outcome, Anchored):
+        if isinstance(outcome, CheckpointCertified):
             summary = outcome.lineage.stable.summary
             if self.summaries.setdefault(summary.sequence, summary) != summary:
                 raise Violation(f"two certified checkpoints at {summary.sequence}")
@@ -233,7 +241,7 @@ def ledger_builds(
             GENESIS,
             SIGNERS[client],
             records,
-            patience_ns=100 * MILLISECOND_NS,
+            timeout_ns=100 * MILLISECOND_NS,
             first_operations=operations(client, requests),
             verify=cheap_verify,
         )

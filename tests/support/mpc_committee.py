@@ -18,9 +18,9 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc import Engine, Party, Program, Shares, Steps
+from veilgrid.mpc import Engine, MpcCoroutine, Party, Program, Shares
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD
-from veilgrid.mpc.messages import Said, sign_broadcast, sign_private
+from veilgrid.mpc.messages import RoundMessage, sign_broadcast, sign_private
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
@@ -41,7 +41,7 @@ class TestSigner:
         return self._key.sign(canonical(domain, payload)).signature
 
 
-def resigned(party: Party, message: Said, to: NodeId) -> Said:
+def resigned(party: Party, message: RoundMessage, to: NodeId) -> RoundMessage:
     """Sign a changed message with the key of the party that tampered with it."""
     message = sign_broadcast(message, party.number, party._signer)
     if not message.private:
@@ -60,7 +60,7 @@ class BitFlipping:
 
     def _bent(self, effect: Any) -> Effect:
         message, party = getattr(effect, "message", None), self._party
-        if not isinstance(message, Said) or message.round != self._number:
+        if not isinstance(message, RoundMessage) or message.round != self._number:
             return effect
         lie = bytes([message.shared[0] ^ 1]) + message.shared[1:]
         return Send(
@@ -69,7 +69,7 @@ class BitFlipping:
 
 
 def on_shares(
-    function: Callable[[Engine, Shares], Steps[Any]],
+    function: Callable[[Engine, Shares], MpcCoroutine[Any]],
     values: list[int],
     n: int = 3,
     seed: int = 1,

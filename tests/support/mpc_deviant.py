@@ -15,7 +15,15 @@ from nacl.public import PublicKey, SealedBox
 from tests.support.mpc_committee import resigned
 from veilgrid.machine import Effect, Event, NodeId, Send
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode
-from veilgrid.mpc.messages import Alarm, AskAgain, Receipt, Relay, Said, Sealed, statement
+from veilgrid.mpc.messages import (
+    Alarm,
+    EncryptedRetransmission,
+    Receipt,
+    RelayedBroadcast,
+    RetransmissionRequest,
+    RoundMessage,
+    statement,
+)
 from veilgrid.mpc.party import _relay
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.prss import Stream
@@ -37,15 +45,15 @@ class Deviant:
         self.done: list[str] = []
         self._lies: dict[Any, Any] = {}
         self._seen: set[Any] = set()
-        self.former: dict[int, Said] = {}
-        self.heard: dict[int, Said] = {}
+        self.former: dict[int, RoundMessage] = {}
+        self.heard: dict[int, RoundMessage] = {}
         self._is_broken = False
         self._injections: list[tuple[int, Callable[[], list[Effect]]]] = []
         self._changes = _choose_deviations(self)
 
     def handle(self, event: Event) -> list[Effect]:
         message = getattr(event, "message", None)
-        if isinstance(message, Said) and message.shared:
+        if isinstance(message, RoundMessage) and message.shared:
             self.heard[message.round] = message
         effects: list[Effect] = []
         if not self._is_broken:
@@ -55,7 +63,7 @@ class Deviant:
                 self._is_broken = True
                 self.note(f"broke itself ({type(error).__name__})")
         for effect in effects:
-            if isinstance(effect, Send) and isinstance(effect.message, Said):
+            if isinstance(effect, Send) and isinstance(effect.message, RoundMessage):
                 self.former.setdefault(effect.message.round, effect.message)
         for change in self._changes:
             effects = [
@@ -93,7 +101,7 @@ class Deviant:
             self._lies[key] = make()
         return self._lies[key]
 
-    def signed(self, message: Said, to: NodeId) -> Said:
+    def signed(self, message: RoundMessage, to: NodeId) -> RoundMessage:
         """Sign a lie."""
         return resigned(self.party, message, to)
 
@@ -159,7 +167,7 @@ def lie(deviant: Deviant) -> Change:
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
-        is_due = isinstance(message, Said) and (
+        is_due = isinstance(message, RoundMessage) and (
             message.round == number or (is_for_good and message.round > number)
         )
         if not is_due or effect.to in spared:
@@ -192,12 +200,12 @@ def silence(deviant: Deviant) -> Change:
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
-        if variant == "private" and isinstance(message, Sealed):
+        if variant == "private" and isinstance(message, EncryptedRetransmission):
             return _not_carried(deviant, effect, courier)
         if variant == "whole" and deviant.party.state.round >= number and effect.to in targets:
             deviant.note(f"silence: nothing at all to {sorted(targets)} from round {number}")
             return []
-        if not isinstance(message, Said) or effect.to not in targets:
+        if not isinstance(message, RoundMessage) or effect.to not in targets:
             return [effect]
         if message.round != number and not (variant == "for good" and message.round > number):
             return [effect]
@@ -233,7 +241,7 @@ def _not_carried(deviant: Deviant, effect: Send, variant: str) -> list[Effect]:
     return [
         Send(
             effect.to,
-            msgspec.structs.replace(sealed, inside=inside, signature=party.sign(text)),
+            msgspec.structs.replace(sealed, ciphertext=inside, signature=party.sign(text)),
         )
     ]
 
@@ -249,7 +257,7 @@ def false_ask(deviant: Deviant) -> Change:
         out: list[Effect] = []
         for sender in range(party.n + 2):
             box = rng.choice([bytes(32), rng.randbytes(32), b"", b"short"])
-            plain = AskAgain(party.session, number + shift, sender, party.number, box)
+            plain = RetransmissionRequest(party.session, number + shift, sender, party.number, box)
             text = _relay._signed_bytes(b"ask", party.session, plain, b"")
             ask = msgspec.structs.replace(plain, signature=party.sign(text))
             out += [Send(name, ask) for name in sorted(targets)]
@@ -258,7 +266,7 @@ def false_ask(deviant: Deviant) -> Change:
     deviant.at(number, inject)
 
     def change(effect: Send) -> list[Effect]:
-        is_told = isinstance(effect.message, Said) and effect.message.round > number
+        is_told = isinstance(effect.message, RoundMessage) and effect.message.round > number
         return [] if goes_silent and is_told else [effect]
 
     return change
@@ -271,7 +279,7 @@ def replay(deviant: Deviant) -> Change:
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
-        if not isinstance(message, Said):
+        if not isinstance(message, RoundMessage):
             return [effect]
         if variant == "repeats":
             old = deviant.former.get(message.round - 1)
@@ -301,7 +309,11 @@ def forgery(deviant: Deviant) -> Change:
 
     def change(effect: Send) -> list[Effect]:
         message = effect.message
-        if not isinstance(message, Said) or message.round != number or effect.to not in targets:
+        if (
+            not isinstance(message, RoundMessage)
+            or message.round != number
+            or effect.to not in targets
+        ):
             return [effect]
         deviant.note(f"forgery: {variant} in round {number} to {sorted(targets)}")
         if variant == "unsigned":
@@ -313,9 +325,9 @@ def forgery(deviant: Deviant) -> Change:
         )
         if variant == "own second face":
             face = deviant.signed(bare, effect.to)
-            return [Send(effect.to, Relay(deviant.party.number, face)), effect]
+            return [Send(effect.to, RelayedBroadcast(deviant.party.number, face)), effect]
         author = rng.randrange(-1, deviant.party.n + 2)
-        return [Send(effect.to, Relay(author, bare)), effect]
+        return [Send(effect.to, RelayedBroadcast(author, bare)), effect]
 
     return change
 
@@ -342,7 +354,7 @@ def _false_receipts(deviant: Deviant) -> list[Receipt]:
     genuine = [
         Receipt(number, sender, record.fingerprints[sender], message.signature)
         for number, record in party.state.rounds.items()
-        for sender, message in record.said.items()
+        for sender, message in record.messages.items()
     ]
     changed = [
         msgspec.structs.replace(receipt, **change)
@@ -447,10 +459,10 @@ TAMPERED: dict[str, Callable[[Any, int, random.Random], None]] = {
     "a wrong operand": _wrong_operand,
     "a wrong mask": _of_source("random"),
     "a wrong zero": _of_source("zero"),
-    "a wrong mask of bits": _of_source("octal_random"),
-    "a wrong zero of bits": _of_source("octal_zero"),
+    "a wrong mask of bits": _of_source("gf8_random"),
+    "a wrong zero of bits": _of_source("gf8_zero"),
     "a wrong constant": _wrong_constant,
-    "a wrong known number": _of_source("known"),
+    "a wrong known number": _of_source("share_known"),
     "another set key": _wrong_stream("_sets"),
     "another pair key": _wrong_stream("_pairs"),
     "another transcript": _wrong_digest,

@@ -19,10 +19,10 @@ import numpy as np
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc.comparison import sample_sort, sort
 from veilgrid.mpc.engine import CheckFailed, Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode
 from veilgrid.mpc.inputs.range_proofs import BoundedVector, not_negative, out_of_range
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.rounds import Incoming, Round, Steps
+from veilgrid.mpc.rounds import Incoming, MpcCoroutine, Round
 from veilgrid.mpc.shamir import share
 from veilgrid.mpc.shares import Shares, concatenate
 from veilgrid.secret import SeededRandomness
@@ -41,50 +41,50 @@ KINDS = (
     "wrong zero shares",
 )
 
-Function = Callable[[Engine, Shares], Steps[list[int]]]
+Function = Callable[[Engine, Shares], MpcCoroutine[list[int]]]
 
 
-def product(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def product(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     squares = yield from mpc.multiply(x, x)
-    total = yield from mpc.inner(squares, x)
+    total = yield from mpc.inner_product(squares, x)
     return (yield from mpc.open(concatenate([squares, total])))
 
 
-def linear(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def linear(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     return (yield from mpc.open(x.weighted_sum([3, -5])))
 
 
-def compare(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def compare(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     below = yield from mpc.is_negative(x)
     return (yield from mpc.open(below))
 
 
-def stocked(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def stocked(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     yield from mpc.preprocess(64, 2)
     eighth = yield from mpc.truncate_bounded(x, 3)
     return (yield from mpc.open(concatenate([eighth, (yield from mpc.is_negative(x))])))
 
 
-def any_negative(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def any_negative(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     return [int((yield from mpc.is_any_negative((x, 0))))]
 
 
-def ranged(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def ranged(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     parts = {str(k): BoundedVector(x[k].data, [(1, 2**9 - 1)]) for k in range(len(x))}
     return [int(name) for name in (yield from out_of_range(mpc, parts))]
 
 
-def any_size(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def any_size(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     """Reveal signs of any size; most trials have an element that exceeds the claimed bound."""
     return [int(is_fine) for is_fine in (yield from not_negative(mpc, x, 2**7 - 1))]
 
 
-def ordered(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def ordered(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     rising = yield from sort(mpc, x)
     return (yield from mpc.open(rising))
 
 
-def shuffled(mpc: Engine, x: Shares) -> Steps[list[int]]:
+def shuffled(mpc: Engine, x: Shares) -> MpcCoroutine[list[int]]:
     rising = yield from sample_sort(mpc, x)
     return (yield from mpc.open(rising))
 
@@ -129,7 +129,7 @@ class Deviation:
         self.kind = rng.choice(KINDS)
         self.corrupt = set(rng.sample(range(n), rng.randint(1, degree)))
         self.round = rng.randrange(round_max)
-        self.former: dict[int, Words] = {}
+        self.former: dict[int, UInt64Array] = {}
 
     def said(self, sender: int, receiver: int, number: int, outgoing: Round) -> Incoming:
         """Return what ``receiver`` gets in place of the honest message of ``sender``."""
@@ -144,7 +144,7 @@ class Deviation:
             return Incoming(self.former.get(sender, outgoing.shared), private)
         return Incoming(self.changed(outgoing.shared), private)
 
-    def changed(self, words: Words) -> Words:
+    def changed(self, words: UInt64Array) -> UInt64Array:
         if words.size == 0:
             return words
         rng = random.Random(self.rng.random() if self.kind == "two faces" else self.round)
@@ -206,7 +206,7 @@ def trial(seed: int, n: int, degree: int, function: Function, round_max: int) ->
 
 
 def stepped(
-    steps: list[Steps[list[int]]], deviation: Deviation, heads: list[bytes], right: list[int]
+    steps: list[MpcCoroutine[list[int]]], deviation: Deviation, heads: list[bytes], right: list[int]
 ) -> str:
     n = len(steps)
     rounds: list[Any] = [next(program) for program in steps]
@@ -256,7 +256,7 @@ def _sizes(outgoing: Round) -> tuple[int, int]:
 
 
 def _step_corrupt(
-    steps: list[Steps[list[int]]], index: int, received: list[Incoming], rounds: list[Any]
+    steps: list[MpcCoroutine[list[int]]], index: int, received: list[Incoming], rounds: list[Any]
 ) -> None:
     """Advance a corrupt party as if nothing had happened, for as long as it can continue."""
     try:

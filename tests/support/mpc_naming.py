@@ -39,8 +39,8 @@ from tests.support.mpc_deviant import Deviant
 from veilgrid.machine import START, Decide, NodeId, Received, Send, SetTimer, TimerFired
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc.inputs import client as client_module
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
+from veilgrid.mpc.inputs.batch import BulkMailbox, receive_batch
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox, submit
 from veilgrid.mpc.inputs.layout import Layout, Number
 from veilgrid.mpc.messages import Aborted, Alarm, Finished, Submission
 from veilgrid.mpc.party.party import Party
@@ -104,7 +104,7 @@ def compare(mpc: Any, _: Mailbox | None) -> Any:
 
 def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
     assert mailbox is not None
-    batch = yield from bulk_intake(mpc, mailbox, 1)
+    batch = yield from receive_batch(mpc, mailbox, 1)
     values = batch.number("value")
     square = yield from mpc.inner(values, values)
     opened = yield from mpc.open(concatenate([values.sum(), square]))
@@ -182,7 +182,7 @@ def _submission(case: Case, session: bytes, client: str, bits: list[int], seed: 
         client,
         bits,
         degree=case.degree,
-        box_keys=[bytes(box.public_key) for box in BOXES[: case.n]],
+        encryption_keys=[bytes(box.public_key) for box in BOXES[: case.n]],
         signer=SIGNERS[NodeId(client)],
         randomness=SeededRandomness(16 * case.seed + seed),
     )
@@ -203,11 +203,11 @@ def _submissions(case: Case, session: bytes) -> list[list[Submission]]:
     bits = _bits(7)
     eve = _submission(case, session, "eve", [3, *bits[1:]] if case.eve == "not bits" else bits, 7)
     if case.eve in ("no seeds", "other seeds"):
-        boxes = list(eve.boxes)
+        boxes = list(eve.party_payloads)
         length = len(boxes[chosen]) - 48
         nonsense = SealedBox(BOXES[chosen].public_key).encrypt(rng.randbytes(length))
         boxes[chosen] = nonsense if case.eve == "other seeds" else rng.randbytes(length + 48)
-        plain = msgspec.structs.replace(eve, boxes=boxes)
+        plain = msgspec.structs.replace(eve, party_payloads=boxes)
         signature = SIGNERS[NodeId("eve")].sign(client_module.DOMAIN, client_module._payload(plain))
         eve = msgspec.structs.replace(plain, signature=signature)
     other = _submission(case, session, "eve", _bits(9), 9)
@@ -232,7 +232,7 @@ def party_of(case: Case, number: int, session: bytes, submissions: list[Submissi
     mailbox = None
     if submissions:
         known = [*INPUTS, "eve"] if case.eve else INPUTS
-        enrolled = {client: Enrolled(KEYS[NodeId(client)]) for client in known}
+        enrolled = {client: EnrolledClient(KEYS[NodeId(client)]) for client in known}
         key = Secret(bytes(BOXES[number - 1]))
         mailbox = BulkMailbox(number, case.n, case.degree, session, enrolled, key, LAYOUT)
         for submission in submissions:

@@ -22,7 +22,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 SECOND_NS = 1_000_000_000
 
@@ -242,7 +242,7 @@ def listener() -> Listener:
 class Signing:
     """Sign a ping for everybody; decide whether what arrives is signed by its sender."""
 
-    def __init__(self, me: NodeId, signer: Signs, keys: Mapping[NodeId, bytes]) -> None:
+    def __init__(self, me: NodeId, signer: SupportsSigning, keys: Mapping[NodeId, bytes]) -> None:
         self._me, self._signer, self._keys = me, signer, keys
 
     def handle(self, event: Event) -> list[Effect]:
@@ -256,7 +256,7 @@ class Signing:
         return []
 
 
-def signing(me: NodeId, signer: Signs, verify_keys: Mapping[NodeId, bytes]) -> Signing:
+def signing(me: NodeId, signer: SupportsSigning, verify_keys: Mapping[NodeId, bytes]) -> Signing:
     return Signing(me, signer, verify_keys)
 
 
@@ -316,7 +316,11 @@ class Sharing:
         return [Persist(Kept(reading)), *sent]
 
     def _drawn(self) -> int:
-        return 0 if self._is_leaky else int.from_bytes(self._randomness.octets(16), "big") % MODULUS
+        return (
+            0
+            if self._is_leaky
+            else int.from_bytes(self._randomness.random_bytes(16), "big") % MODULUS
+        )
 
 
 class Reading(msgspec.Struct, frozen=True):

@@ -5,28 +5,28 @@ from typing import Any
 import numpy as np
 
 from veilgrid.analytics.market.auction import (
-    REDUCTION,
+    TRADE_REDUCTION,
     allocate,
-    best_welfare,
     clear,
-    encode,
-    layout_of,
+    encode_orders,
+    max_welfare,
+    order_layout,
 )
-from veilgrid.mpc.cleartext import Plain
-from veilgrid.mpc.inputs.batch import plain_batch
+from veilgrid.mpc.cleartext import CleartextEngine
+from veilgrid.mpc.inputs.batch import cleartext_batch
 
 
-def kept(count: int, seed: int, rule: str = REDUCTION) -> float | None:
+def kept(count: int, seed: int, rule: str = TRADE_REDUCTION) -> float | None:
     """Return the part of the optimum that is traded with so many a side; None if there is none."""
     rng = np.random.default_rng(seed)
     prices = np.concatenate([rng.normal(2400, 400, count), rng.normal(2000, 400, count)])
     ticks = np.clip(prices.round(), 0, 2**16 - 1).astype(np.int64)
     sizes, is_buy = rng.integers(50, 400, 2 * count), np.arange(2 * count) < count
-    best = best_welfare(ticks, sizes, is_buy)
+    best = max_welfare(ticks, sizes, is_buy)
     if not best:
         return None
-    layout, mpc = layout_of(400, 4), Plain()
-    batch = plain_batch(mpc, layout, encode(layout, ticks, sizes))
+    layout, mpc = order_layout(400, 4), CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, sizes))
     found: Any = mpc.run(clear(mpc, batch, is_buy, np.ones(2 * count, np.int64), rule))
     traded = allocate(found, ticks, sizes, is_buy)
     return float((traded * ticks * np.where(is_buy, 1, -1)).sum() / best)

@@ -14,15 +14,15 @@ import numpy as np
 import pandas as pd
 
 from tests.support.community import veilgrid
-from veilgrid.billing.archive import encode
+from veilgrid.billing.archive import encode_json
 from veilgrid.billing.run import bill
-from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import at_gate_closure, store_plan
+from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.service.bill_status import RunStatus, status_path
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.settings import Settings, read_settings
@@ -54,7 +54,7 @@ class RunningCommunity:
         self.scenario = open_scenario(home / "street")
         self.plan = plan_day(self.scenario.day(), "central")
         for day in days:
-            self.store_day(Turn(0.0, day), {"home-6": OFFLINE} if day == TODAY else {})
+            self.store_day(PlanningRun(0.0, day), {"home-6": OFFLINE} if day == TODAY else {})
         self._close_may()
 
     def _create(self, home: Path) -> None:
@@ -76,13 +76,13 @@ class RunningCommunity:
         folder = self.anna if node == "anna-site" else self.dso
         return read_settings(folder / "nodes" / f"{node}.toml")
 
-    def store_day(self, turn: Turn, left_out: dict[str, str]) -> None:
+    def store_day(self, turn: PlanningRun, left_out: dict[str, str]) -> None:
         """Write what the operator and anna's process store after a planning run."""
         scenario, plan, base_mva = self.scenario, self.plan, self.scenario.network.base_mva
-        inputs = DayInputs(
-            turn=turn.slug,
+        inputs = OperatorInputs(
+            run_id=turn.run_id,
             name=scenario.name,
-            directory="",
+            membership_text="",
             horizon=horizon_on(scenario.horizon, turn.day, ZONE),
             buy=tuple(scenario.buy.tolist()),
             sell=tuple(scenario.sell.tolist()),
@@ -90,16 +90,16 @@ class RunningCommunity:
             estimated={},
             warnings=(),
         )
-        save_record(self.settings("operator"), turn.slug, inputs)
+        save_record(self.settings("operator"), turn.run_id, inputs)
         accounts = plan.settlement.accounts
         bus = [account.site for account in accounts].index("home-1")
         money = {
             "payment": accounts[bus].payment / 1e6,
             "cost_alone": accounts[bus].cost_alone / 1e6,
         }
-        site = planned(plan.day.sites[bus], plan.outcome.setpoints[bus], base_mva, **money)
+        site = site_plan_json(plan.day.sites[bus], plan.outcome.setpoints[bus], base_mva, **money)
         site["price"] = (plan.outcome.price_p[bus] / base_mva).tolist()
-        store_plan(at_gate_closure(self.settings("anna-site"), turn, inputs), [site])
+        store_plan(snapshot_at_gate_closure(self.settings("anna-site"), turn, inputs), [site])
         payments = [
             {"site": account.site, "payment": account.payment / 1e6}
             for account in accounts
@@ -108,8 +108,8 @@ class RunningCommunity:
         self.store_result("operator", turn, sites=payments, left_out=left_out)
         self.store_result("anna-site", turn, sites=[site], left_out=left_out)
 
-    def store_result(self, node: str, turn: Turn, **result: object) -> None:
-        path = self.settings(node).deployment_path.parent / "plans" / turn.slug / f"{node}.json"
+    def store_result(self, node: str, turn: PlanningRun, **result: object) -> None:
+        path = self.settings(node).deployment_path.parent / "plans" / turn.run_id / f"{node}.json"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps({"node": node, "status": "converged", **result}))
 
@@ -125,7 +125,7 @@ class RunningCommunity:
         status = RunStatus(first_day="2026-05-01", last_day="2026-05-31", since_s=NOW_S, **fields)
         path = status_path(self.settings("operator"))
         path.parent.mkdir(exist_ok=True)
-        path.write_bytes(encode({status.first_day: status}))
+        path.write_bytes(encode_json({status.first_day: status}))
 
     def _close_may(self) -> None:
         """Bill May in the open; home-2 has a gap in its readings."""

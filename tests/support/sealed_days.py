@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from veilgrid.coordination.coordinator import ExchangeSettings
-from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, standalone_plans
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Battery, Generator, Photovoltaic
 from veilgrid.grid.horizon import Horizon
@@ -35,11 +35,11 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed import scheme, stall_watch
-from veilgrid.sealed.messages import Collected, DayEnded, Stopped
-from veilgrid.sealed.scheme import SITES, DayMachines, cast_of
+from veilgrid.sealed.messages import AbortNotice, AgentOutcome, PartyOutcome
+from veilgrid.sealed.scheme import SITES, DayMachines, build_machines
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
+from veilgrid.study.attacks.sealed_adversaries import InputTamperer, MaliciousSiteGroup
 
 IS_NIGHTLY = os.environ.get("HYPOTHESIS_PROFILE") == "default"
 """True under `make nightly`, where random sweeps run at full length."""
@@ -130,7 +130,7 @@ def overloaded() -> Scenario:
     return replace(scenario, load_p_mw=3.0 * scenario.load_p_mw)
 
 
-class LiarGroup(DeviantGroup):
+class LiarGroup(MaliciousSiteGroup):
     """Sites of which some send other numbers than they should."""
 
     pretended = MappingProxyType({})
@@ -141,9 +141,9 @@ class Ended:
     """The outcomes of a day's sites, agent and parties, any aborts, and every message sent."""
 
     sites: SiteOutcome | None = None
-    agent: Collected | None = None
-    parties: list[DayEnded] = field(default_factory=list)
-    stopped: dict[NodeId, Stopped] = field(default_factory=dict)
+    agent: AgentOutcome | None = None
+    parties: list[PartyOutcome] = field(default_factory=list)
+    stopped: dict[NodeId, AbortNotice] = field(default_factory=dict)
     now_ns: int = 0
     sent: list[tuple[NodeId, NodeId, Any]] = field(default_factory=list)
 
@@ -160,15 +160,15 @@ class Ended:
 def cast_for(day: Day, limits: Limits, *, seed: int = 1, **more: Any) -> DayMachines:
     settings: ExchangeSettings = more.pop("settings", SETTINGS)
     public = PublicDay.of(day, limits, settings)
-    return cast_of(
-        public, dict(enumerate(day.sites)), plans_alone(day), SeededRandomness(seed), **more
+    return build_machines(
+        public, dict(enumerate(day.sites)), standalone_plans(day), SeededRandomness(seed), **more
     )
 
 
 def run_day(
     day: Day,
     limits: Limits,
-    lies: dict[int, Change] | None = None,
+    lies: dict[int, InputTamperer] | None = None,
     meddle: Callable[[NodeId, NodeId, Any], Any] | None = None,
     **more: Any,
 ) -> Ended:
@@ -203,7 +203,7 @@ def run_cast(
 
 def plan_and_record(day: Day, seed: int) -> tuple[DayPlan, Ended]:
     """Plan a day through the public pipeline, and record its messages and outcomes."""
-    ended, step_in_memory = Ended(), scheme.step_in_memory
+    ended, step_in_memory = Ended(), scheme.run_in_memory
 
     def handle(machines: dict[NodeId, Any], name: NodeId, event: Event) -> list[Effect]:
         effects = machines[name].handle(event)
@@ -219,7 +219,7 @@ def plan_and_record(day: Day, seed: int) -> tuple[DayPlan, Ended]:
         return step_in_memory(recorders, *arguments, **options)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(scheme, "step_in_memory", step_and_record)
+        patch.setattr(scheme, "run_in_memory", step_and_record)
         return plan_day(day, "sealed", randomness=SeededRandomness(seed)), ended
 
 
@@ -244,18 +244,18 @@ def _carry_out(
             queue.append((name, Computed(job, kernel(*arguments))))
         case Decide(SiteOutcome() as outcome):
             ended.sites = outcome
-        case Decide(Collected() as outcome):
+        case Decide(AgentOutcome() as outcome):
             ended.agent = outcome
-        case Decide(DayEnded() as outcome):
+        case Decide(PartyOutcome() as outcome):
             ended.parties.append(outcome)
-        case Decide(Stopped() as stopped):
+        case Decide(AbortNotice() as stopped):
             ended.stopped[name] = stopped
 
 
 def check_every_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Have the sites prove every cycle of iterations, whatever the progress."""
     monkeypatch.setattr(stall_watch, "REVIEW_INTERVAL", 3)
-    monkeypatch.setattr(stall_watch, "SETTLED_RESIDUAL", np.inf)
+    monkeypatch.setattr(stall_watch, "CONVERGED_RESIDUAL", np.inf)
 
 
 def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
@@ -270,8 +270,8 @@ def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
 __all__ = [
     "IS_NIGHTLY",
     "SITES",
-    "Change",
     "Ended",
+    "InputTamperer",
     "LiarGroup",
     "cast_for",
     "check_every_cycle",

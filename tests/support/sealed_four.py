@@ -18,9 +18,15 @@ import msgspec
 from tests.support.sealed_fuzz import DAYS, Corrupt, Storm
 from tests.support.sealed_world import World
 from veilgrid.machine import Effect, Event, NodeId, Received
-from veilgrid.mpc.messages import Said, sign_broadcast
+from veilgrid.mpc.messages import RoundMessage, sign_broadcast
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import Collected, DayEnded, LogMessage, Notice, Rejoined
+from veilgrid.sealed.messages import (
+    AgentOutcome,
+    LogMessage,
+    PartyOutcome,
+    RejoinRequest,
+    TaskOutput,
+)
 from veilgrid.sealed.party.attempt_log import Abort, Finish
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
@@ -89,14 +95,16 @@ class FourParties(Storm):
             case "garbles":
                 return self.party.make(message, to)
             case "starves":
-                return (None if to == self.target or isinstance(message, Notice) else message), 0
-            case "lies" | "equivocates" if isinstance(message, Said) and message.shared:
+                return (
+                    None if to == self.target or isinstance(message, TaskOutput) else message
+                ), 0
+            case "lies" | "equivocates" if isinstance(message, RoundMessage) and message.shared:
                 is_spared = self.fault == "equivocates" and to == self.target
                 is_due = random.Random(message.signature).random() < self.share
                 return (self._signed_lie(message) if is_due and not is_spared else message), 0
         return message, 0
 
-    def _signed_lie(self, message: Said) -> Said:
+    def _signed_lie(self, message: RoundMessage) -> RoundMessage:
         party: Any = self.cast.machines[self.faulty]
         lie = msgspec.structs.replace(
             message, shared=bytes([message.shared[0] ^ 1]) + message.shared[1:]
@@ -110,7 +118,8 @@ class FourParties(Storm):
             submit = type(party._log).submit
             party._log.submit = lambda report: submit(party._log, Abort(report.attempt))
         is_turn = any(
-            isinstance(getattr(effect, "message", None), Said | LogMessage) for effect in effects
+            isinstance(getattr(effect, "message", None), RoundMessage | LogMessage)
+            for effect in effects
         )
         if name == self.corrupt and self.fault == "abuses the log" and is_turn:
             effects = [*effects, *self._abuse(party)]
@@ -121,7 +130,7 @@ class FourParties(Storm):
         rng, attempt = self.rng, party._log.state.attempt + self.rng.choice([0, 0, 0, 1, -1])
         if rng.random() >= 0.01:
             return []
-        invented = Rejoined(party.agreement.day, attempt, group=SITES, nonce=rng.randbytes(16))
+        invented = RejoinRequest(party.agreement.day, attempt, group=SITES, nonce=rng.randbytes(16))
         reports = (
             Abort(attempt, rng.randint(-1, 5)),
             Abort(attempt, restart=invented),
@@ -138,16 +147,16 @@ class FourParties(Storm):
         honest = [name for name in self.cast.machines if name != self.corrupt]
         ends = [outcome for name in honest for outcome in self.outcomes.get(name, [])]
         if problems or not all(
-            isinstance(outcome, SiteOutcome | DayEnded | Collected) for outcome in ends
+            isinstance(outcome, SiteOutcome | PartyOutcome | AgentOutcome) for outcome in ends
         ):
             return problems or [f"not everybody has a plan: {ends}"]
         sites, agent = self.outcomes[SITES][0], self.outcomes[AGENT_NODE][0]
         if sites.public["status"] != "converged" or agent.payments != sites.payments:
             problems.append("the plan has not converged, or the payments differ")
         results = {
-            msgspec.msgpack.encode(outcome.over)
+            msgspec.msgpack.encode(outcome.end_notice)
             for outcome in ends
-            if isinstance(outcome, DayEnded)
+            if isinstance(outcome, PartyOutcome)
         }
         if len(results) != 1 or any(outcome.public != sites.public for outcome in ends):
             problems.append("honest participants accepted different results")
@@ -159,9 +168,9 @@ class FourParties(Storm):
             outcome
             for group in self.outcomes.values()
             for outcome in group
-            if isinstance(outcome, DayEnded)
+            if isinstance(outcome, PartyOutcome)
         ]
-        return ends[0].over.attempt + 1 if ends else 0
+        return ends[0].end_notice.attempt + 1 if ends else 0
 
 
 def trial(seed: int) -> FourParties:

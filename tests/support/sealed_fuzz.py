@@ -24,17 +24,17 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from tests.support.sealed_days import Change, LiarGroup, small
+from tests.support.sealed_days import InputTamperer, LiarGroup, small
 from tests.support.sealed_world import World
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.public.public_day import costs_alone
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.public.public_day import standalone_costs
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.lindistflow import Limits, linear_flows
 from veilgrid.machine import Event, NodeId, Received, TimerFired
 from veilgrid.mpc.field.fields import PRIME
-from veilgrid.mpc.messages import Said, Sealed
+from veilgrid.mpc.messages import EncryptedRetransmission, RoundMessage
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.messages import AbortNotice, PartyOutcome
 from veilgrid.sealed.party.abort import sign_abort
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
@@ -98,7 +98,11 @@ class Corrupt:
 
     def make(self, message: Any, to: NodeId) -> tuple[Any, int]:
         """Return what is sent, if anything, and how much later."""
-        if self.mode == "starve" and to == self.victim and isinstance(message, Said | Sealed):
+        if (
+            self.mode == "starve"
+            and to == self.victim
+            and isinstance(message, RoundMessage | EncryptedRetransmission)
+        ):
             is_hit = self.rng.random() < 3.0 * self.share
             return (None if self.rng.random() < 0.5 else message), 20 * 10**9 if is_hit else 0
         self.said.append(message)
@@ -127,7 +131,7 @@ class Corrupt:
                 return message, round(self.rng.expovariate(1.0 / 30e9))
 
 
-def lie_of(rng: random.Random, kinds: list[str]) -> Change:
+def lie_of(rng: random.Random, kinds: list[str]) -> InputTamperer:
     """Return a site that sends other numbers in some tasks now and then, or nothing."""
     share, width = rng.choice([0.05, 0.3, 1.0]), rng.choice([1, 3, 1000])
 
@@ -209,7 +213,7 @@ class Storm(World):
             return
         if sender == self.corrupt:
             message, more_ns = self.party.make(message, to)
-            if self.mode == "slander" and isinstance(message, Said):
+            if self.mode == "slander" and isinstance(message, RoundMessage):
                 self._slander(sender)
             if message is None:
                 return
@@ -226,14 +230,14 @@ class Storm(World):
         attacker, rng = self.cast.machines[name], self.rng
         parties = [str(party) for party in attacker.agreement.parties]  # type: ignore[attr-defined]
         culprits = [party for party in parties if party != name and rng.random() < 0.6]
-        message = Stopped(
+        message = AbortNotice(
             attacker.agreement.day,  # type: ignore[attr-defined]
             max(0, attacker.schedule.task.number + rng.choice([0, 0, 0, -1, 1])),  # type: ignore[attr-defined]
             "silence in a round",
             culprits,
             attacker.agreement.attempt,  # type: ignore[attr-defined]
             rng.random() < 0.7,
-            is_silence=rng.random() < 0.7,
+            is_timeout=rng.random() < 0.7,
         )
         for party in parties:
             if party != name and rng.random() < 0.7:
@@ -289,7 +293,7 @@ class Storm(World):
         accusations = Counter[str]()
         for name in honest:
             for stopped in self.outcomes.get(name, []):
-                if isinstance(stopped, Stopped):
+                if isinstance(stopped, AbortNotice):
                     accusations.update({*stopped.culprits} if name != SITES else {})
         degree = self.cast.group.agreement.degree
         blamed = {name for name, count in accusations.items() if count > degree}
@@ -299,7 +303,7 @@ class Storm(World):
         return problems
 
     def _wrong(self, outcome: Any) -> list[str]:
-        if isinstance(outcome, Stopped):
+        if isinstance(outcome, AbortNotice):
             wrong = {*outcome.culprits} - {self.corrupt}
             is_told = bool(outcome.culprits) or str(self.corrupt) in outcome.reason
             self.is_disputed = not outcome.culprits
@@ -338,7 +342,7 @@ class Storm(World):
         demand_p = np.array([site.demand_p(x) for site, x in sites])
         demand_q = np.array([site.demand_q(x) for site, x in sites])
         if not self.limits.are_absent:
-            excess = self.limits.excess(flows(self.limits.tree, demand_p, demand_q)).max()
+            excess = self.limits.excess(linear_flows(self.limits.tree, demand_p, demand_q)).max()
             if excess > 1e-6:
                 out.append(f"a row is exceeded by {excess}")
         cost = day.cost(plan)
@@ -361,7 +365,7 @@ class Storm(World):
         slack = 2.0 * abs(certificate["gap"]) + 1e-6 * max(abs(owed), 1.0)
         gains = [
             alone - day.sites[bus].cost(plan[bus]) - outcome.payments[bus]
-            for bus, alone in costs_alone(day).items()
+            for bus, alone in standalone_costs(day).items()
             if abs(alone) > slack and str(bus) not in outcome.public["excluded"]
         ]
         least = exchange if min(gains) <= slack else max(owed, exchange)
@@ -378,7 +382,7 @@ _OPTIMA: dict[int, float] = {}
 def optimum(day: Day, limits: Limits) -> float:
     """Return the least cost of a day."""
     if id(day) not in _OPTIMA:
-        _OPTIMA[id(day)] = day.cost(central(day, limits).setpoints)
+        _OPTIMA[id(day)] = day.cost(plan_central(day, limits).setpoints)
     return _OPTIMA[id(day)]
 
 
@@ -393,10 +397,10 @@ def trial(seed: int, tell: Callable[[str], None] = lambda _: None, mode: str = "
     ends = {
         str(name): [
             (outcome.reason, outcome.culprits)
-            if isinstance(outcome, Stopped)
+            if isinstance(outcome, AbortNotice)
             else outcome.public["status"]
             for outcome in outcomes
-            if isinstance(outcome, Stopped | DayEnded | SiteOutcome)
+            if isinstance(outcome, AbortNotice | PartyOutcome | SiteOutcome)
         ]
         for name, outcomes in storm.outcomes.items()
     }

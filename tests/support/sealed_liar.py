@@ -7,8 +7,8 @@ from veilgrid.sealed.assembly import PartyArguments, build_party
 from veilgrid.sealed.messages import Record
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
-from veilgrid.study.attacks.sealed_adversaries import DeviantParty
+from veilgrid.signature import SupportsSigning
+from veilgrid.study.attacks.sealed_adversaries import MaliciousParty
 
 
 def build_liar(
@@ -16,11 +16,11 @@ def build_liar(
     arguments: PartyArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> SealedParty:
     """Build a party that flips a bit of one broadcast in task 3, and signs the result."""
     party = build_party(me, arguments, records, randomness, signer, verify_keys)
-    party.__class__ = DeviantParty
+    party.__class__ = MaliciousParty
     party.task_number, party.round_number = 3, 4  # type: ignore[attr-defined]
     return party

@@ -22,7 +22,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import SplittingStates
+from veilgrid.sealed.messages import AdmmStates
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.scheme import DayMachines
 from veilgrid.sealed.site.settlement_agent import SettlementAgent
@@ -86,7 +86,7 @@ class World:
                 case Compute(job, kernel, arguments):
                     self.post(name, Computed(job, kernel(*arguments)))
                 case Persist(record, instead_of):
-                    assert not isinstance(record, SplittingStates) or name == SITES
+                    assert not isinstance(record, AdmmStates) or name == SITES
                     journal = self.journals.setdefault(name, [])
                     journal[:] = [entry for entry in journal if not isinstance(entry, instead_of)]
                     journal.append(record)
@@ -101,7 +101,7 @@ class World:
 
     def _note(self, name: NodeId, message: Any) -> None:
         """Record each round's broadcasts, to check that no party equivocates."""
-        if type(message).__name__ == "Said":
+        if type(message).__name__ == "RoundMessage":
             key = (name, message.session, message.round)
             self.said.setdefault(key, set()).add(message.shared)
 
@@ -146,9 +146,9 @@ class World:
             self._fresh_cast().machines[victim.me].schedule,  # type: ignore[attr-defined]
             victim._shapes,
             victim._tolerances,
-            box_key=victim._box_key,
+            decryption_key=victim._long_term_key,
             signer=victim._signer,
-            verify_keys=victim._keys,
+            verify_keys=victim._verify_keys,
             randomness=SeededRandomness(99),
             records=self.journals.get(victim.me, []),
         )

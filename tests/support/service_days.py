@@ -42,10 +42,10 @@ from tests.support.simulated_homes import (
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.deploy.mqtt import Broker
-from veilgrid.deploy.next_day import with_keys
-from veilgrid.deploy.node.health import ask_health
+from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.node.health import query_health
 from veilgrid.deploy.settings import read_settings
-from veilgrid.forecast.rolling import cut
+from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.pki import validity_of
 from veilgrid.scenario.folders import save_scenario
 
@@ -162,7 +162,9 @@ class Street:
         keys |= {"risk": self.programme.risk}
         keys |= {"billing_period": "day", "billing_wait_hours": 6}
         path = self.dso / "deployment.toml"
-        path.write_text(with_keys(path.read_text(), {k: json.dumps(v) for k, v in keys.items()}))
+        path.write_text(
+            set_toml_keys(path.read_text(), {k: json.dumps(v) for k, v in keys.items()})
+        )
         inputs = self.dso / "inputs.toml"
         inputs.write_text(
             re.sub(r"retry_minutes = \d+", "retry_minutes = 1440", inputs.read_text())
@@ -174,14 +176,14 @@ class Street:
     def _typical_day(self, buses: list[str], *, has_new_battery: bool = False):
         hours = self.hours(-7)
         part = select(self.recorded, buses, has_new_battery=has_new_battery)
-        return cut(part, hours.start, hours.stop)
+        return slice_scenario(part, hours.start, hours.stop)
 
     def _join(self, name: str, number: int, *approval: object) -> None:
         """Join, describe the home, and supply its readings up to the day before a gate closure."""
         self.type_command("join", self.folder / name, *approval, "--mqtt", self.broker.address)
         self._typical_day([BUSES[name]]).write(self.data_folder(name))
         part = select(self.recorded, [BUSES[name]], has_new_battery=False)
-        past = cut(part, 0, self.hours(number - 1).start)
+        past = slice_scenario(part, 0, self.hours(number - 1).start)
         save_scenario(past, self.data_folder(name) / "history")
 
     def host(self, node: str) -> Path:
@@ -192,7 +194,9 @@ class Street:
         return self.folder / name / "sites" / f"{name}-site"
 
     def health(self, node: str) -> dict:
-        return ask_health(read_settings(self.host(node) / "nodes" / f"{node}.toml").file.status)[1]
+        return query_health(read_settings(self.host(node) / "nodes" / f"{node}.toml").file.status)[
+            1
+        ]
 
     def log(self, node: str) -> str:
         return (self.folder / f"{node}.log").read_text()

@@ -4,14 +4,20 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from veilgrid.committee.config import Agreed, CommitteeFile, SourceEntry
+from veilgrid.committee.config import QueryConfig, SingleQueryFile, SourceEntry
 from veilgrid.committee.coordinator import CommitteeCoordinator
-from veilgrid.committee.messages import Due, Handed, RoundOpened, RoundOver, SourceAnswer
+from veilgrid.committee.messages import (
+    IntervalEnded,
+    RoundFinished,
+    RoundOpened,
+    SourceRequest,
+    SourceResponse,
+)
 from veilgrid.committee.party import CommitteeParty
-from veilgrid.deploy.node.sealed_roles import box_key_of, box_of
+from veilgrid.deploy.node.sealed_roles import derive_decryption_key, derive_encryption_key
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Send, SetTimer, TimerFired
-from veilgrid.mpc.session.messages import Terms
-from veilgrid.mpc.session.run_local import Timing
+from veilgrid.mpc.session.messages import CommitteeTerms
+from veilgrid.mpc.session.run_local import RoundTimeouts
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 from veilgrid.source import messages as wire
@@ -19,14 +25,14 @@ from veilgrid.source import sharing
 
 COORDINATOR = NodeId("coordinator")
 SECOND_NS = 1_000_000_000
-TIMING = Timing(3 * SECOND_NS, SECOND_NS // 2, 2)
+TIMING = RoundTimeouts(3 * SECOND_NS, SECOND_NS // 2, 2)
 
 
 def signer_of(name: str) -> Signer:
     return Signer(Secret(hashlib.sha256(name.encode()).digest()))
 
 
-def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> Agreed:
+def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> QueryConfig:
     sources = tuple(
         SourceEntry(
             name=f"meter-{k}",
@@ -38,40 +44,45 @@ def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> Agree
         for k in range(count)
     )
     asked = {"every_s": 60, "window_s": 2.0, **more}
-    file = CommitteeFile(format=1, function=function, source=sources, **asked)
+    file = SingleQueryFile(format=1, function=function, source=sources, **asked)
     party_names = tuple(NodeId(f"p{k}") for k in range(1, parties + 1))
-    return Agreed("street", file, Terms(b"street", party_names, (parties - 1) // 2))
+    return QueryConfig("street", file, CommitteeTerms(b"street", party_names, (parties - 1) // 2))
 
 
 class Source:
     """Answers openings with its own reading; has registered once for each set of parties."""
 
-    def __init__(self, agreed: Agreed, name: str, key: str = "") -> None:
+    def __init__(self, agreed: QueryConfig, name: str, key: str = "") -> None:
         self.agreed, self.name = agreed, name
         self.signer = signer_of(key or f"key of {name}")
         self.kept: dict[tuple[int, ...], Any] = {}
 
-    def joining(self, opening: wire.Opening) -> wire.Joining:
+    def joining(self, opening: wire.RoundAnnouncement) -> wire.JoinRequest:
         agreed = self.agreed
         invitation = signer_of(f"invitation {self.name.removeprefix('meter-')}")
         key = self.signer.verify_key
-        signature = wire.sign_statement(agreed.name, wire.ENROLMENT, invitation, self.name, key)
+        signature = wire.sign_statement(
+            agreed.name, wire.ENROLMENT_DOMAIN, invitation, self.name, key
+        )
         members = opening.members
-        scope = wire.scope_of(agreed.name, members, opening.degree, agreed.form(self.name))
-        boxes = [box_of(signer_of(agreed.terms.parties[one - 1]).verify_key) for one in members]
-        draw = SeededRandomness(hash(members) % 1000).octets
+        scope = wire.scope_of(agreed.name, members, opening.degree, agreed.encoding(self.name))
+        boxes = [
+            derive_encryption_key(signer_of(agreed.mpc_parameters.parties[one - 1]).verify_key)
+            for one in members
+        ]
+        draw = SeededRandomness(hash(members) % 1000).random_bytes
         said, *keys = sharing.register(scope, self.name, opening.degree, boxes, self.signer, draw)
         self.kept[members] = keys
         enrolment = wire.Enrolment(self.name, key, signature)
-        return wire.Joining(members, opening.degree, enrolment, said)
+        return wire.JoinRequest(members, opening.degree, enrolment, said)
 
-    def reading(self, opening: wire.Opening, value: float) -> wire.Reading:
-        elements = sharing.elements_of(self.agreed.form(self.name), value)
+    def reading(self, opening: wire.RoundAnnouncement, value: float) -> wire.Reading:
+        elements = sharing.encode_reading(self.agreed.encoding(self.name), value)
         said = sharing.submission_of(
             opening.session, self.name, elements, *self.kept[opening.members]
         )
-        about = wire.about_reading(said)
-        signature = wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
+        about = wire.reading_fields(said)
+        signature = wire.sign_statement(self.agreed.name, wire.READING_DOMAIN, self.signer, *about)
         return wire.Reading(said, signature)
 
 
@@ -83,7 +94,7 @@ class Played:
 
     def __init__(
         self,
-        agreed: Agreed,
+        agreed: QueryConfig,
         intervals: Sequence[Mapping[str, float]],
         sources: Mapping[str, Source] | None = None,
     ) -> None:
@@ -93,19 +104,19 @@ class Played:
             agreed,
             signer=signer_of(COORDINATOR),
             verify_keys=keys_of(agreed),
-            timing=TIMING,
+            timeouts=TIMING,
         )
         self.sources = sources or {name: Source(agreed, name) for name in agreed.rows}
-        self.opening: wire.Opening | None = None
-        self.told: list[tuple[str, wire.Answer]] = []
-        self.rounds: dict[bytes, wire.Answer] = {}
+        self.opening: wire.RoundAnnouncement | None = None
+        self.told: list[tuple[str, wire.CoordinatorResponse]] = []
+        self.rounds: dict[bytes, wire.CoordinatorResponse] = {}
 
     def handle(self, event: Event) -> list[Effect]:
         if event == TimerFired("interval"):
             self.at += 1
             if self.at == len(self.intervals):
                 return []
-            due = Send(COORDINATOR, Due(60 * (self.at + 1)))
+            due = Send(COORDINATOR, IntervalEnded(60 * (self.at + 1)))
             return [due, SetTimer("interval", 60 * SECOND_NS)]
         effects = self.machine.handle(event)
         for effect in list(effects):
@@ -113,11 +124,11 @@ class Played:
                 case Decide(RoundOpened(opening)):
                     self.opening = opening
                     effects += [self.send(name) for name in self.intervals[self.at]]
-                case Decide(SourceAnswer(_, source, answer)):
+                case Decide(SourceResponse(_, source, answer)):
                     self.told.append((source, answer))
                     if answer.reason == "registered":
                         effects.append(self.send(source))
-                case Decide(RoundOver(session, answer)):
+                case Decide(RoundFinished(session, answer)):
                     self.rounds[session] = answer
         if event == TimerFired(START):
             effects.append(SetTimer("interval", SECOND_NS))
@@ -127,16 +138,18 @@ class Played:
         source, opening = self.sources[name], self.opening
         assert opening is not None
         if opening.members not in source.kept:
-            return Send(COORDINATOR, Handed(0, source.joining(opening)))
+            return Send(COORDINATOR, SourceRequest(0, source.joining(opening)))
         value = self.intervals[self.at][name]
-        return Send(COORDINATOR, Handed(0, source.reading(opening, value)))
+        return Send(COORDINATOR, SourceRequest(0, source.reading(opening, value)))
 
 
-def keys_of(agreed: Agreed) -> dict[NodeId, bytes]:
-    return {name: signer_of(name).verify_key for name in (*agreed.terms.parties, COORDINATOR)}
+def keys_of(agreed: QueryConfig) -> dict[NodeId, bytes]:
+    return {
+        name: signer_of(name).verify_key for name in (*agreed.mpc_parameters.parties, COORDINATOR)
+    }
 
 
-def parties_of(agreed: Agreed, seed: int = 0) -> dict[NodeId, Callable[[Sequence[Any]], Any]]:
+def parties_of(agreed: QueryConfig, seed: int = 0) -> dict[NodeId, Callable[[Sequence[Any]], Any]]:
     """Return how to make each party from its records."""
 
     def build(name: NodeId) -> Callable[[Sequence[Any]], CommitteeParty]:
@@ -146,10 +159,10 @@ def parties_of(agreed: Agreed, seed: int = 0) -> dict[NodeId, Callable[[Sequence
             COORDINATOR,
             signer=signer_of(name),
             verify_keys=keys_of(agreed),
-            box_key=box_key_of(signer_of(name)),
-            randomness=SeededRandomness(seed + agreed.terms.parties.index(name)),
+            decryption_key=derive_decryption_key(signer_of(name)),
+            randomness=SeededRandomness(seed + agreed.mpc_parameters.parties.index(name)),
             records=records,
-            timing=TIMING,
+            timeouts=TIMING,
         )
 
-    return {name: build(name) for name in agreed.terms.parties}
+    return {name: build(name) for name in agreed.mpc_parameters.parties}

@@ -14,9 +14,9 @@ from starlette.applications import Starlette
 
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Secret
-from veilgrid.web.app import Planning, create_app
+from veilgrid.web.app import PlanningSettings, create_app
 from veilgrid.web.events import EventFeed
-from veilgrid.web.middleware import Bounds, Token
+from veilgrid.web.middleware import ServerLimits, Token
 
 TOKEN = "canary-token-3f9a1c7e5b2d8046"  # noqa: S105 - of these tests only
 CAPACITY = {
@@ -57,9 +57,9 @@ WAITS = "import sys; sys.stdin.read()"
 
 
 def application(
-    folder: Path, *, command: str = WRITES, bounds: Bounds | None = None, **more: Any
+    folder: Path, *, command: str = WRITES, bounds: ServerLimits | None = None, **more: Any
 ) -> Starlette:
-    planning = Planning(
+    planning = PlanningSettings(
         token=Token(Secret(TOKEN)), schemes=tuple(SCHEMES), command=job_command(command)
     )
     return create_app(

@@ -16,11 +16,11 @@ from hypothesis import strategies as st
 
 from tests.support.sweep_size import sweep_size
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     TableSchema,
     check_unknown_columns,
     merge_repeated_findings,
-    number,
+    parse_number,
     read_table,
 )
 
@@ -29,12 +29,12 @@ FLEET = ("device", "capacity_kw", "failure_probability")
 
 def read(
     data: bytes | str, schema: TableSchema | Sequence[str] = FLEET, optional: Sequence[str] = ()
-) -> tuple[list[dict[str, str]], Notes]:
+) -> tuple[list[dict[str, str]], Diagnostics]:
     """Return the rows of a table and its errors and warnings."""
-    notes = Notes()
+    diagnostics = Diagnostics()
     contents = data.encode() if isinstance(data, str) else data
-    table = read_table("table.csv", contents, schema, notes, optional)
-    return [dict(row.cells) for row in table.rows] if table else [], notes
+    table = read_table("table.csv", contents, schema, diagnostics, optional)
+    return [dict(row.cells) for row in table.rows] if table else [], diagnostics
 
 
 @dataclass(frozen=True)
@@ -236,13 +236,13 @@ def test_a_table_is_the_same_in_every_form_or_the_cause_is_named(
     form: Form, rows: list[tuple[str, Decimal, Decimal]]
 ) -> None:
     data, cells = table_in(form, rows)
-    parsed, notes = read(data)
-    assert notes.findings == []
+    parsed, diagnostics = read(data)
+    assert diagnostics.errors == []
     assert [row["device"] for row in parsed] == [name for name, _, _ in rows]
     undecided = {text for text in cells if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", text)}
     for row, (_, capacity, probability) in zip(parsed, rows, strict=True):
         for column, right in (("capacity_kw", capacity), ("failure_probability", probability)):
-            value, problem = number(row[column])
+            value, problem = parse_number(row[column])
             if problem:
                 assert undecided, row[column]
                 assert " or " in problem
@@ -279,9 +279,9 @@ READINGS = ("source", "value", "tier")
     ],
 )
 def test_a_number_with_one_reading_is_that_number(text: str, value: float) -> None:
-    rows, notes = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
-    assert number(rows[0]["capacity_kw"]) == (value, "")
-    assert notes.findings == []
+    rows, diagnostics = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
+    assert parse_number(rows[0]["capacity_kw"]) == (value, "")
+    assert diagnostics.errors == []
 
 
 @pytest.mark.parametrize(
@@ -289,7 +289,7 @@ def test_a_number_with_one_reading_is_that_number(text: str, value: float) -> No
 )
 def test_text_that_is_not_a_number_is_reported(text: str) -> None:
     rows, _ = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
-    assert text in number(rows[0]["capacity_kw"])[1]
+    assert text in parse_number(rows[0]["capacity_kw"])[1]
 
 
 @pytest.mark.parametrize(
@@ -299,41 +299,47 @@ def test_other_cells_decide_whether_a_point_is_a_thousands_separator(
     other: str, value: float
 ) -> None:
     rows, _ = read(f"device;capacity_kw;failure_probability\nA;1.250;0\nB;{other};0\n")
-    assert number(rows[0]["capacity_kw"])[0] == value
+    assert parse_number(rows[0]["capacity_kw"])[0] == value
 
 
 def test_an_undecidable_number_is_reported_with_both_readings() -> None:
     rows, _ = read("device;capacity_kw;failure_probability\nA;1.250;0\n")
-    assert "1.250 or 1250" in number(rows[0]["capacity_kw"])[1]
+    assert "1.250 or 1250" in parse_number(rows[0]["capacity_kw"])[1]
     rows, _ = read('device,capacity_kw,failure_probability\nA,"1,250",0\n')
-    assert "1250 or 1.250" in number(rows[0]["capacity_kw"])[1]
+    assert "1250 or 1.250" in parse_number(rows[0]["capacity_kw"])[1]
 
 
 def test_a_comma_separated_file_has_decimal_points_by_default() -> None:
     """In a comma-separated file, 1.250 means one and a quarter."""
-    rows, notes = read("device,capacity_kw,failure_probability\nA,1.250,0\n")
-    assert number(rows[0]["capacity_kw"]) == (1.25, "")
-    assert notes.remarks == []
+    rows, diagnostics = read("device,capacity_kw,failure_probability\nA,1.250,0\n")
+    assert parse_number(rows[0]["capacity_kw"]) == (1.25, "")
+    assert diagnostics.warnings == []
 
 
 def test_wide_columns_find_their_names_and_units() -> None:
     buses = ("home-1", "M\u00fchle", "station", "Home 2")
     schema = TableSchema(
-        required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25
+        required=("interval",),
+        entity_columns=buses,
+        entity_unit="MW",
+        file_units={"*": "kW"},
+        hours=0.25,
     )
     header = "interval;HOME 1;Mu\u0308hle [MW];station (kWh);Home\u00a02;Home 3"
-    rows, notes = read(f"{header}\n0;500;0,25;2;1;9\n", schema)
-    assert notes.findings == []
+    rows, diagnostics = read(f"{header}\n0;500;0,25;2;1;9\n", schema)
+    assert diagnostics.errors == []
     assert list(rows[0]) == ["interval", *buses, "Home 3"]
-    values = [number(rows[0][bus])[0] for bus in buses]
+    values = [parse_number(rows[0][bus])[0] for bus in buses]
     assert values == pytest.approx([0.5, 0.25, 0.008, 0.001])
 
 
 def test_a_column_that_matches_two_buses_is_rejected() -> None:
-    schema = TableSchema(required=("interval",), names=("home-1", "home 1"), unit="MW")
-    _, notes = read("interval,Home_1\n0,1\n", schema)
-    assert [finding.where for finding in notes.findings] == ["table.csv row 1, column Home_1"]
-    assert "home 1 or home-1" in notes.findings[0].problem
+    schema = TableSchema(
+        required=("interval",), entity_columns=("home-1", "home 1"), entity_unit="MW"
+    )
+    _, diagnostics = read("interval,Home_1\n0,1\n", schema)
+    assert [finding.where for finding in diagnostics.errors] == ["table.csv row 1, column Home_1"]
+    assert "home 1 or home-1" in diagnostics.errors[0].problem
 
 
 @pytest.mark.parametrize(
@@ -342,38 +348,40 @@ def test_a_column_that_matches_two_buses_is_rejected() -> None:
 )
 def test_prices_are_converted_to_currency_per_megawatt_hour(header: str, price: float) -> None:
     schema = TableSchema(required=("interval", "buy"), currency="EUR")
-    rows, notes = read(f"interval,{header}\n0,25\n", schema)
-    assert notes.findings == []
-    assert number(rows[0]["buy"])[0] == price
+    rows, diagnostics = read(f"interval,{header}\n0,25\n", schema)
+    assert diagnostics.errors == []
+    assert parse_number(rows[0]["buy"])[0] == price
 
 
 def test_a_price_in_another_currency_is_rejected() -> None:
     schema = TableSchema(required=("interval", "buy"), currency="EUR")
-    _, notes = read("interval,buy [USD/MWh]\n0,25\n", schema)
-    assert notes.findings
+    _, diagnostics = read("interval,buy [USD/MWh]\n0,25\n", schema)
+    assert diagnostics.errors
     rows, _ = read("interval,buy\n0,25 $\n", schema)
-    assert "25 $" in number(rows[0]["buy"])[1]
+    assert "25 $" in parse_number(rows[0]["buy"])[1]
 
 
 def test_related_columns_share_the_unit_that_one_of_them_states() -> None:
-    schema = TableSchema(required=("source", "value", "upper"), alike=("value", "upper"))
+    schema = TableSchema(
+        required=("source", "value", "upper"), same_unit_columns=("value", "upper")
+    )
     rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", schema)
-    assert [number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
+    assert [parse_number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
 
 
 def test_the_sheet_with_the_table_is_read_and_named_in_a_warning() -> None:
     table = [["Fleet of May"], [], [*FLEET], ["A", 1.125, 0.02]]
-    rows, notes = read(workbook({"Notes": [["made by us"]], "Data": table}))
-    assert number(rows[0]["capacity_kw"]) == (1.125, "")
-    assert "sheet Data" in str(notes.remarks[0])
-    _, notes = read(workbook({"May": table, "June": table}))
-    assert "May and June" in notes.findings[0].problem
+    rows, diagnostics = read(workbook({"Notes": [["made by us"]], "Data": table}))
+    assert parse_number(rows[0]["capacity_kw"]) == (1.125, "")
+    assert "sheet Data" in str(diagnostics.warnings[0])
+    _, diagnostics = read(workbook({"May": table, "June": table}))
+    assert "May and June" in diagnostics.errors[0].problem
 
 
 @pytest.mark.parametrize("header", ["failure_probability", "Failure probability (%)"])
 def test_percent_cells_of_a_workbook_are_read_as_displayed(header: str) -> None:
     rows, _ = read(workbook({"Data": [[*FLEET[:2], header], ["A", 1, PERCENT]]}))
-    assert number(rows[0]["failure_probability"]) == (0.125, "")
+    assert parse_number(rows[0]["failure_probability"]) == (0.125, "")
 
 
 @pytest.mark.parametrize(
@@ -385,38 +393,38 @@ def test_percent_cells_of_a_workbook_are_read_as_displayed(header: str) -> None:
 )
 def test_a_cell_without_a_value_is_not_an_empty_one(cell: RawCell, shown: str) -> None:
     rows, _ = read(workbook({"Data": [[*FLEET], ["A", cell, 0], ["B", 1, 0]]}))
-    assert shown in number(rows[0]["capacity_kw"])[1]
+    assert shown in parse_number(rows[0]["capacity_kw"])[1]
 
 
 def test_a_number_without_the_unit_of_its_neighbours_is_unclear() -> None:
     rows, _ = read("source,value\nA,10 kWh\nB,500 Wh\nC,500\nD,0\n", ("source", "value"))
-    assert [number(row["value"])[0] for row in rows[:2]] == [10, 0.5]
-    assert "has no unit" in number(rows[2]["value"])[1]
-    assert number(rows[3]["value"]) == (0, "")
+    assert [parse_number(row["value"])[0] for row in rows[:2]] == [10, 0.5]
+    assert "has no unit" in parse_number(rows[2]["value"])[1]
+    assert parse_number(rows[3]["value"]) == (0, "")
 
 
 def test_a_title_and_an_index_column_are_skipped_with_a_warning() -> None:
     text = "sep=,\nFleet\n,device,capacity_kw,failure_probability\n0,A,1,0\n"
-    rows, notes = read(text)
+    rows, diagnostics = read(text)
     assert [row["device"] for row in rows] == ["A"]
-    assert notes.findings == []
-    warnings = " ".join(map(str, notes.remarks))
+    assert diagnostics.errors == []
+    warnings = " ".join(map(str, diagnostics.warnings))
     assert all(phrase in warnings for phrase in ("row 3: is the header", "has no name"))
 
 
 def test_comments_are_skipped_anywhere() -> None:
     text = "# device, capacity_kw, failure_probability: of 2026, 3 in all\n"
     text += "device,capacity_kw,failure_probability\nA,1,0\n# spare ones, 2\n#B,1,0\nC,2,0\n"
-    rows, notes = read(text)
+    rows, diagnostics = read(text)
     assert [row["device"] for row in rows] == ["A", "C"]
-    assert notes.findings == []
-    assert [remark.where for remark in notes.remarks] == ["table.csv row 5"]
+    assert diagnostics.errors == []
+    assert [remark.where for remark in diagnostics.warnings] == ["table.csv row 5"]
 
 
 def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
-    rows, notes = read("device,capacity_kw,failure_probability\n#1,1,0\n#2,1,0\n")
+    rows, diagnostics = read("device,capacity_kw,failure_probability\n#1,1,0\n#2,1,0\n")
     assert [row["device"] for row in rows] == ["#1", "#2"]
-    assert notes.remarks == []
+    assert diagnostics.warnings == []
 
 
 # -- ambiguous or invalid input is rejected
@@ -433,9 +441,9 @@ def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
     ],
 )
 def test_a_malformed_row_is_reported(text: str, where: str, problem: str) -> None:
-    _, notes = read(f"{','.join(FLEET)}\n{text}\n")
-    assert [finding.where for finding in notes.findings] == [f"table.csv {where}"]
-    assert problem in notes.findings[0].problem
+    _, diagnostics = read(f"{','.join(FLEET)}\n{text}\n")
+    assert [finding.where for finding in diagnostics.errors] == [f"table.csv {where}"]
+    assert problem in diagnostics.errors[0].problem
 
 
 @pytest.mark.parametrize(
@@ -451,21 +459,23 @@ def test_a_malformed_row_is_reported(text: str, where: str, problem: str) -> Non
     ],
 )
 def test_an_ambiguous_header_is_rejected(header: str, column: str, problem: str) -> None:
-    _, notes = read(f"{header}\nA,1,0,2\n")
+    _, diagnostics = read(f"{header}\nA,1,0,2\n")
     assert any(
         finding.where.endswith(f"column {column}") and problem in finding.problem
-        for finding in notes.findings
+        for finding in diagnostics.errors
     )
 
 
 def test_a_misspelt_optional_column_is_an_error_and_an_unknown_one_a_warning() -> None:
-    notes = Notes()
+    diagnostics = Diagnostics()
     text = b"source,value,reliabilty,comment\nA,1,1,new\n"
-    table = read_table("table.csv", text, ("source", "value"), notes, ("reliability",))
+    table = read_table("table.csv", text, ("source", "value"), diagnostics, ("reliability",))
     assert table is not None
-    check_unknown_columns(table, ("source", "value", "reliability"), notes)
-    assert [finding.where for finding in notes.findings] == ["table.csv row 1, column reliabilty"]
-    assert [remark.where for remark in notes.remarks] == ["table.csv row 1, column comment"]
+    check_unknown_columns(table, ("source", "value", "reliability"), diagnostics)
+    assert [finding.where for finding in diagnostics.errors] == [
+        "table.csv row 1, column reliabilty"
+    ]
+    assert [remark.where for remark in diagnostics.warnings] == ["table.csv row 1, column comment"]
 
 
 @pytest.mark.parametrize(
@@ -489,17 +499,19 @@ def test_a_misspelt_optional_column_is_an_error_and_an_unknown_one_a_warning() -
     ],
 )
 def test_a_file_that_is_not_a_table_gets_one_error(data: bytes, cause: str) -> None:
-    _, notes = read(data)
-    assert len(notes.findings) == 1
-    assert cause in notes.findings[0].problem
+    _, diagnostics = read(data)
+    assert len(diagnostics.errors) == 1
+    assert cause in diagnostics.errors[0].problem
 
 
 def test_a_repeated_error_is_reported_once_with_its_rows() -> None:
-    notes = Notes()
+    diagnostics = Diagnostics()
     for row in range(2, 500):
-        notes.fault(f"table.csv row {row}, column value", f"is '{row}x', a finite number is needed")
-    notes.fault("table.csv row 9, column tier", "is empty")
-    first, second = merge_repeated_findings(notes.findings)
+        diagnostics.add_error(
+            f"table.csv row {row}, column value", f"is '{row}x', a finite number is needed"
+        )
+    diagnostics.add_error("table.csv row 9, column tier", "is empty")
+    first, second = merge_repeated_findings(diagnostics.errors)
     assert first.problem.startswith(
         "is '2x', a finite number is needed; 497 more rows likewise: 3, 4"
     )
@@ -507,9 +519,9 @@ def test_a_repeated_error_is_reported_once_with_its_rows() -> None:
 
 
 def test_an_unrelated_file_is_reported_with_its_first_row() -> None:
-    _, notes = read('"device" "capacity_kw" "failure_probability"\n"A" 1 0\n')
-    assert len(notes.findings) == 1
-    assert "has none of the columns device" in notes.findings[0].problem
+    _, diagnostics = read('"device" "capacity_kw" "failure_probability"\n"A" 1 0\n')
+    assert len(diagnostics.errors) == 1
+    assert "has none of the columns device" in diagnostics.errors[0].problem
 
 
 def test_keywords_are_accepted_in_any_spelling() -> None:
@@ -520,9 +532,9 @@ def test_keywords_are_accepted_in_any_spelling() -> None:
 def test_a_gzip_file_in_several_pieces_is_read_whole() -> None:
     """Concatenated gzip members must all be read, not only the first."""
     pieces = (b"device,capacity_kw,failure_probability\na,1,0\n", b"b,2,0\n")
-    rows, notes = read(b"".join(map(gzip.compress, pieces)))
+    rows, diagnostics = read(b"".join(map(gzip.compress, pieces)))
     assert [row["device"] for row in rows] == ["a", "b"]
-    assert notes.findings == []
+    assert diagnostics.errors == []
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -535,5 +547,5 @@ def test_a_damaged_workbook_gets_one_error(seed: int) -> None:
     data = bytearray(buffer.getvalue())
     for _ in range(6):
         data[draw.randrange(4, len(data))] = draw.randrange(256)
-    _, notes = read(bytes(data))
-    assert len(notes.findings) == 1
+    _, diagnostics = read(bytes(data))
+    assert len(diagnostics.errors) == 1

@@ -7,7 +7,7 @@ import zipfile
 import pytest
 
 from veilgrid.tables import cells, workbook
-from veilgrid.tables.reader import Notes, csv_text, number, read_table
+from veilgrid.tables.reader import Diagnostics, csv_text, parse_number, read_table
 
 STYLES = {"plain": 0, "percent": 9, "duration": 46, "time": 20, "date": 22}
 """Built-in number formats by name."""
@@ -52,24 +52,24 @@ def framed(*rows: list[object], merged: str = "", extra: str = "") -> bytes:
 
 
 def column(data: bytes, name: str) -> list[str]:
-    notes = Notes()
-    table = read_table("t.xlsx", data, ("device", "p_max_kw", "efficiency"), notes)
+    diagnostics = Diagnostics()
+    table = read_table("t.xlsx", data, ("device", "p_max_kw", "efficiency"), diagnostics)
     assert table is not None
-    assert not notes.findings
+    assert not diagnostics.errors
     return [row.cells[name] for row in table.rows]
 
 
 def errors(data: bytes) -> str:
-    notes = Notes()
-    read_table("t", data, ("device",), notes)
-    return " ".join(map(str, notes.findings))
+    diagnostics = Diagnostics()
+    read_table("t", data, ("device",), diagnostics)
+    return " ".join(map(str, diagnostics.errors))
 
 
 @pytest.mark.parametrize("value", ["#N/A", "#DIV/0!", 0, ""])
 def test_an_error_or_uncomputed_formula_after_an_empty_cell_is_no_default(value: object) -> None:
     data = framed(["a", None, ("=1/2", value)])
     assert column(data, "p_max_kw") == [""]
-    assert "a finite number is needed" in number(column(data, "efficiency")[0])[1]
+    assert "a finite number is needed" in parse_number(column(data, "efficiency")[0])[1]
 
 
 def test_an_error_in_the_first_column_is_no_comment() -> None:
@@ -133,6 +133,6 @@ def test_names_that_look_like_formulas_are_written_as_text_and_read_back() -> No
     names = ["=1+1", "+a", "-1+1", "@SUM(A1)", "'=x", "-5"]
     text = csv_text(("device",), [(name,) for name in names])
     assert text.splitlines()[1:] == [*(f"'{name}" for name in names[:-1]), "-5"]
-    table = read_table("t", text.encode(), ("device",), Notes())
+    table = read_table("t", text.encode(), ("device",), Diagnostics())
     assert table is not None
     assert [row.cells["device"] for row in table.rows] == names

@@ -13,12 +13,12 @@ from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommun
 from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer
 from veilgrid.deploy.service.setpoint_file import SetpointFile, setpoints_path
 from veilgrid.secret import Secret
 from veilgrid.web.middleware import Token
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.web.processes import ProcessMonitor
 
 STATEMENT = "/bills/2026-05/statements/2026-05-001_home-1"
 DAY_S = 86_400
@@ -39,7 +39,7 @@ def community(original, tmp_path):
 
 
 def dashboard(folder, now_s=NOW_S, **options):
-    monitor = ProcessWatch(folder)
+    monitor = ProcessMonitor(folder)
     monitor.poll()
     return application(folder / "nodes", watch=monitor, clock=lambda: now_s, **options)
 
@@ -75,7 +75,7 @@ def test_the_start_page_is_that_of_the_hosts_role_unless_results_are_saved(origi
         home, plans = get(dashboard(host), "/", "/plans")
         assert words in home.text
         assert "No day is planned yet" not in home.text + plans.text
-    (home,) = get(application(folder, watch=ProcessWatch(original.anna)), "/")
+    (home,) = get(application(folder, watch=ProcessMonitor(original.anna)), "/")
     assert "june/central" in home.text
     responses = get(application(folder), "/member", "/api/operator", f"{STATEMENT}.html")
     assert [response.status_code for response in responses] == [404] * 3
@@ -158,12 +158,12 @@ def test_set_points_are_written_at_intervals_and_when_a_mode_changes(community):
 
 def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(community):
     check = {"passed": True, "vm_min_pu": 0.981, "vm_max_pu": 1.02, "loading_max": 0.64}
-    community.store_result("operator", Turn(0.0, TODAY), ac_check=check)
+    community.store_result("operator", PlanningRun(0.0, TODAY), ac_check=check)
     community.store_billing_status(state="running")
     text = show(community.dso, "operator")[1]
     assert "passed, with voltages of 98.1 to 102.0 % of nominal and a highest loading of 64" in text
     assert "May 2026, correction Being billed The parties have been computing" in text
-    community.store_result("operator", Turn(0.0, TODAY), ac_check={"passed": False})
+    community.store_result("operator", PlanningRun(0.0, TODAY), ac_check={"passed": False})
     community.store_billing_status(state="failed", detail="The disk is full.")
     shutil.rmtree(community.dso / "plans/bills")
     view, text = show(community.dso, "operator")
@@ -174,7 +174,7 @@ def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(
 
 
 def test_a_failed_replan_keeps_the_earlier_plan(community):
-    turn, reason = Turn(0.0, TODAY, "12:00"), "its files are invalid"
+    turn, reason = PlanningRun(0.0, TODAY, "12:00"), "its files are invalid"
     community.store_result("anna-site", turn, status="left_out", reason=reason)
     community.store_result("operator", turn, status="infeasible")
     view, text = show(community.anna, "member")

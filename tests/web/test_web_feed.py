@@ -13,8 +13,8 @@ from tests.support.web_client import application, get, until, with_client
 from veilgrid.errors import InputError
 from veilgrid.secret import Secret
 from veilgrid.web import events
-from veilgrid.web.events import SOURCES_MAX, Event, EventFeed, follow
-from veilgrid.web.middleware import Bounds
+from veilgrid.web.events import SOURCES_MAX, Event, EventFeed, follow_event_file
+from veilgrid.web.middleware import ServerLimits
 
 
 def _data(text: str) -> list[dict[str, object]]:
@@ -73,7 +73,7 @@ def test_an_invalid_event_is_rejected_without_revealing_its_values(
 
 def test_a_feed_forgets_the_oldest_and_is_bounded_in_sources() -> None:
     """A deployment runs for months."""
-    feed = EventFeed(keep_count=3)
+    feed = EventFeed(buffer_size=3)
     for number in range(SOURCES_MAX + 5):
         feed.publish(Event(kind="process", source=f"p{number}", text="x" * 9000))
     live = feed.live()
@@ -132,7 +132,7 @@ def test_an_idle_stream_sends_heartbeats() -> None:
 
 def test_streams_are_counted_and_bounded(folder: Path) -> None:
     """Forgotten tabs must not use up the server."""
-    app = application(folder, bounds=Bounds(stream_count=0))
+    app = application(folder, bounds=ServerLimits(stream_count=0))
     (response,) = get(app, "/api/events?limit=1")
     assert response.status_code == 503
     app = application(folder)
@@ -159,7 +159,7 @@ def test_a_file_of_events_is_followed(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(events, "_read_from", read_and_report)
 
     async def session() -> None:
-        task = asyncio.create_task(follow(path, feed, interval_s=0.01))
+        task = asyncio.create_task(follow_event_file(path, feed, interval_s=0.01))
         await asyncio.to_thread(looked.wait)  # The file does not exist at first.
         path.write_bytes(b'{"kind":"note","text":"one"}\n{"kind":"no')
         await until_count(1)

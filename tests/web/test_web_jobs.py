@@ -23,8 +23,8 @@ from tests.support.web_client import (
 from veilgrid.cli import serve
 from veilgrid.web.app import create_app
 from veilgrid.web.events import EventFeed
-from veilgrid.web.jobs import JobOrder, Jobs
-from veilgrid.web.middleware import Bounds
+from veilgrid.web.jobs import JobQueue, JobRequest
+from veilgrid.web.middleware import ServerLimits
 
 KEY = {"authorization": f"Bearer {TOKEN}"}
 ORDER = {"scenario": "six-bus", "scheme": "central"}
@@ -45,7 +45,7 @@ async def _running(client: httpx.AsyncClient, number: int) -> None:
     await _wait_for(client, number, lambda job: job.status == "running")
 
 
-BOUNDS = Bounds(requests_per_s=1e6, burst_count=1_000_000)
+BOUNDS = ServerLimits(requests_per_s=1e6, burst_count=1_000_000)
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_jobs_run_one_at_a_time_and_the_queue_is_bounded(folder: Path) -> None:
         jobs = (await client.get("/api/jobs")).json()["jobs"]
         return codes, [job["status"] for job in jobs], [job["order"]["name"] for job in jobs]
 
-    bounds = Bounds(requests_per_s=1e6, burst_count=1_000_000, queue_count=2)
+    bounds = ServerLimits(requests_per_s=1e6, burst_count=1_000_000, queue_count=2)
     codes, states, names = with_client(application(folder, command=WAITS, bounds=bounds), session)
     assert codes == [202, 202, 429]
     assert states == ["queued", "queued", "running"]
@@ -221,8 +221,8 @@ def test_shutdown_waits_for_processes_that_are_being_stopped(tmp_path: Path) -> 
     """Somebody cancels a plan and the server is stopped at once: nothing may be left behind."""
 
     async def session(steps: int) -> None:
-        jobs = Jobs(tmp_path, EventFeed(), Bounds(), job_command(WAITS))
-        number = jobs.submit(JobOrder("six-bus", "central", "plan"), tmp_path).id
+        jobs = JobQueue(tmp_path, EventFeed(), ServerLimits(), job_command(WAITS))
+        number = jobs.submit(JobRequest("six-bus", "central", "plan"), tmp_path).id
         for _ in range(steps):
             await asyncio.sleep(0)
         cancelled = asyncio.create_task(jobs.cancel(number))
@@ -247,7 +247,7 @@ def test_shutdown_waits_for_processes_that_are_being_stopped(tmp_path: Path) -> 
 )
 def test_a_failed_job_reports_its_status(folder: Path, code: str, status: str, text: str) -> None:
     """A crash is not a plan, and the next job runs."""
-    bounds = Bounds(requests_per_s=1e6, burst_count=1_000_000, job_s=0.5 if text else 60.0)
+    bounds = ServerLimits(requests_per_s=1e6, burst_count=1_000_000, job_s=0.5 if text else 60.0)
 
     async def session(client: httpx.AsyncClient) -> list[dict[str, object]]:
         for _ in range(2):

@@ -12,7 +12,7 @@ import pytest
 from tests.support.web_client import TOKEN, application, findings, get, raw_get, with_client
 from veilgrid.report.results import RunRecord
 from veilgrid.web.app import create_app
-from veilgrid.web.middleware import POLICY, Bounds
+from veilgrid.web.middleware import CONTENT_SECURITY_POLICY, ServerLimits
 
 CANARY = "canary-c0ffee-4b1d"
 
@@ -88,7 +88,7 @@ def test_pages_load_nothing_from_elsewhere_and_run_nothing_inline(folder: Path) 
         assert page.inline == [], path
         hosts = {urlsplit(link).netloc for link in (*page.links, *page.loads)}
         assert hosts == {""}, path
-        assert response.headers["content-security-policy"] == POLICY, path
+        assert response.headers["content-security-policy"] == CONTENT_SECURITY_POLICY, path
         field_ids = {field.get("id") for field in page.inputs if field.get("type") != "checkbox"}
         assert field_ids - {"interval"} - {None} <= page.labels, path
 
@@ -282,7 +282,7 @@ def test_another_host_name_is_rejected(folder: Path) -> None:
 
 def test_the_rate_and_the_size_of_requests_are_limited(folder: Path) -> None:
     """One careless script must not stop the dashboard for everybody."""
-    bounds = Bounds(requests_per_s=0.001, burst_count=5, body_bytes=100, path_bytes=200)
+    bounds = ServerLimits(requests_per_s=0.001, burst_count=5, body_bytes=100, path_bytes=200)
     (long,) = get(application(folder, bounds=bounds), "/api/runs/" + "a" * 300)
     assert long.status_code == 414
     responses = get(application(folder, bounds=bounds), *["/api/health"] * 7)
@@ -304,10 +304,12 @@ def test_the_rate_and_the_size_of_requests_are_limited(folder: Path) -> None:
 
 def test_the_rate_limit_of_an_address_recovers() -> None:
     """A limit that never ends is an outage."""
-    from veilgrid.web.middleware import Guard
+    from veilgrid.web.middleware import SecurityMiddleware
 
     now = 0.0
-    guard = Guard(lambda *_: None, Bounds(requests_per_s=2.0, burst_count=3), [], None, lambda: now)  # type: ignore[arg-type,return-value]
+    guard = SecurityMiddleware(
+        lambda *_: None, ServerLimits(requests_per_s=2.0, burst_count=3), [], None, lambda: now
+    )  # type: ignore[arg-type,return-value]
     assert [guard._is_within_rate("a") for _ in range(4)] == [True, True, True, False]
     assert guard._is_within_rate("b")
     now = 0.5

@@ -14,8 +14,8 @@ from veilgrid.cli import cli
 from veilgrid.deploy.node.health import STATES, StatusRegistry, StatusServer
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
-from veilgrid.source.messages import FIGURE
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.source.messages import RESULT_DOMAIN
+from veilgrid.web.processes import ProcessMonitor
 
 Running = dict[str, tuple[StatusRegistry, StatusServer]]
 
@@ -49,7 +49,7 @@ def running(deployment: Path) -> Iterator[Running]:
         yield servers
 
 
-def _show(monitor: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
+def _show(monitor: ProcessMonitor, folder: Path) -> tuple[dict[str, Any], str]:
     response, page = get(application(folder, watch=monitor), "/api/processes", "/processes")
     assert (response.status_code, page.status_code) == (200, 200)
     return {entry["node"]: entry for entry in response.json()["processes"]}, page.text
@@ -58,7 +58,7 @@ def _show(monitor: ProcessWatch, folder: Path) -> tuple[dict[str, Any], str]:
 def test_each_process_is_shown_with_whom_it_waits_for(deployment: Path, running: Running) -> None:
     board = running["site-1"][0]
     board.update(day="six-bus", state="waiting", missing={"coop-party": "coop-party: refused"})
-    monitor = ProcessWatch(deployment)
+    monitor = ProcessMonitor(deployment)
     monitor.poll()
     view, page = _show(monitor, deployment)
     assert {node for node, entry in view.items() if entry["answers"]} == set(running)
@@ -82,7 +82,7 @@ def test_a_process_that_ended_is_shown_with_when_it_was_seen(
     deployment: Path, running: Running
 ) -> None:
     running["site-1"][0].update(day="six-bus", state="planning")
-    monitor = ProcessWatch(deployment)
+    monitor = ProcessMonitor(deployment)
     monitor.poll()
     seen = _show(monitor, deployment)[0]["site-1"]["seen"]
     assert seen
@@ -103,7 +103,7 @@ def test_another_program_on_the_address_is_not_taken_for_the_process(
     deployment: Path, running: Running
 ) -> None:
     running["site-1"][0].status = StatusRegistry("site-9", "site").status
-    monitor = ProcessWatch(deployment)
+    monitor = ProcessMonitor(deployment)
     monitor.poll()
     view, page = _show(monitor, deployment)
     assert (view["site-1"]["answers"], view["site-1"]["seen"]) == (False, "")
@@ -113,13 +113,13 @@ def test_another_program_on_the_address_is_not_taken_for_the_process(
 
 def test_a_folder_without_a_deployment_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="not a deployment folder"):
-        ProcessWatch(tmp_path)
+        ProcessMonitor(tmp_path)
     (response,) = get(application(tmp_path), "/api/processes")
     assert response.status_code == 404
 
 
 def test_every_state_of_a_process_has_a_description(deployment: Path, running: Running) -> None:
-    monitor, pages = ProcessWatch(deployment), []
+    monitor, pages = ProcessMonitor(deployment), []
     for state in STATES:
         running["site-1"][0].update(state=state)
         monitor.poll()
@@ -138,11 +138,13 @@ def test_a_committee_shows_only_signed_results(tmp_path: Path) -> None:
         common = {"committee": "street", "round": number, "time": 900 * number, "function": "sum"}
         late = [{"source": "<c>", "reason": "no reading in time"}]
         text = json.dumps({**common, "accepted": 2, "rejected": late, **view})
-        signed = {party.node: party.signer().sign(FIGURE, text.encode()).hex() for party in parties}
+        signed = {
+            party.node: party.signer().sign(RESULT_DOMAIN, text.encode()).hex() for party in parties
+        }
         return f'{{"figure":{text},"signatures":{json.dumps(signed)}}}\n'
 
     def shown() -> list[Any]:
-        return get(application(folder, watch=ProcessWatch(folder)), "/api/figures", "/figures")
+        return get(application(folder, watch=ProcessMonitor(folder)), "/api/figures", "/figures")
 
     assert "No result yet" in shown()[1].text
     lines = [line(1, value=None, withheld="too few"), line(2, value=7.25)]

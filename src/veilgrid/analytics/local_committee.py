@@ -12,7 +12,7 @@ from functools import partial
 
 import msgspec
 
-from veilgrid.analytics.query import QueryRound, program_of
+from veilgrid.analytics.query import QueryRound, build_program
 from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.inputs.batch import BulkMailbox, ProgressCallback, no_progress
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
@@ -56,22 +56,22 @@ class CommitteeConfig:
 
 @dataclass(frozen=True, slots=True)
 class Gateways:
-    """Sources whose inputs are submitted in bulk by gateways [figures 1.4].
+    """Sources whose inputs are submitted in bulk by gateways [analytics 1.4].
 
     Attributes
     ----------
     sources
         The names of all sources, in order.
-    silent
+    missing_rows
         Indices of the sources that have no reading.
     """
 
     sources: tuple[str, ...]
-    silent: tuple[int, ...] = ()
+    missing_rows: tuple[int, ...] = ()
 
     def rows(self, layout: Layout) -> dict[str, Integers]:
         """Return the source indices of each gateway."""
-        return gateways_of(len(self.sources), layout.size, self.silent)
+        return gateways_of(len(self.sources), layout.size, self.missing_rows)
 
 
 def run_round(
@@ -104,13 +104,15 @@ def run_round(
         The parties ended without a result.
     """
     if processes:
-        task = portable_program(round_, gateways)
+        task = make_portable_program(round_, gateways)
     else:
-        task = NamedProgram(program_of, round_, partial(_mailboxes, gateways=gateways))
-    return secure_round(committee, list(inputs), inputs, task, processes=processes, told=progress)
+        task = NamedProgram(build_program, round_, partial(_mailbox_factory, gateways=gateways))
+    return secure_round(
+        committee, list(inputs), inputs, task, processes=processes, progress=progress
+    )
 
 
-def _mailboxes(round_: QueryRound, gateways: Gateways | None) -> Callable[..., Mailbox]:
+def _mailbox_factory(round_: QueryRound, gateways: Gateways | None) -> Callable[..., Mailbox]:
     """Return the factory of a party's mailbox."""
     layout = round_.layout
     if gateways is None:
@@ -133,16 +135,16 @@ class _EncodedRound(msgspec.Struct, frozen=True):
         return round_
 
 
-def portable_program(round_: QueryRound, gateways: Gateways | None = None) -> NamedProgram:
+def make_portable_program(round_: QueryRound, gateways: Gateways | None = None) -> NamedProgram:
     """Return the program of a round in a form that another process can load."""
     class_name = f"{type(round_).__module__}:{type(round_).__qualname__}"
     encoded = _EncodedRound(class_name, msgspec.msgpack.encode(round_), gateways)
-    return NamedProgram(_load_program, encoded, _load_mailboxes)
+    return NamedProgram(_load_program, encoded, _load_mailbox_factory)
 
 
 def _load_program(encoded: _EncodedRound, mailbox: Mailbox) -> Program:
-    return program_of(encoded.decode(), mailbox)
+    return build_program(encoded.decode(), mailbox)
 
 
-def _load_mailboxes(encoded: _EncodedRound) -> Callable[..., Mailbox]:
-    return _mailboxes(encoded.decode(), encoded.gateways)
+def _load_mailbox_factory(encoded: _EncodedRound) -> Callable[..., Mailbox]:
+    return _mailbox_factory(encoded.decode(), encoded.gateways)

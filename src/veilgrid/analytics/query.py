@@ -13,11 +13,11 @@ receives.
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer
+from veilgrid.analytics.aggregate.query import AggregateEstimate
 from veilgrid.analytics.reputation.weights import Reputation
 from veilgrid.errors import invariant
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program
+from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, receive_batch
 from veilgrid.mpc.inputs.gateways import GatewayMailbox
 from veilgrid.mpc.inputs.layout import Layout
 
@@ -51,18 +51,18 @@ class QueryRound(Protocol):
         """The number of valid inputs without which nothing is revealed."""
         ...
 
-    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[Any]:
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> MpcCoroutine[Any]:
         """Compute on the validated inputs and return the public output."""
         ...
 
 
-def program_of(round_: QueryRound, mailbox: Mailbox) -> Program:
+def build_program(round_: QueryRound, mailbox: Mailbox) -> Program:
     """Return the MPC program of one party, which validates the inputs and evaluates the round."""
 
-    def program(mpc: Engine) -> Steps[Any]:
+    def program(mpc: Engine) -> MpcCoroutine[Any]:
         is_bulk = isinstance(mailbox, BulkMailbox | GatewayMailbox)
         invariant(is_bulk, "the mailbox holds inputs of one layout")
-        batch = yield from bulk_intake(mpc, mailbox, round_.count_min)  # type: ignore[arg-type]
+        batch = yield from receive_batch(mpc, mailbox, round_.count_min)  # type: ignore[arg-type]
         return (yield from round_.evaluate(mpc, batch))
 
     return program
@@ -77,20 +77,20 @@ class Query(Protocol):
         Fixed-point units per unit of a reading.
     edges
         Histogram bin edges in fixed-point units; empty if the query uses no histogram.
-    remarks
+    warnings
         Warnings to show before anything is computed.
     """
 
     scale: float
     edges: tuple[int, ...]
-    remarks: list[str]
+    warnings: list[str]
 
     @property
     def layout(self) -> Layout:
         """Return the layout of the vector that every source sends."""
         ...
 
-    def usual(self, row: int) -> float:
+    def typical_reading(self, row: int) -> float:
         """Return the typical value by which a source divides its reading."""
         ...
 
@@ -98,9 +98,9 @@ class Query(Protocol):
         """Return the round to run, given the sources' reputations and the round's identifier."""
         ...
 
-    def answer(
+    def decode_result(
         self, result: Mapping[str, Any], reputations: Reputations
-    ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
+    ) -> tuple[AggregateEstimate | None, dict[str, Any]]:
         """Decode the program's output.
 
         Returns

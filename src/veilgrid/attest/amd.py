@@ -4,7 +4,7 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
+from veilgrid.attest.evidence import OK, Evidence, InauthenticEvidence, QuoteContents
 from veilgrid.attest.x509_chain import check_chain, fingerprint, parse_der
 
 if TYPE_CHECKING:
@@ -20,25 +20,25 @@ ROOTS: Final = frozenset(
 """SHA-256 of AMD's root certificates, one per processor generation."""
 OUT_OF_DATE: Final = "OutOfDate"
 STATUSES: Final = frozenset({OK, OUT_OF_DATE})
-_LENGTH: Final = 1184
+_REPORT_LENGTH: Final = 1184
 _SIGNED_LENGTH: Final = 0x2A0
-_NUMBER_LENGTH: Final = 72
+_SIGNATURE_COMPONENT_LENGTH: Final = 72
 _VERSIONS: Final = (2, 3, 4, 5)
 _ECDSA_P384_SHA384: Final = 1
 _SIGNED_BY_VCEK: Final = 0
 _DEBUG: Final = 1 << 19
 _MIGRATION: Final = 1 << 18
 _OID: Final = "1.3.6.1.4.1.3704.1"
-_NAMES: Final = ("the chip", "AMD's intermediate", "AMD's root")
+_CERTIFICATE_NAMES: Final = ("the chip", "AMD's intermediate", "AMD's root")
 _OCTET_STRING: Final = 0x04
-_CHIP_LENGTH, _SHORT_CHIP_LENGTH = 64, 8
-_PLACES: Final = {
+_CHIP_ID_LENGTH, _SHORT_CHIP_ID_LENGTH = 64, 8
+_TCB_BYTE_OFFSETS: Final = {
     "Milan": {"bootloader": 0, "tee": 1, "snp": 6, "microcode": 7},
     "Genoa": {"bootloader": 0, "tee": 1, "snp": 6, "microcode": 7},
     "Turin": {"fmc": 0, "bootloader": 1, "tee": 2, "snp": 3, "microcode": 7},
 }
 """The position of each component in the eight bytes of a TCB version, by generation."""
-_SUFFIXES: Final = {"bootloader": "1", "tee": "2", "snp": "3", "microcode": "8", "fmc": "9"}
+_OID_SUFFIXES: Final = {"bootloader": "1", "tee": "2", "snp": "3", "microcode": "8", "fmc": "9"}
 """The OID suffixes of the extensions that hold the same components in a VCEK certificate."""
 
 
@@ -71,31 +71,34 @@ def inspect(
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         The evidence is not authentic; the error lists every reason.
     """
     report = evidence.statement
-    _check_form(report)
-    if len(evidence.certificates) != len(_NAMES):
-        raise Forged("three certificates are needed: VCEK, ASK and ARK")
+    _check_format(report)
+    if len(evidence.certificates) != len(_CERTIFICATE_NAMES):
+        raise InauthenticEvidence("three certificates are needed: VCEK, ASK and ARK")
     chain = [
-        parse_der(data, name) for data, name in zip(evidence.certificates, _NAMES, strict=True)
+        parse_der(data, name)
+        for data, name in zip(evidence.certificates, _CERTIFICATE_NAMES, strict=True)
     ]
-    problems = list(check_chain(chain, _NAMES, roots, now_s))
+    problems = list(check_chain(chain, _CERTIFICATE_NAMES, roots, now_s))
     if not _is_signed(report, chain[0]):
         problems.append("the report's signature is not valid under the chip's key")
     extensions = _extensions(chain[0])
     generation = extensions.get("2", b"")[2:].partition(b"-")[0].decode("ascii", "replace")
-    byte_offsets = _PLACES.get(generation)
+    byte_offsets = _TCB_BYTE_OFFSETS.get(generation)
     if byte_offsets is None:
-        problems.append(f"the chip belongs to none of the generations {', '.join(_PLACES)}")
-        raise Forged(*problems)
+        problems.append(
+            f"the chip belongs to none of the generations {', '.join(_TCB_BYTE_OFFSETS)}"
+        )
+        raise InauthenticEvidence(*problems)
     firmware = Firmware(
         **{component: report[0x180 + offset] for component, offset in byte_offsets.items()}
     )
     problems += _chip_problems(extensions, firmware, byte_offsets, report[0x1A0:0x1E0])
     if problems:
-        raise Forged(*problems)
+        raise InauthenticEvidence(*problems)
     policy = struct.unpack_from("<Q", report, 0x08)[0]
     (privilege_level,) = struct.unpack_from("<I", report, 0x30)
     unsupported = []
@@ -108,7 +111,7 @@ def inspect(
         kind="sev-snp",
         measurement=report[0x90:0xC0],
         status=OUT_OF_DATE if is_old else OK,
-        bound=report[0x50:0x90],
+        report_data=report[0x50:0x90],
         is_debug=bool(policy & _DEBUG),
         certificates=frozenset(fingerprint(certificate) for certificate in chain),
         chips=frozenset({report[0x1A0:0x1E0].hex()}),
@@ -121,9 +124,9 @@ def inspect(
     )
 
 
-def _check_form(report: bytes) -> None:
-    if len(report) != _LENGTH:
-        raise Forged(f"the report has {len(report)} bytes, not {_LENGTH}")
+def _check_format(report: bytes) -> None:
+    if len(report) != _REPORT_LENGTH:
+        raise InauthenticEvidence(f"the report has {len(report)} bytes, not {_REPORT_LENGTH}")
     version, algorithm = (struct.unpack_from("<I", report, offset)[0] for offset in (0x00, 0x34))
     (flags,) = struct.unpack_from("<I", report, 0x48)
     problems = []
@@ -134,22 +137,25 @@ def _check_form(report: bytes) -> None:
     if flags >> 2 & 0x7 != _SIGNED_BY_VCEK:
         problems.append("the report was not signed by a chip's own key (VCEK)")
     if problems:
-        raise Forged(*problems)
+        raise InauthenticEvidence(*problems)
 
 
-def _is_signed(report: bytes, chip: "x509.Certificate") -> bool:
+def _is_signed(report: bytes, vcek: "x509.Certificate") -> bool:
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
-    key = chip.public_key()
+    key = vcek.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP384R1):
         return False
     offset = _SIGNED_LENGTH
-    r = int.from_bytes(report[offset : offset + _NUMBER_LENGTH], "little")
-    s = int.from_bytes(report[offset + _NUMBER_LENGTH : offset + 2 * _NUMBER_LENGTH], "little")
-    if any(report[offset + 2 * _NUMBER_LENGTH :]):
+    r = int.from_bytes(report[offset : offset + _SIGNATURE_COMPONENT_LENGTH], "little")
+    s = int.from_bytes(
+        report[offset + _SIGNATURE_COMPONENT_LENGTH : offset + 2 * _SIGNATURE_COMPONENT_LENGTH],
+        "little",
+    )
+    if any(report[offset + 2 * _SIGNATURE_COMPONENT_LENGTH :]):
         return False
     try:
         key.verify(encode_dss_signature(r, s), report[:offset], ec.ECDSA(hashes.SHA384()))
@@ -158,37 +164,42 @@ def _is_signed(report: bytes, chip: "x509.Certificate") -> bool:
     return True
 
 
-def _extensions(chip: "x509.Certificate") -> dict[str, bytes]:
+def _extensions(vcek: "x509.Certificate") -> dict[str, bytes]:
     """Return AMD's extensions of a VCEK certificate, keyed by the suffix of their OID."""
     return {
         extension.oid.dotted_string.removeprefix(f"{_OID}."): extension.value.public_bytes()
-        for extension in chip.extensions
+        for extension in vcek.extensions
         if extension.oid.dotted_string.startswith(f"{_OID}.")
     }
 
 
 def _chip_problems(
-    extensions: Mapping[str, bytes], firmware: Firmware, places: Mapping[str, int], chip_id: bytes
+    extensions: Mapping[str, bytes],
+    firmware: Firmware,
+    byte_offsets: Mapping[str, int],
+    chip_id: bytes,
 ) -> Iterator[str]:
     """Yield a problem if the VCEK certificate was issued for another chip or other firmware."""
     if not any(chip_id):
         yield "the report does not name its chip"
     elif _pad_chip_id(extensions.get("4", b"")) != chip_id:
         yield "the chip's certificate names another chip than the report"
-    for component in places:
-        value = extensions.get(f"3.{_SUFFIXES[component]}", b"")
+    for component in byte_offsets:
+        value = extensions.get(f"3.{_OID_SUFFIXES[component]}", b"")
         number = getattr(firmware, component)
         if len(value) < 3 or value[0] != 0x02 or int.from_bytes(value[2:], "big") != number:
             yield "the chip's certificate was issued for other firmware than the report names"
             return
 
 
-def _pad_chip_id(name: bytes) -> bytes:
+def _pad_chip_id(chip_id: bytes) -> bytes:
     """Return a chip id in the format of reports: 64 bytes, of which Turin uses eight.
 
     Older certificates hold the bare bytes, newer ones an ASN.1 octet string of them.
     """
-    if name[:2] in (bytes([_OCTET_STRING, 64]), bytes([_OCTET_STRING, 8])):
-        bare = name[2:]
-        name = bare if len(bare) == name[1] else name
-    return name.ljust(_CHIP_LENGTH, b"\0") if len(name) == _SHORT_CHIP_LENGTH else name
+    if chip_id[:2] in (bytes([_OCTET_STRING, 64]), bytes([_OCTET_STRING, 8])):
+        bare = chip_id[2:]
+        chip_id = bare if len(bare) == chip_id[1] else chip_id
+    return (
+        chip_id.ljust(_CHIP_ID_LENGTH, b"\0") if len(chip_id) == _SHORT_CHIP_ID_LENGTH else chip_id
+    )

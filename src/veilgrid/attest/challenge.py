@@ -7,7 +7,7 @@ challenges and passes in the responses. The threat model is in [attestation 7].
 from dataclasses import dataclass
 from typing import Final
 
-from veilgrid.attest.evidence import Claims, Evidence, EvidenceRefused, binding
+from veilgrid.attest.evidence import Claims, Evidence, EvidenceRejected, binding
 from veilgrid.attest.policy import Policy
 from veilgrid.attest.verify import verify
 from veilgrid.errors import invariant
@@ -15,13 +15,13 @@ from veilgrid.machine import NodeId
 from veilgrid.secret import Randomness
 
 NONCE_LENGTH: Final = 32
-ANSWER_MAX_S: Final = 60.0
-VALID_S: Final = 3600.0
-_WAITING_MAX: Final = 4096
+RESPONSE_TIMEOUT_S: Final = 60.0
+ADMISSION_LIFETIME_S: Final = 3600.0
+_PENDING_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Admittance:
+class AdmittedNode:
     """The verified claims of a process, and the time until which they are valid."""
 
     claims: Claims
@@ -32,10 +32,10 @@ class Admittance:
 class _PendingChallenge:
     nonce: bytes
     public_key: bytes
-    at_s: float
+    sent_s: float
 
 
-class Gate:
+class AdmissionControl:
     """Track outstanding challenges and admitted processes.
 
     Parameters
@@ -55,16 +55,16 @@ class Gate:
         policy: Policy,
         randomness: Randomness,
         *,
-        answer_max_s: float = ANSWER_MAX_S,
-        valid_s: float = VALID_S,
+        response_timeout_s: float = RESPONSE_TIMEOUT_S,
+        lifetime_s: float = ADMISSION_LIFETIME_S,
     ) -> None:
         self._policy = policy
         self._randomness = randomness
-        self._answer_max_s = answer_max_s
-        self._valid_s = valid_s
-        self._asked: dict[NodeId, _PendingChallenge] = {}
-        self._admitted: dict[NodeId, Admittance] = {}
-        self._has_told_software = False
+        self._response_timeout_s = response_timeout_s
+        self._lifetime_s = lifetime_s
+        self._pending: dict[NodeId, _PendingChallenge] = {}
+        self._admitted: dict[NodeId, AdmittedNode] = {}
+        self._has_warned_of_software = False
 
     def challenge(self, node: NodeId, public_key: bytes, now_s: float) -> bytes:
         """Return a new nonce for ``node``, which invalidates any earlier one.
@@ -78,12 +78,12 @@ class Gate:
         now_s : seconds since 1970
             The verifier's clock.
         """
-        if node not in self._asked and len(self._asked) >= _WAITING_MAX:
-            oldest = min(self._asked, key=lambda peer: self._asked[peer].at_s)
-            del self._asked[oldest]
-        nonce = self._randomness.octets(NONCE_LENGTH)
+        if node not in self._pending and len(self._pending) >= _PENDING_MAX:
+            oldest = min(self._pending, key=lambda peer: self._pending[peer].sent_s)
+            del self._pending[oldest]
+        nonce = self._randomness.random_bytes(NONCE_LENGTH)
         invariant(len(nonce) == NONCE_LENGTH, "randomness gives the requested number of bytes")
-        self._asked[node] = _PendingChallenge(nonce, public_key, now_s)
+        self._pending[node] = _PendingChallenge(nonce, public_key, now_s)
         return nonce
 
     def admit(self, node: NodeId, evidence: Evidence, now_s: float) -> Claims:
@@ -100,33 +100,34 @@ class Gate:
 
         Raises
         ------
-        EvidenceRefused
+        EvidenceRejected
             The node was not challenged, answered too late, or its evidence is rejected.
         """
-        challenge = self._asked.pop(node, None)
+        challenge = self._pending.pop(node, None)
         self._admitted.pop(node, None)
         if challenge is None:
-            raise EvidenceRefused((f"{node} was not challenged, or has already answered",))
-        waited_s = now_s - challenge.at_s
-        if not 0 <= waited_s <= self._answer_max_s:
+            raise EvidenceRejected((f"{node} was not challenged, or has already answered",))
+        waited_s = now_s - challenge.sent_s
+        if not 0 <= waited_s <= self._response_timeout_s:
             problem = (
-                f"{node} answered after {waited_s:.0f} s; the timeout is {self._answer_max_s:g} s"
+                f"{node} answered after {waited_s:.0f} s; the timeout "
+                f"is {self._response_timeout_s:g} s"
             )
-            raise EvidenceRefused((problem,))
+            raise EvidenceRejected((problem,))
         report_data = binding(challenge.public_key, challenge.nonce)
         claims = verify(
             evidence,
             self._policy,
             now_s,
             report_data,
-            is_told=not self._has_told_software,
-            asked_s=challenge.at_s,
+            warn_if_software=not self._has_warned_of_software,
+            challenged_s=challenge.sent_s,
         )
-        self._has_told_software |= not claims.hardware
-        self._admitted[node] = Admittance(claims, now_s + self._valid_s)
+        self._has_warned_of_software |= not claims.hardware
+        self._admitted[node] = AdmittedNode(claims, now_s + self._lifetime_s)
         return claims
 
-    def admission(self, node: NodeId, now_s: float) -> Admittance | None:
+    def admission(self, node: NodeId, now_s: float) -> AdmittedNode | None:
         """Return the admission of ``node``, or None if it has none or it has expired."""
         admitted = self._admitted.get(node)
         return admitted if admitted is not None and now_s <= admitted.until_s else None
@@ -134,5 +135,5 @@ class Gate:
     def replace_policy(self, policy: Policy) -> None:
         """Switch to another policy, which cancels all admissions and challenges."""
         self._policy = policy
-        self._asked.clear()
+        self._pending.clear()
         self._admitted.clear()

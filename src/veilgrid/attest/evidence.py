@@ -84,7 +84,7 @@ class QuoteContents:
 
     Attributes
     ----------
-    bound
+    report_data
         The report data that the process chose: its binding, padded to the vendor's format.
     certificates, chips, roots
         Identifiers that a policy can revoke, in hex: fingerprints, chip ids and development roots.
@@ -99,7 +99,7 @@ class QuoteContents:
     kind: Kind
     measurement: bytes
     status: str
-    bound: bytes
+    report_data: bytes
     is_debug: bool = False
     advisories: tuple[str, ...] = ()
     certificates: frozenset[str] = frozenset()
@@ -110,7 +110,7 @@ class QuoteContents:
     problems: tuple[str, ...] = ()
 
 
-class Forged(Exception):
+class InauthenticEvidence(Exception):
     """The evidence is not authentic, or not valid at this time. Each argument is a reason."""
 
     @property
@@ -119,7 +119,7 @@ class Forged(Exception):
         return tuple(map(str, self.args))
 
 
-class EvidenceRefused(HandshakeFailed):
+class EvidenceRejected(HandshakeFailed):
     """A process's attestation evidence was rejected."""
 
     def __init__(self, problems: tuple[str, ...]) -> None:

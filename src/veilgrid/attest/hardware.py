@@ -16,9 +16,9 @@ from typing import Final, Literal
 
 import msgspec
 
-from veilgrid.attest.evidence import BINDING_LENGTH, Claims, Evidence, Forged, Kind
+from veilgrid.attest.evidence import BINDING_LENGTH, Claims, Evidence, InauthenticEvidence, Kind
 from veilgrid.attest.policy import Policy
-from veilgrid.attest.verify import examine
+from veilgrid.attest.verify import appraise
 from veilgrid.attest.x509_chain import parse_der, parse_pem
 from veilgrid.errors import SetupError, invariant
 
@@ -97,7 +97,9 @@ class HardwareProvider:
             chain = self._read_certificates() or _parse_certificate_table(report.certificate_table)
             return Evidence(kind=report.kind, statement=report.statement, certificates=chain)
         path = self._collateral_path()
-        with _explain(f"collateral {path} cannot be read", "download it with `key attest --pccs`"):
+        with _as_setup_error(
+            f"collateral {path} cannot be read", "download it with `key attest --pccs`"
+        ):
             collateral = path.read_text(encoding="utf-8", errors="replace")
         return Evidence(kind=report.kind, statement=report.statement, collateral=collateral)
 
@@ -112,7 +114,7 @@ class HardwareProvider:
             No evidence can be produced, or every verifier would reject it.
         """
         report_data = secrets.token_bytes(BINDING_LENGTH)
-        appraisal = examine(self.quote(report_data, now_s), Policy(), now_s, report_data)
+        appraisal = appraise(self.quote(report_data, now_s), Policy(), now_s, report_data)
         if appraisal.claims is None:
             problems = "; ".join(appraisal.problems)
             raise SetupError(f"this host's attestation evidence does not verify: {problems}")
@@ -147,7 +149,7 @@ class HardwareProvider:
         except (ValueError, RuntimeError) as error:
             raise SetupError(f"collateral cannot be downloaded from {pccs_url}: {error}") from None
         evidence = Evidence(kind=report.kind, statement=report.statement, collateral=collateral)
-        appraisal = examine(evidence, Policy(), now_s, report_data)
+        appraisal = appraise(evidence, Policy(), now_s, report_data)
         if appraisal.claims is None:
             problems = "; ".join(appraisal.problems)
             raise SetupError(f"the collateral from {pccs_url} was not saved: {problems}")
@@ -177,14 +179,14 @@ class HardwareProvider:
         chain = []
         for name in self._settings.certificates:
             path = self._folder / name
-            with _explain(f"certificate {path} cannot be read", "check `certificates`"):
+            with _as_setup_error(f"certificate {path} cannot be read", "check `certificates`"):
                 content = path.read_bytes()
             try:
                 if b"-----BEGIN" in content:
                     chain += parse_pem(content, str(path), allow_serial_zero=True)
                 else:
                     chain.append(parse_der(content, str(path)))
-            except Forged:
+            except InauthenticEvidence:
                 raise SetupError(f"{path} is not a PEM or DER certificate file") from None
         return tuple(certificate.public_bytes(Encoding.DER) for certificate in chain)
 
@@ -196,7 +198,7 @@ def _request_tsm(entry: Path, report_data: bytes) -> _Report:
     means that another process wrote to it meanwhile, and the request is repeated.
     """
     advice = "this needs a TDX or SEV-SNP guest with Linux 6.7 or newer, and access to the entry"
-    with _explain(f"configfs-tsm entry {entry} cannot be used", advice):
+    with _as_setup_error(f"configfs-tsm entry {entry} cannot be used", advice):
         if not entry.is_dir():
             entry.mkdir(exist_ok=True)
         provider = _read_attribute(entry / "provider")
@@ -218,7 +220,7 @@ def _request_tsm(entry: Path, report_data: bytes) -> _Report:
 def _request_gramine(folder: Path, report_data: bytes) -> _Report:
     """Request an SGX quote from Gramine. The files are local to the process and need no lock."""
     advice = "the node has to run under gramine-sgx"
-    with _explain(f"Gramine's attestation folder {folder} cannot be used", advice):
+    with _as_setup_error(f"Gramine's attestation folder {folder} cannot be used", advice):
         scheme = _read_attribute(folder / "attestation_type")
         if scheme != "dcap":
             raise SetupError(
@@ -257,7 +259,7 @@ def _read_attribute(path: Path) -> str:
 
 
 @contextmanager
-def _explain(problem: str, advice: str) -> Iterator[None]:
+def _as_setup_error(problem: str, advice: str) -> Iterator[None]:
     """Turn an operating system error into a :class:`SetupError` with its cause and a remedy."""
     try:
         yield

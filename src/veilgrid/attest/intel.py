@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from veilgrid.attest.evidence import OK, Evidence, Forged, Kind, QuoteContents
+from veilgrid.attest.evidence import OK, Evidence, InauthenticEvidence, Kind, QuoteContents
 from veilgrid.attest.x509_chain import (
     check_chain,
     check_validity,
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 ROOTS: Final = frozenset({"44a0196b2b99f889b8e149e95b807a350e7424964399e885a7cbb8ccfab674d3"})
 """SHA-256 of Intel's root certificate, Intel SGX Root CA."""
-_CHAINS: Final = (
+_CERTIFICATE_CHAINS: Final = (
     ("", "the platform", 3),
     ("pck_crl_issuer_chain", "the platforms' issuer", 2),
     ("tcb_info_issuer_chain", "the TCB info's signer", 2),
     ("qe_identity_issuer_chain", "the quoting enclave's signer", 2),
 )
-_TEE: Final = {0x00: "sgx", 0x81: "tdx"}
+_KIND_BY_TEE_TYPE: Final = {0x00: "sgx", 0x81: "tdx"}
 _UP_TO_DATE: Final = "UpToDate"
 _SGX_DEBUG: Final = 0x02
 _TDX_DEBUG: Final = 0x01
@@ -71,7 +71,7 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         The evidence is not authentic; the error lists every reason.
     SetupError
         dcap-qvl is not installed.
@@ -79,30 +79,32 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     dcap_qvl = load_dcap_qvl()
     if (
         len(evidence.statement) < 8
-        or struct.unpack_from("<I", evidence.statement, 4)[0] not in _TEE
+        or struct.unpack_from("<I", evidence.statement, 4)[0] not in _KIND_BY_TEE_TYPE
     ):
-        raise Forged("the quote is malformed")
+        raise InauthenticEvidence("the quote is malformed")
     if not evidence.collateral:
-        raise Forged("the collateral is missing, so revoked platforms cannot be detected")
+        raise InauthenticEvidence(
+            "the collateral is missing, so revoked platforms cannot be detected"
+        )
     try:
         quote = dcap_qvl.parse_quote(evidence.statement)
-        kind = _TEE[quote.header.tee_type]
+        kind = _KIND_BY_TEE_TYPE[quote.header.tee_type]
         certificates = _extract_certificates(quote)
     except (ValueError, KeyError):
-        raise Forged("the quote is malformed") from None
+        raise InauthenticEvidence("the quote is malformed") from None
     if kind != evidence.kind:
-        raise Forged(f"the quote is of kind {kind}, not {evidence.kind}")
+        raise InauthenticEvidence(f"the quote is of kind {kind}, not {evidence.kind}")
     try:
         collateral = dcap_qvl.QuoteCollateralV3.from_json(evidence.collateral)
-        problems = list(_problems(json.loads(evidence.collateral), certificates, now_s))
+        problems = list(_collateral_problems(json.loads(evidence.collateral), certificates, now_s))
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
-        raise Forged("the collateral is malformed") from None
+        raise InauthenticEvidence("the collateral is malformed") from None
     try:
         report = dcap_qvl.verify(evidence.statement, collateral, int(now_s))
     except (ValueError, OverflowError) as error:
-        raise Forged(*(problems or [_reason(error)])) from None
+        raise InauthenticEvidence(*(problems or [_describe_failure(error)])) from None
     if problems:
-        raise Forged(*problems)
+        raise InauthenticEvidence(*problems)
     status = OK if report.status == _UP_TO_DATE else str(report.status)
     contents = _extract_contents(
         evidence.kind, quote.report, status, tuple(report.advisory_ids), certificates
@@ -135,7 +137,7 @@ def _extract_contents(
         kind=kind,
         measurement=measurement,
         status=status,
-        bound=bytes(body.report_data),
+        report_data=bytes(body.report_data),
         is_debug=is_debug,
         advisories=advisories,
         certificates=frozenset(fingerprint(certificate) for certificate in certificates),
@@ -147,11 +149,11 @@ def _extract_contents(
 def _extract_certificates(quote: Any) -> "list[x509.Certificate]":
     pem = quote.cert_chain_pem_bytes()
     if pem is None:
-        raise Forged("the quote holds no certificate of its platform")
+        raise InauthenticEvidence("the quote holds no certificate of its platform")
     return parse_pem(pem.replace(b"\x00", b""), "the platform")
 
 
-def _problems(
+def _collateral_problems(
     collateral: dict[str, Any], certificates: "list[x509.Certificate]", now_s: float
 ) -> Iterator[str]:
     """Yield a problem for each expired item and each chain that does not end in Intel's root.
@@ -174,7 +176,7 @@ def _problems(
         yield from check_validity(
             f"the collateral's revocation list of the {name}", start, end, now_s
         )
-    for key, name, length in _CHAINS:
+    for key, name, length in _CERTIFICATE_CHAINS:
         chain = parse_pem(collateral[key].encode(), name) if key else certificates
         if len(chain) != length:
             yield f"the chain of {name} has {len(chain)} certificates, not {length}"
@@ -183,7 +185,7 @@ def _problems(
         yield from check_chain(chain, [name, *issuer_names], ROOTS, now_s)
 
 
-def _reason(error: Exception) -> str:
+def _describe_failure(error: Exception) -> str:
     """Return dcap-qvl's error in one line. It names the failed check and no private data."""
     text = str(error).removeprefix("Verification failed: ")
     return f"the quote does not verify: {' '.join(text.split())[:160]}"

@@ -4,7 +4,7 @@ import io
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
+from veilgrid.attest.evidence import OK, Evidence, InauthenticEvidence, QuoteContents
 from veilgrid.attest.x509_chain import check_chain, fingerprint, parse_der
 from veilgrid.errors import SetupError
 
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 ROOTS: Final = frozenset({"641a0321a3e244efe456463195d606317ed7cdcc3c1756e09893f3c68f79bb5b"})
 """SHA-256 of AWS's root certificate aws.nitro-enclaves."""
 STATUSES: Final = frozenset({OK})
-_SIGN1: Final = 18
-_ES384: Final = {1: -35}
+_COSE_SIGN1_TAG: Final = 18
+_ES384_HEADER: Final = {1: -35}
 _SIGNATURE_LENGTH: Final = 96
-_CHAIN_MAX: Final = 8
-_REGISTERS_MAX: Final = 32
-_FIELD_MAX: Final = {"public_key": 1024, "user_data": 512, "nonce": 512}
+_CHAIN_LENGTH_MAX: Final = 8
+_PCR_COUNT_MAX: Final = 32
+_FIELD_LENGTH_MAX: Final = {"public_key": 1024, "user_data": 512, "nonce": 512}
 
 
 def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> QuoteContents:
@@ -36,13 +36,13 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         The evidence is not authentic; the error lists every reason.
     SetupError
         cbor2 is not installed.
     """
-    protected, payload, signature = _sign1(evidence.statement)
-    document = _document(payload)
+    protected, payload, signature = _parse_cose_sign1(evidence.statement)
+    document = _parse_document(payload)
     ders = [document["certificate"], *reversed(document["cabundle"])]
     names = ["the enclave", *(f"authority {depth}" for depth in range(1, len(ders) - 1)), "AWS"]
     chain = [parse_der(data, name) for data, name in zip(ders, names, strict=True)]
@@ -50,13 +50,13 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     if not _is_signed(protected, payload, signature, chain[0]):
         problems.append("the document's signature is not valid under the enclave's key")
     if problems:
-        raise Forged(*problems)
+        raise InauthenticEvidence(*problems)
     pcrs = document["pcrs"]
     return QuoteContents(
         kind="nitro",
         measurement=pcrs[0],
         status=OK,
-        bound=document["user_data"] or b"",
+        report_data=document["user_data"] or b"",
         is_debug=not any(pcrs[0]),
         certificates=frozenset(fingerprint(certificate) for certificate in chain),
         chips=frozenset({document["module_id"].encode().hex()}),
@@ -65,21 +65,21 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     )
 
 
-def _sign1(data: bytes) -> tuple[bytes, bytes, bytes]:
+def _parse_cose_sign1(data: bytes) -> tuple[bytes, bytes, bytes]:
     message = _decode_cbor(data, "document")
-    if getattr(message, "tag", _SIGN1) == _SIGN1:
+    if getattr(message, "tag", _COSE_SIGN1_TAG) == _COSE_SIGN1_TAG:
         message = getattr(message, "value", message)
     if not isinstance(message, list | tuple) or len(message) != 4:
-        raise Forged("the document is not a COSE_Sign1 message")
+        raise InauthenticEvidence("the document is not a COSE_Sign1 message")
     protected, unprotected, payload, signature = message
     if unprotected != {}:
-        raise Forged("the document has an unsigned header")
+        raise InauthenticEvidence("the document has an unsigned header")
     if not all(isinstance(part, bytes) for part in (protected, payload, signature)):
-        raise Forged("the document is not a COSE_Sign1 message")
-    if _decode_cbor(protected, "document's header") != _ES384:
-        raise Forged("the document's signature is not ES384")
+        raise InauthenticEvidence("the document is not a COSE_Sign1 message")
+    if _decode_cbor(protected, "document's header") != _ES384_HEADER:
+        raise InauthenticEvidence("the document's signature is not ES384")
     if len(signature) != _SIGNATURE_LENGTH:
-        raise Forged(f"the document's signature has {len(signature)} bytes")
+        raise InauthenticEvidence(f"the document's signature has {len(signature)} bytes")
     return protected, payload, signature
 
 
@@ -92,21 +92,21 @@ def _decode_cbor(data: bytes, subject: str) -> Any:
     try:
         value = cbor2.CBORDecoder(stream, read_size=1).decode()
     except (cbor2.CBORError, ValueError, TypeError, OverflowError, RecursionError):
-        raise Forged(f"the {subject} is malformed") from None
+        raise InauthenticEvidence(f"the {subject} is malformed") from None
     if stream.read(1):
-        raise Forged(f"the {subject} has trailing bytes")
+        raise InauthenticEvidence(f"the {subject} has trailing bytes")
     return value
 
 
-def _document(payload: bytes) -> dict[str, Any]:
+def _parse_document(payload: bytes) -> dict[str, Any]:
     document = _decode_cbor(payload, "document's payload")
     if not isinstance(document, dict):
-        raise Forged("the document's payload is not a map")
-    for field in _FIELD_MAX:
+        raise InauthenticEvidence("the document's payload is not a map")
+    for field in _FIELD_LENGTH_MAX:
         document.setdefault(field, None)
     problems = list(_check_document(document))
     if problems:
-        raise Forged(*problems)
+        raise InauthenticEvidence(*problems)
     return document
 
 
@@ -122,11 +122,11 @@ def _check_document(document: dict[str, Any]) -> Iterator[str]:
     pcrs = document.get("pcrs")
     if (
         not isinstance(pcrs, dict)
-        or not 0 < len(pcrs) <= _REGISTERS_MAX
+        or not 0 < len(pcrs) <= _PCR_COUNT_MAX
         or 0 not in pcrs
         or not all(
             isinstance(number, int)
-            and 0 <= number < _REGISTERS_MAX
+            and 0 <= number < _PCR_COUNT_MAX
             and isinstance(value, bytes)
             and len(value) == 48
             for number, value in pcrs.items()
@@ -136,11 +136,11 @@ def _check_document(document: dict[str, Any]) -> Iterator[str]:
     bundle = document.get("cabundle")
     if (
         not isinstance(bundle, list | tuple)
-        or not 0 < len(bundle) < _CHAIN_MAX
+        or not 0 < len(bundle) < _CHAIN_LENGTH_MAX
         or not all(isinstance(encoded, bytes) for encoded in (document.get("certificate"), *bundle))
     ):
         yield "the document has no valid certificate chain"
-    for field, length in _FIELD_MAX.items():
+    for field, length in _FIELD_LENGTH_MAX.items():
         value = document[field]
         if value is not None and not (isinstance(value, bytes) and len(value) <= length):
             yield f"the document's {field} is malformed"

@@ -16,7 +16,7 @@ from veilgrid.errors import ConfigError, Finding, SetupError
 FORMAT: Final = 1
 AGE_MAX_S: Final = 300.0
 CLOCK_ERROR_S: Final = 60.0
-POLICY_HEAD: Final = (
+POLICY_HEADER: Final = (
     "# Policy for the attestation evidence of other nodes: "
     "docs/protocols/attestation.md 4\nformat = 1\n\n# Software evidence is not "
     "hardware and proves nothing about a machine.\n"
@@ -61,7 +61,7 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True):
     advisories: tuple[str, ...] = ()
 
 
-class Minimum(msgspec.Struct, frozen=True, kw_only=True):
+class MinimumFirmware(msgspec.Struct, frozen=True, kw_only=True):
     """The minimum SEV-SNP firmware versions, each from 0 to 255; see ``amd.Firmware``."""
 
     bootloader: int = 0
@@ -87,7 +87,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     clock_error_s: float = CLOCK_ERROR_S
     program: tuple[Program, ...] = ()
     revoked: Revoked = Revoked()
-    minimum: Minimum = Minimum()
+    minimum: MinimumFirmware = MinimumFirmware()
 
     @property
     def roots(self) -> frozenset[bytes]:
@@ -127,7 +127,7 @@ def parse_policy(text: str, name: str) -> Policy:
 
 def development_policy(root_key: bytes, measurement: bytes, name: str) -> str:
     """Return the text of a policy that accepts one development root and one program."""
-    return POLICY_HEAD + (
+    return POLICY_HEADER + (
         "# It is accepted here for development; a production policy says false.\n"
         "accept_software = true\n"
         f'software_roots = ["{root_key.hex()}"]\n\n'
@@ -159,20 +159,22 @@ def _validate_policy(policy: Policy, name: str) -> Iterator[Finding]:
             yield Finding(f"{name}, key minimum, key {key}", f"is {value}, must be in 0 … 255")
 
 
-def _validate_program(here: str, program: Program, policy: Policy) -> Iterator[Finding]:
+def _validate_program(location: str, program: Program, policy: Policy) -> Iterator[Finding]:
     length = _MEASUREMENT_LENGTH[program.kind]
-    yield from _validate_hex(f"{here}, key measurement", program.measurement, length)
+    yield from _validate_hex(f"{location}, key measurement", program.measurement, length)
     if program.kind == "software" and not policy.accept_software:
         advice = "accept_software = true is for development only"
-        yield Finding(f"{here}, key kind", "is software, which is not accepted", advice)
+        yield Finding(f"{location}, key kind", "is software, which is not accepted", advice)
     acceptable = _STATUSES[program.kind]
     for status in program.statuses:
         if status not in acceptable:
             advice = f"known: {', '.join(sorted(acceptable))}"
-            yield Finding(f"{here}, key statuses", f"{status[:40]!r} cannot be accepted", advice)
+            yield Finding(
+                f"{location}, key statuses", f"{status[:40]!r} cannot be accepted", advice
+            )
 
 
-def _validate_revocations(here: str, revoked: Revoked) -> Iterator[Finding]:
+def _validate_revocations(table_location: str, revoked: Revoked) -> Iterator[Finding]:
     for key, length in (
         ("measurements", None),
         ("certificates", _FINGERPRINT_LENGTH),
@@ -180,15 +182,15 @@ def _validate_revocations(here: str, revoked: Revoked) -> Iterator[Finding]:
         ("roots", _FINGERPRINT_LENGTH),
     ):
         for number, text in enumerate(getattr(revoked, key), 1):
-            yield from _validate_hex(f"{here}, key {key}, entry {number}", text, length)
+            yield from _validate_hex(f"{table_location}, key {key}, entry {number}", text, length)
     for number, text in enumerate(revoked.advisories, 1):
         if not _ADVISORY.fullmatch(text):
-            location = f"{here}, key advisories, entry {number}"
+            location = f"{table_location}, key advisories, entry {number}"
             yield Finding(location, f"is {text[:40]!r}", "for example INTEL-SA-00615")
 
 
-def _validate_hex(where: str, text: str, length: int | None) -> Iterator[Finding]:
+def _validate_hex(location: str, text: str, length: int | None) -> Iterator[Finding]:
     if not _HEX.fullmatch(text):
-        yield Finding(where, "is not hexadecimal in lower case")
+        yield Finding(location, "is not hexadecimal in lower case")
     elif length is not None and len(text) != 2 * length:
-        yield Finding(where, f"has {len(text)} digits, {2 * length} are needed")
+        yield Finding(location, f"has {len(text)} digits, {2 * length} are needed")

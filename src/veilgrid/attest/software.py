@@ -14,7 +14,13 @@ from typing import Final, Literal
 
 import msgspec
 
-from veilgrid.attest.evidence import BINDING_LENGTH, OK, Evidence, Forged, QuoteContents
+from veilgrid.attest.evidence import (
+    BINDING_LENGTH,
+    OK,
+    Evidence,
+    InauthenticEvidence,
+    QuoteContents,
+)
 from veilgrid.errors import SetupError, invariant
 from veilgrid.pki import write_private
 from veilgrid.secret import Secret
@@ -115,7 +121,7 @@ class SoftwareProvider:
         self._has_quoted = True
         return Evidence(kind="software", statement=msgspec.msgpack.encode(signed))
 
-    def seal(self, secret: Secret[bytes], label: str, to: SealTo = "program") -> bytes:
+    def seal(self, secret: Secret[bytes], label: str, seal_to: SealTo = "program") -> bytes:
         """Encrypt ``secret`` under a key derived from the root and, optionally, the measurement.
 
         A secret that is sealed to the program cannot be decrypted by its next version. Keys that
@@ -124,9 +130,13 @@ class SoftwareProvider:
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_encrypt as encrypt
 
         nonce = os.urandom(_NONCE_LENGTH)
-        header = _MAGIC + to[:1].encode()
+        header = _MAGIC + seal_to[:1].encode()
         data = secret.reveal_to("sealing")
-        return header + nonce + encrypt(data, header + label.encode(), nonce, self._sealing_key(to))
+        return (
+            header
+            + nonce
+            + encrypt(data, header + label.encode(), nonce, self._sealing_key(seal_to))
+        )
 
     def unseal(self, sealed: bytes, label: str) -> Secret[bytes]:
         """Decrypt a secret that :meth:`seal` encrypted.
@@ -171,8 +181,10 @@ class SoftwareProvider:
         """Return the password of the TLS key file of ``node``."""
         return Secret(_derive_key(self._root, b"tls " + node.encode()).hex().encode())
 
-    def _sealing_key(self, to: SealTo) -> bytes:
-        return _derive_key(self._root, b"seal " + (self.measurement if to == "program" else b""))
+    def _sealing_key(self, seal_to: SealTo) -> bytes:
+        return _derive_key(
+            self._root, b"seal " + (self.measurement if seal_to == "program" else b"")
+        )
 
 
 def is_sealed(path: Path) -> bool:
@@ -189,22 +201,24 @@ def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         It is malformed, its root is unknown, or its signature is invalid.
     """
     try:
         statement = msgspec.msgpack.decode(evidence.statement, type=SoftwareStatement)
     except msgspec.DecodeError:
-        raise Forged("the software statement is malformed") from None
+        raise InauthenticEvidence("the software statement is malformed") from None
     if statement.root not in roots:
-        raise Forged(f"development root {statement.root.hex()[:16]}... is not in the policy")
+        raise InauthenticEvidence(
+            f"development root {statement.root.hex()[:16]}... is not in the policy"
+        )
     if not verify(statement.root, DOMAIN, statement.signed, statement.signature):
-        raise Forged("the signature of the development root is not valid")
+        raise InauthenticEvidence("the signature of the development root is not valid")
     return QuoteContents(
         kind="software",
         measurement=statement.measurement,
         status=OK,
-        bound=statement.report_data,
+        report_data=statement.report_data,
         roots=frozenset({statement.root.hex()}),
         issued_s=statement.issued_s,
     )

@@ -13,14 +13,14 @@ from veilgrid.attest.evidence import (
     HARDWARE_KINDS,
     Claims,
     Evidence,
-    EvidenceRefused,
-    Forged,
+    EvidenceRejected,
+    InauthenticEvidence,
     QuoteContents,
 )
 from veilgrid.attest.policy import Policy
 from veilgrid.errors import invariant
 
-_BOUND_MIN: Final = 32
+_REPORT_DATA_LENGTH_MIN: Final = 32
 _log = logging.getLogger("veilgrid.attest")
 
 
@@ -48,14 +48,14 @@ class Appraisal:
         return self.claims is not None and not self.problems
 
 
-def examine(
+def appraise(
     evidence: Evidence,
     policy: Policy,
     now_s: float,
-    bound: bytes,
+    report_data: bytes,
     *,
-    is_told: bool = True,
-    asked_s: float | None = None,
+    warn_if_software: bool = True,
+    challenged_s: float | None = None,
 ) -> Appraisal:
     """Verify evidence and return all reasons for rejecting it.
 
@@ -67,17 +67,17 @@ def examine(
         The requirements on it.
     now_s : seconds since 1970
         The verifier's clock.
-    bound
+    report_data
         The required report data: :func:`~veilgrid.attest.evidence.binding` of the
         process's public key and the nonce that was sent to it.
-    is_told
+    warn_if_software
         If True, log a warning when software evidence is accepted.
-    asked_s : seconds since 1970
+    challenged_s : seconds since 1970
         When the verifier generated the nonce, by its own clock. Evidence that contains the nonce
         cannot be older, so its own timestamp, whose clock may be wrong, is ignored.
     """
     invariant(math.isfinite(now_s), "the verifier's time is finite")
-    if len(bound) < _BOUND_MIN:
+    if len(report_data) < _REPORT_DATA_LENGTH_MIN:
         return Appraisal(
             claims=None, problems=("no challenge was given that the evidence could be bound to",)
         )
@@ -85,7 +85,7 @@ def examine(
         return Appraisal(claims=None, problems=("the evidence is too long",))
     try:
         contents = _inspect(evidence, policy, now_s)
-    except Forged as forged:
+    except InauthenticEvidence as forged:
         return Appraisal(claims=None, problems=forged.problems)
     claims = Claims(
         kind=contents.kind,
@@ -94,10 +94,10 @@ def examine(
         status=contents.status,
         advisories=contents.advisories,
     )
-    if asked_s is not None and contents.issued_s is not None:
-        contents = replace(contents, issued_s=asked_s)
-    problems = (*contents.problems, *_problems(contents, policy, now_s, bound))
-    if is_told and not problems and not claims.hardware:
+    if challenged_s is not None and contents.issued_s is not None:
+        contents = replace(contents, issued_s=challenged_s)
+    problems = (*contents.problems, *_policy_problems(contents, policy, now_s, report_data))
+    if warn_if_software and not problems and not claims.hardware:
         _log.warning("accepted evidence of kind software: hardware=False, for development only")
     return Appraisal(claims=claims, problems=problems, registers=contents.registers)
 
@@ -106,21 +106,28 @@ def verify(
     evidence: Evidence,
     policy: Policy,
     now_s: float,
-    bound: bytes,
+    report_data: bytes,
     *,
-    is_told: bool = True,
-    asked_s: float | None = None,
+    warn_if_software: bool = True,
+    challenged_s: float | None = None,
 ) -> Claims:
     """Return the claims of accepted evidence; see :func:`appraise`.
 
     Raises
     ------
-    EvidenceRefused
+    EvidenceRejected
         The evidence is rejected; the error lists every reason.
     """
-    appraisal = examine(evidence, policy, now_s, bound, is_told=is_told, asked_s=asked_s)
+    appraisal = appraise(
+        evidence,
+        policy,
+        now_s,
+        report_data,
+        warn_if_software=warn_if_software,
+        challenged_s=challenged_s,
+    )
     if appraisal.claims is None or appraisal.problems:
-        raise EvidenceRefused(appraisal.problems)
+        raise EvidenceRejected(appraisal.problems)
     return appraisal.claims
 
 
@@ -132,7 +139,9 @@ def _length(evidence: Evidence) -> int:
 def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:
     if evidence.kind == "software":
         if not policy.accept_software:
-            raise Forged("software evidence is not hardware, and the policy does not accept it")
+            raise InauthenticEvidence(
+                "software evidence is not hardware, and the policy does not accept it"
+            )
         return software.inspect(evidence, policy.roots)
     if evidence.kind == "sev-snp":
         return amd.inspect(evidence, now_s, policy.minimum.firmware)
@@ -141,14 +150,16 @@ def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:
     return intel.inspect(evidence, now_s)
 
 
-def _problems(contents: QuoteContents, policy: Policy, now_s: float, bound: bytes) -> Iterator[str]:
-    if not hmac.compare_digest(contents.bound, bound):
+def _policy_problems(
+    contents: QuoteContents, policy: Policy, now_s: float, report_data: bytes
+) -> Iterator[str]:
+    if not hmac.compare_digest(contents.report_data, report_data):
         yield "the evidence is bound to another key or another nonce than that of the challenge"
     if contents.is_debug and not policy.accept_debug:
         yield "the program runs in debug mode, so its host can read its memory"
     yield from _program_problems(contents, policy)
     yield from _age_problems(contents, policy, now_s)
-    yield from _revocations(contents, policy)
+    yield from _revocation_problems(contents, policy)
 
 
 def _program_problems(contents: QuoteContents, policy: Policy) -> Iterator[str]:
@@ -176,7 +187,7 @@ def _age_problems(contents: QuoteContents, policy: Policy, now_s: float) -> Iter
         yield f"the evidence is dated {-age_s:.0f} s after the given time"
 
 
-def _revocations(contents: QuoteContents, policy: Policy) -> Iterator[str]:
+def _revocation_problems(contents: QuoteContents, policy: Policy) -> Iterator[str]:
     revoked = policy.revoked
     for name, present, listed in (
         ("measurement", {contents.measurement.hex()}, revoked.measurements),

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from veilgrid.attest.evidence import Forged
+from veilgrid.attest.evidence import InauthenticEvidence
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -19,7 +19,7 @@ def parse_der(data: bytes, subject: str) -> "x509.Certificate":
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         The certificate is malformed.
     """
     from cryptography import x509
@@ -28,7 +28,7 @@ def parse_der(data: bytes, subject: str) -> "x509.Certificate":
         with _without_warnings():
             return _parse_eagerly(x509.load_der_x509_certificate(data))
     except _library_errors():
-        raise Forged(f"the certificate of {subject} is malformed") from None
+        raise InauthenticEvidence(f"the certificate of {subject} is malformed") from None
 
 
 def parse_pem(
@@ -38,7 +38,7 @@ def parse_pem(
 
     Raises
     ------
-    Forged
+    InauthenticEvidence
         A certificate is malformed.
     """
     from cryptography import x509
@@ -54,7 +54,7 @@ def parse_pem(
                 return certificates
             raise ValueError("serial number")
     except _library_errors():
-        raise Forged(f"a certificate of {subject} is malformed") from None
+        raise InauthenticEvidence(f"a certificate of {subject} is malformed") from None
 
 
 @contextmanager

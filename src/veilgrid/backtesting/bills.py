@@ -5,11 +5,11 @@ from typing import Final
 import numpy as np
 
 from veilgrid.billing.sharing import allocate, price_allocation
-from veilgrid.grid.contract import charges_of, traded_sell
+from veilgrid.grid.contract import capped_sell_price, charges_of
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
-GUARANTEED_SHARE: Final = 0.1
+GUARANTEED_FRACTION: Final = 0.1
 """The fraction of the community's saving that is guaranteed to members, by metered energy."""
 
 
@@ -23,11 +23,11 @@ def member_costs(
     at the substation, plus the sites' own contract charges. A peak charge is paid once for the
     period and is booked in the intervals in which the peak grows.
     """
-    buy, sell, hours = period.buy, traded_sell(period.buy, period.sell), period.horizon.hours
+    buy, sell, hours = period.buy, capped_sell_price(period.buy, period.sell), period.horizon.hours
     price = (buy + sell) / 2.0 if community_price is None else community_price
     net_kwh = 1e3 * hours * net_mw
     charges = price_allocation(net_kwh, allocate(net_kwh), buy / 1e3, sell / 1e3, price / 1e3)
-    costs = np.array(charges.total if is_shared else charges.alone)
+    costs = np.array(charges.total if is_shared else charges.stand_alone)
     names = [str(bus.name) for bus in period.network.buses]
     for bus, fees in enumerate(charges_of(period.contracts, names, period.buy, period.sell)):
         if fees is not None:
@@ -43,13 +43,14 @@ def compensation(saving: Floats, energy: Floats) -> Floats:
 
     ``saving`` is each member's stand-alone cost minus its cost in the community, and ``energy`` the
     energy that passed its meter in either direction. A member is topped up to its part of
-    :data:`GUARANTEED_SHARE`. The others pay for that in proportion to what they save beyond their
-    own guarantee. If the community as a whole loses, all members share the loss by their energy.
+    :data:`GUARANTEED_FRACTION`. The others pay for that in proportion to what they save beyond
+    their own guarantee. If the community as a whole loses, all members share the loss by their
+    energy.
     """
     total = float(saving.sum())
     if not energy.any():
         return np.zeros_like(saving)
-    guarantee = energy / energy.sum() * (GUARANTEED_SHARE * total if total > 0.0 else total)
+    guarantee = energy / energy.sum() * (GUARANTEED_FRACTION * total if total > 0.0 else total)
     shortfall, surplus = np.maximum(guarantee - saving, 0.0), np.maximum(saving - guarantee, 0.0)
     if not surplus.any():
         return np.zeros_like(saving)

@@ -21,7 +21,8 @@ class FlowRecord:
     p_mw, q_mvar, energy_mwh : (device, interval)
         Injections, and the energy stored after each interval (NaN if the device stores none).
     state_mwh, peak_mw
-        The state after the last recorded interval, for :func:`~veilgrid.forecast.rolling.cut`.
+        The state after the last recorded interval, for
+        :func:`~veilgrid.forecast.rolling.slice_scenario`.
     """
 
     def __init__(self, scenario: Scenario, start: int, stop: int) -> None:
@@ -36,14 +37,14 @@ class FlowRecord:
 
     def add(
         self,
-        part: Scenario,
+        chunk: Scenario,
         start: int,
         models: Mapping[int, SiteModel],
         setpoints: Mapping[int, Floats],
     ) -> None:
         """Record each site's set-points, (group, interval), for a chunk's first intervals."""
-        base, hours = part.network.base_mva, part.horizon.hours
-        devices = {device.name: device for device in part.devices}
+        base, hours = chunk.network.base_mva, chunk.horizon.hours
+        devices = {device.name: device for device in chunk.devices}
         for bus, site_setpoints in setpoints.items():
             model, count = models[bus], site_setpoints.shape[1]
             intervals = slice(start - self.start, start - self.start + count)
@@ -53,7 +54,7 @@ class FlowRecord:
                 base * reactive,
             )
             self.device_cost[bus, intervals] = model.device_cost(site_setpoints)
-            name = str(part.network.buses[bus].name)
+            name = str(chunk.network.buses[bus].name)
             self.peak_mw[name] = max(self.peak_mw.get(name, 0.0), base * float(active.max()))
             for group, span in enumerate(model.spans):
                 row, values = self.devices[device_name(span.device)], base * site_setpoints[group]

@@ -13,13 +13,13 @@ import numpy as np
 from veilgrid.control.model import SiteModel
 from veilgrid.control.policy import Policy, SiteTerms
 from veilgrid.control.realtime import (
-    Offer,
+    DemandCurve,
     SiteState,
-    advance,
     clearing_position,
-    follow,
-    make_offer,
+    compute_demand_curve,
+    dispatch_cleared,
     self_consume,
+    simulate_step,
 )
 from veilgrid.control.sums import Aggregator
 from veilgrid.grid.network import Floats
@@ -35,40 +35,40 @@ class Operation(NamedTuple):
 def operate(
     policies: Mapping[int, Policy],
     measured: Mapping[int, SiteModel],
-    count: int,
+    interval_count: int,
     aggregator: Aggregator | None,
     *,
-    steps: int = 1,
+    steps_per_interval: int = 1,
     delay: int = 0,
-    silent: Collection[int] = (),
+    offline: Collection[int] = (),
 ) -> Operation:
-    """Control all sites for ``count`` intervals.
+    """Control all sites for ``interval_count`` intervals.
 
     Parameters
     ----------
     policies, measured
         Each site's control policy and its model with the measured data, by bus index.
-    count
+    interval_count
         Number of intervals.
     aggregator
         The aggregator of the real-time sums. With None, each site optimises for its own meter.
-    steps
+    steps_per_interval
         Control steps in each interval.
     delay
         Number of control steps by which the sums are late.
-    silent
+    offline
         The sites that neither send demand curves nor receive sums.
     """
     states = {bus: SiteState(model.initial_energy) for bus, model in measured.items()}
-    means = {bus: np.zeros((len(model.spans), count)) for bus, model in measured.items()}
-    in_transit: deque[tuple[Floats | None, dict[int, Offer]]] = deque([(None, {})] * delay)
+    means = {bus: np.zeros((len(model.spans), interval_count)) for bus, model in measured.items()}
+    in_transit: deque[tuple[Floats | None, dict[int, DemandCurve]]] = deque([(None, {})] * delay)
     unserved = 0.0
-    for t, step in np.ndindex(count, steps):
-        remaining = 1.0 - step / steps
+    for t, step in np.ndindex(interval_count, steps_per_interval):
+        remaining = 1.0 - step / steps_per_interval
         curves = {
-            bus: make_offer(policies[bus], model, t, states[bus], remaining)
+            bus: compute_demand_curve(policies[bus], model, t, states[bus], remaining)
             for bus, model in measured.items()
-            if bus not in silent
+            if bus not in offline
         }
         demands = {bus: curve.demands for bus, curve in curves.items()}
         in_transit.append((aggregator.total(demands) if aggregator else None, curves))
@@ -83,24 +83,26 @@ def operate(
             if sums is None or bus not in summed_curves:
                 setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
             else:
-                setpoints = follow(
+                setpoints = dispatch_cleared(
                     *(policy, model, t, state, curves[bus], clearing_position(sums)),
-                    summed=summed_curves[bus],
+                    summed_curve=summed_curves[bus],
                     remaining=remaining,
                 )
-            states[bus], missing = advance(model, t, state, setpoints, 1.0 / steps)
+            states[bus], missing = simulate_step(
+                model, t, state, setpoints, 1.0 / steps_per_interval
+            )
             unserved += missing
-            means[bus][:, t] += setpoints / steps
+            means[bus][:, t] += setpoints / steps_per_interval
             _record_energy(model, states[bus], means[bus][:, t])
     return Operation(means, unserved)
 
 
-def operate_alone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
+def operate_standalone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
     """Return a site's set-points when its batteries follow its meter and nothing is planned."""
     state, setpoints = SiteState(model.initial_energy), np.zeros((len(model.spans), count))
     for t in range(count if model.spans else 0):
         setpoints[:, t] = self_consume(model, t, state, terms)
-        state = advance(model, t, state, setpoints[:, t])[0]
+        state = simulate_step(model, t, state, setpoints[:, t])[0]
         _record_energy(model, state, setpoints[:, t])
     return setpoints
 

@@ -14,9 +14,9 @@ import numpy as np
 from veilgrid.control.envelope import (
     Envelope,
     Margins,
+    apply_margins,
     combine_errors,
     error_contribution,
-    narrow,
     path_positions,
     planning_margins,
     safety_factor,
@@ -24,16 +24,16 @@ from veilgrid.control.envelope import (
     site_paths,
     uncontrollable_errors,
 )
-from veilgrid.control.model import SiteModel, site_model
+from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.policy import Policy, day_ahead_contribution, make_policy, site_terms
 from veilgrid.control.sums import Aggregator
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.errors import InputError, RunAborted
-from veilgrid.forecast.outlook import Outlook
+from veilgrid.forecast.scenario_forecast import ScenarioForecast
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.plan.integer_choices import Choosing, coordinated
+from veilgrid.plan.integer_choices import DecisionStage, coordinate_with_decisions
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
@@ -45,55 +45,55 @@ BINDING_VOLTAGE, BINDING_RATING = 0.003, 0.02
 
 
 @dataclass(frozen=True, kw_only=True)
-class DayAhead:
+class DayAheadResult:
     """The result of the day-ahead step, by bus index.
 
     Attributes
     ----------
     envelopes
         Empty unless a risk is stated and the network has limits.
-    problems
+    fallbacks
         Short descriptions of the fallbacks that were necessary.
     """
 
     policies: Mapping[int, Policy]
     envelopes: Mapping[int, Envelope] = field(default_factory=dict)
-    problems: tuple[str, ...] = ()
+    fallbacks: tuple[str, ...] = ()
 
 
 def site_models(scenario: Scenario, day: Day, members: tuple[int, ...]) -> dict[int, SiteModel]:
     """Return the control model of each member."""
     base = scenario.network.base_mva
-    return {bus: site_model(day.sites[bus], scenario.devices, base) for bus in members}
+    return {bus: build_site_model(day.sites[bus], scenario.devices, base) for bus in members}
 
 
 def prepare_day(
-    outlook: Outlook,
+    forecast: ScenarioForecast,
     members: tuple[int, ...],
     scheme: str,
     aggregator: Aggregator,
     risk: float | None,
     history_days: int,
-) -> DayAhead:
+) -> DayAheadResult:
     """Plan on the forecasts and give each member its policy and its envelope."""
-    scenario = outlook.scenario
+    scenario = forecast.scenario
     day = scenario.day()
     models, limits = site_models(scenario, day, members), Limits.of(day.network)
     factor = 0.0 if risk is None else safety_factor(risk, history_days)
     margins = None
     if risk is not None and not limits.are_absent:
-        margins = _margins(outlook, models, limits, aggregator, factor)
+        margins = _margins(forecast, models, limits, aggregator, factor)
     setpoints, fallbacks = _plan(scenario, day, scheme, margins)
     plans = {bus: models[bus].by_group(setpoints[bus]) for bus in members}
-    errors, hours = outlook.net_errors, day.horizon.hours
+    errors, hours = forecast.net_errors, day.horizon.hours
     envelopes: dict[int, Envelope] = {}
     if margins is not None:
         paths = {bus: site_paths(models[bus], plans[bus], errors[bus], factor) for bus in members}
-        positions = path_positions(narrow(limits, margins[1]), paths, aggregator)
+        positions = path_positions(apply_margins(limits, margins[1]), paths, aggregator)
         if positions is not None:
             envelopes = {bus: site_envelope(paths[bus], positions) for bus in members}
             fallbacks += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
-    site_limits = envelopes or _hold_binding_plan(day, limits, setpoints, members)
+    site_limits = envelopes or _envelopes_at_binding_limits(day, limits, setpoints, members)
     contributions = {
         bus: day_ahead_contribution(models[bus], plans[bus], errors[bus], hours) for bus in members
     }
@@ -101,30 +101,30 @@ def prepare_day(
     policies = {}
     for bus, terms in enumerate(site_terms(scenario, day)):
         if bus in models:
-            limited = terms.within(*site_limits[bus]) if bus in site_limits else terms
+            limited = terms.with_limits(*site_limits[bus]) if bus in site_limits else terms
             total = contributions[bus] if sums is None else sums
             policies[bus] = make_policy(models[bus], plans[bus], errors[bus], total, limited, hours)
-    return DayAhead(policies=policies, envelopes=envelopes, problems=tuple(fallbacks))
+    return DayAheadResult(policies=policies, envelopes=envelopes, fallbacks=tuple(fallbacks))
 
 
 def _margins(
-    outlook: Outlook,
+    forecast: ScenarioForecast,
     models: Mapping[int, SiteModel],
     limits: Limits,
     aggregator: Aggregator,
     factor: float,
 ) -> tuple[Margins, Margins] | None:
     """Return the margins of the plan, and the reserve for errors that no site can control."""
-    horizon = outlook.scenario.horizon
+    horizon = forecast.scenario.horizon
     block_length, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
-    uncontrollable_active = outlook.load_errors.copy()
+    uncontrollable_active = forecast.load_errors.copy()
     for bus, model in models.items():
         uncontrollable_active[bus] = uncontrollable_errors(
-            model, uncontrollable_active[bus], outlook.generation_errors[bus]
+            model, uncontrollable_active[bus], forecast.generation_errors[bus]
         )
     margins = []
-    for active in (outlook.net_errors, uncontrollable_active):
-        reactive = outlook.reactive_errors
+    for active in (forecast.net_errors, uncontrollable_active):
+        reactive = forecast.reactive_errors
         inputs = {
             bus: error_contribution(active[bus], reactive[bus], block_length) for bus in models
         }
@@ -178,26 +178,28 @@ def without_network_limits(day: Day) -> Day:
     return replace(day, network=network)
 
 
-def _coordinate(day: Day, scheme: str, margins: Margins | None) -> Coordination:
+def _coordinate(day: Day, scheme: str, margins: Margins | None) -> CoordinationResult:
     solve, limits = SCHEMES[scheme], Limits.of(day.network)
     if scheme == DEFAULT_SCHEME and limits.are_absent:
         # Without limits there is nothing to check, and the settlement of the plan is not used.
-        def run(restricted_day: Day, start: object) -> Coordination:
+        def run(restricted_day: Day, start: object) -> CoordinationResult:
             return solve(restricted_day, limits, start, None)
 
-        return coordinated(run, day, limits, None, Choosing.AFTERWARDS, day.uncontrolled)
+        return coordinate_with_decisions(
+            run, day, limits, None, DecisionStage.SEQUENTIAL_AFTER_RUN, day.uncontrolled
+        )
     if margins is None:
         return plan_day(day, scheme).outcome
 
     def solve_with_margins(
         restricted_day: Day, full_limits: Limits, *arguments: Any, **options: Any
-    ) -> Coordination:
-        return solve(restricted_day, narrow(full_limits, margins), *arguments, **options)
+    ) -> CoordinationResult:
+        return solve(restricted_day, apply_margins(full_limits, margins), *arguments, **options)
 
     return plan_day(day, scheme, drive=solve_with_margins).outcome
 
 
-def _hold_binding_plan(
+def _envelopes_at_binding_limits(
     day: Day, limits: Limits, setpoints: list[Floats], members: tuple[int, ...]
 ) -> dict[int, Envelope]:
     """Limit each site to its plan where that is at a network limit; used without a risk."""

@@ -12,26 +12,26 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.backtesting.baselines import Period, run_alone, run_perfect
+from veilgrid.backtesting.baselines import Period, run_perfect_foresight, run_standalone
 from veilgrid.backtesting.bills import compensation, member_costs
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import operate
 from veilgrid.backtesting.planning import DEFAULT_SCHEME, prepare_day, site_models
 from veilgrid.backtesting.result import Backtest, ForecastQuality, NetworkResult, SiteResult
 from veilgrid.billing.terms_input import parse_amount
-from veilgrid.control.sums import MIN_GROUP_SIZE, Aggregator, ClearAggregator
+from veilgrid.control.sums import MIN_GROUP_SIZE, Aggregator, CleartextAggregator
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
-from veilgrid.forecast.outlook import Outlook, forecast_scenario
 from veilgrid.forecast.profiles import HISTORY_DAYS, Forecast
 from veilgrid.forecast.rolling import (
     LOOK_AHEAD_HOURS,
-    cut,
     expand_sessions,
     has_daily_windows,
     has_window,
     relax_unreachable,
+    slice_scenario,
 )
+from veilgrid.forecast.scenario_forecast import ScenarioForecast, forecast_scenario
 from veilgrid.grid.ac_power_flow import LIMIT_TOLERANCE_PU, ac_flow
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats, Network
@@ -42,7 +42,7 @@ from veilgrid.tables.reader import format_names, suggest_name
 RISK_HISTORY_DAYS: Final = 3
 """Margins need the forecast errors of at least this many days."""
 
-_FLOW_INTERVALS: Final = 2000
+_POWER_FLOW_BATCH: Final = 2000
 """The AC power flow handles this many intervals at a time."""
 
 Progress = Callable[[str, float], None]
@@ -58,14 +58,14 @@ class _Options:
 
 
 @dataclass
-class _Run:
+class _ReplayResult:
     """The results of the day-by-day replay; ``fallback_dates`` lists the dates of each fallback."""
 
     flows: FlowRecord
     forecast_mw: Floats
     quantiles_mw: Floats
     envelopes_mw: Floats | None = None
-    problems: dict[str, list[str]] = field(default_factory=dict)
+    fallback_dates: dict[str, list[str]] = field(default_factory=dict)
 
 
 def backtest(
@@ -121,7 +121,7 @@ def backtest(
     )
     _check_options(options)
     history = open_history(scenario, forecasts)
-    first, last = _dates(history, first_day, last_day)
+    first, last = _resolve_dates(history, first_day, last_day)
     subject = "the first day of the backtest" if first_day is None else "--from"
     warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, subject)
     if first_day is None and (first - history.first_day).days < HISTORY_DAYS:
@@ -130,8 +130,8 @@ def backtest(
             f"half is history and the backtest begins on {first}"
         )
         warnings.insert(0, Finding("the tables", problem, "--from chooses another first day"))
-    period = _period(history, first, last)
-    recorded, start, stop = history.scenario, period.bounds[0], period.bounds[-1]
+    period = _build_period(history, first, last)
+    recorded, start, stop = history.scenario, period.day_boundaries[0], period.day_boundaries[-1]
     price = None
     if community_price:
         option = "--community-price"
@@ -153,15 +153,17 @@ def backtest(
         return advance
 
     run = _replay(history, period, options, stage("forecast, plan and control"))
-    alone, perfect = period.record(recorded), period.record(recorded)
-    run_alone(period, alone, stage("alone"))
-    if infeasible_starts := run_perfect(period, perfect, stage("perfect foresight")):
+    alone, perfect = period.new_record(recorded), period.new_record(recorded)
+    run_standalone(period, alone, stage("alone"))
+    if infeasible_starts := run_perfect_foresight(period, perfect, stage("perfect foresight")):
         days = [
             f"{recorded.horizon.local_time(interval):%Y-%m-%d}" for interval in infeasible_starts
         ]
         problem = f"ignores limits that no control can meet in the week from {format_names(days)}"
         warnings.append(Finding("cost_perfect", problem))
-    actual = replace(cut(recorded, start, stop), devices=_without_windows(recorded, start, stop))
+    actual = replace(
+        slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
+    )
     is_shared = scheme != "alone"
 
     def costs_of(flows: FlowRecord, is_shared: bool) -> Floats:
@@ -211,8 +213,8 @@ def check_network(period: Scenario, flows: FlowRecord) -> NetworkResult:
     """Run the AC power flow on recorded flows and compare it with the network's own limits."""
     count = flows.net_p_mw.shape[1]
     parts = [
-        _power_flow(period.network, flows, slice(first, first + _FLOW_INTERVALS))
-        for first in range(0, count, _FLOW_INTERVALS)
+        _power_flow(period.network, flows, slice(first, first + _POWER_FLOW_BATCH))
+        for first in range(0, count, _POWER_FLOW_BATCH)
     ]
     is_violated, lowest, highest, loading, losses = np.concatenate(parts, axis=1)
     return NetworkResult(
@@ -224,9 +226,11 @@ def check_network(period: Scenario, flows: FlowRecord) -> NetworkResult:
     )
 
 
-def _power_flow(network: Network, flows: FlowRecord, at: slice) -> Floats:
+def _power_flow(network: Network, flows: FlowRecord, intervals: slice) -> Floats:
     base = network.base_mva
-    state = ac_flow(network.tree, flows.net_p_mw[:, at] / base, flows.net_q_mvar[:, at] / base)
+    state = ac_flow(
+        network.tree, flows.net_p_mw[:, intervals] / base, flows.net_q_mvar[:, intervals] / base
+    )
     voltage, loading = state.magnitude, state.loading.max(axis=0)
     is_violated = ~state.is_converged | (loading > 1.0 + LIMIT_TOLERANCE_PU)
     for sign, limits in zip((-1.0, 1.0), network.voltage_limits_pu, strict=True):
@@ -251,7 +255,7 @@ def _check_options(options: _Options) -> None:
         raise InputError(errors)
 
 
-def _dates(
+def _resolve_dates(
     history: History, first_day: str | date | None, last_day: str | date | None
 ) -> tuple[date, date]:
     """Return the period, with defaults filled in and checked against the tables."""
@@ -276,7 +280,7 @@ def _dates(
     return first, last
 
 
-def _period(history: History, first: date, last: date) -> Period:
+def _build_period(history: History, first: date, last: date) -> Period:
     recorded = history.scenario
     bounds = tuple(
         history.start_of(first + timedelta(day)) for day in range((last - first).days + 2)
@@ -302,7 +306,7 @@ def _period(history: History, first: date, last: date) -> Period:
 
 def _without_windows(recorded: Scenario, start: int, stop: int) -> tuple:  # type: ignore[type-arg]
     """Return all devices in their order; those with a window keep their original window."""
-    sliced = {device.name: device for device in cut(recorded, start, stop).devices}
+    sliced = {device.name: device for device in slice_scenario(recorded, start, stop).devices}
     return tuple(
         device if has_window(device) else sliced[device.name] for device in recorded.devices
     )
@@ -310,27 +314,29 @@ def _without_windows(recorded: Scenario, start: int, stop: int) -> tuple:  # typ
 
 def _aggregator(options: _Options, members: tuple[int, ...]) -> Aggregator:
     if not SCHEMES[options.scheme].uses_mpc:
-        return ClearAggregator(options.min_group_size)
+        return CleartextAggregator(options.min_group_size)
     from veilgrid.control.secure_sums import SecureAggregator
 
     return SecureAggregator(members, options.min_group_size)
 
 
 def _replay(
-    history: History, period: Period, options: _Options, advance: Callable[[int], None]
-) -> _Run:
+    history: History, period: Period, options: _Options, report_progress: Callable[[int], None]
+) -> _ReplayResult:
     """Forecast, plan and control day by day."""
-    recorded, origin = history.scenario, period.bounds[0]
-    flows, base = period.record(recorded), recorded.network.base_mva
-    run = _Run(flows, np.zeros_like(flows.net_p_mw), np.zeros((2, flows.net_p_mw.shape[1])))
+    recorded, origin = history.scenario, period.day_boundaries[0]
+    flows, base = period.new_record(recorded), recorded.network.base_mva
+    run = _ReplayResult(
+        flows, np.zeros_like(flows.net_p_mw), np.zeros((2, flows.net_p_mw.shape[1]))
+    )
     aggregator = _aggregator(options, period.members)
-    for start, end in period.windows(1):
+    for start, end in period.chunks(1):
         actual, count = period.horizon(start, end, LOOK_AHEAD_HOURS, flows), end - start
         forecast = forecast_scenario(
             recorded,
             start,
             start + actual.horizon.interval_count,
-            horizon=actual,
+            horizon_scenario=actual,
             external=history.external,
             prices_until=end if options.estimate_prices else None,
         )
@@ -350,12 +356,12 @@ def _replay(
             if run.envelopes_mw is None:
                 run.envelopes_mw = np.full((2, *flows.net_p_mw.shape), np.nan)
             run.envelopes_mw[:, bus, intervals] = base * np.array(envelope)[:, :count]
-        fallbacks = [*prepared.problems]
+        fallbacks = [*prepared.fallbacks]
         fallbacks += [f"device {name} could not reach its target" for name in relaxed]
         fallbacks += ["a store ran empty and left demand unserved"] * (operation.unserved > 1e-9)
         for fallback in dict.fromkeys(fallbacks):
-            run.problems.setdefault(fallback, []).append(actual.horizon.start[:10])
-        advance(count)
+            run.fallback_dates.setdefault(fallback, []).append(actual.horizon.start[:10])
+        report_progress(count)
     return run
 
 
@@ -367,11 +373,13 @@ def _net_load_mw(scenario: Scenario) -> Floats:
     return net
 
 
-def _record_forecast(run: _Run, outlook: Outlook, at: slice) -> None:
-    count, net = at.stop - at.start, _net_load_mw(outlook.scenario)
-    errors = outlook.net_errors.sum(axis=0) * outlook.scenario.network.base_mva
-    run.forecast_mw[:, at] = net[:, :count]
-    run.quantiles_mw[:, at] = Forecast(net.sum(axis=0), errors).quantiles([0.1, 0.9])[:, :count]
+def _record_forecast(run: _ReplayResult, forecast: ScenarioForecast, intervals: slice) -> None:
+    count, net = intervals.stop - intervals.start, _net_load_mw(forecast.scenario)
+    errors = forecast.net_errors.sum(axis=0) * forecast.scenario.network.base_mva
+    run.forecast_mw[:, intervals] = net[:, :count]
+    run.quantiles_mw[:, intervals] = Forecast(net.sum(axis=0), errors).quantiles([0.1, 0.9])[
+        :, :count
+    ]
 
 
 def _site_results(
@@ -396,9 +404,13 @@ def _site_results(
     )
 
 
-def _warnings(history: History, period: Period, options: _Options, run: _Run) -> list[Finding]:
+def _warnings(
+    history: History, period: Period, options: _Options, run: _ReplayResult
+) -> list[Finding]:
     """Report every assumption and fallback of the replay."""
-    warnings = [Finding(format_names(days), problem) for problem, days in run.problems.items()]
+    warnings = [
+        Finding(format_names(days), problem) for problem, days in run.fallback_dates.items()
+    ]
     if len(period.members) < options.min_group_size and options.scheme != "alone":
         problem = (
             f"the community has {len(period.members)} sites, but sums need at least "
@@ -410,7 +422,7 @@ def _warnings(history: History, period: Period, options: _Options, run: _Run) ->
         problem = "all windows begin on the first day of the tables, so they repeat every day"
         warnings.append(Finding("devices.csv", problem))
     count = history.scenario.horizon.interval_count
-    start, stop = period.bounds[0], period.bounds[-1]
+    start, stop = period.day_boundaries[0], period.day_boundaries[-1]
     for session in expand_sessions(history.scenario, max(start - count, 0), stop + count).devices:
         begin, end = (getattr(session, name, None) or 0 for name in ("window_start", "window_end"))
         if begin < start < end or begin < stop < end:

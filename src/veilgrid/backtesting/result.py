@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats
-from veilgrid.plan.tables import starts_of
+from veilgrid.plan.tables import interval_starts
 from veilgrid.scenario.scenario import Scenario
 
 
@@ -202,7 +202,7 @@ class Backtest:
 def _result_tables(result: Backtest) -> dict[str, pd.DataFrame]:
     """Return the tables by the names of their files."""
     period, flows = result.period, result.flows
-    count, starts = period.horizon.interval_count, starts_of(period.horizon)
+    count, starts = period.horizon.interval_count, interval_starts(period.horizon)
 
     def by_interval(labels: dict[str, list[Any]], **series: Floats) -> pd.DataFrame:
         intervals = np.tile(np.arange(count), len(next(iter(labels.values()))))

@@ -25,27 +25,28 @@ class _Sized(Protocol):
 def compare_with_cleartext(
     label: str,
     factory: str,
-    work: _Sized,
+    workload: _Sized,
     parties: int,
-    plain: Callable[[], Any],
-    opened: Callable[[Any], Any] = lambda result: result,
+    compute_cleartext: Callable[[], Any],
+    select_output: Callable[[Any], Any] = lambda result: result,
 ) -> dict[str, Any]:
-    """Run ``work`` on processes over TLS and in cleartext, and compare the results.
+    """Run ``workload`` on processes over TLS and in cleartext, and compare the results.
 
     Parameters
     ----------
     label
         The label of the result row.
     factory
-        Builds a party from ``work``, as ``package.module:function``.
-    work
+        Builds a party from ``workload``, as ``package.module:function``.
+    workload
         The workload that the parties compute.
     parties : >= 1
         Number of processes.
-    plain
+    compute_cleartext
         The same computation in cleartext; its compiled kernels should already be loaded.
-    opened
-        Selects the part of a party's result that must equal ``plain``; by default all of it.
+    select_output
+        Selects the part of a party's result that must equal ``compute_cleartext``; by default all
+        of it.
 
     Raises
     ------
@@ -57,19 +58,19 @@ def compare_with_cleartext(
             node=NodeId(f"party-{index}"),
             factory=factory,
             messages="veilgrid.mpc.messages:Message",
-            arguments=work,
+            arguments=workload,
         )
         for index in range(1, parties + 1)
     ]
     results = run_processes(specs, timeout_s=600, start_timeout_s=300)
     started = time.perf_counter()
-    expected = plain()
+    expected = compute_cleartext()
     cleartext_seconds = time.perf_counter() - started
     for result in results:
         outcome: dict[str, Any] = (
             result.outcomes[0] if result.outcomes else {"reason": result.stderr}
         )
-        if opened(outcome.get("result")) != expected:
+        if select_output(outcome.get("result")) != expected:
             reason = outcome.get("reason", "a result differs from the cleartext result")
             raise RunAborted(f"{label}: {reason}")
     seconds = max(result.seconds for result in results)
@@ -80,11 +81,11 @@ def compare_with_cleartext(
         "ratio": cleartext_seconds / seconds,
         "unit": "s",
         "peer_name": "the same on plain numbers",
-        "count": work.count,
+        "count": workload.count,
         "parties": parties,
-        "degree": work.degree,
-        "ours_megabytes": max(result.octets_sent for result in results) / 1e6,
-        "ours_peak_megabytes": max(result.peak_memory_octets for result in results) / 1e6,
+        "degree": workload.degree,
+        "ours_megabytes": max(result.bytes_sent for result in results) / 1e6,
+        "ours_peak_megabytes": max(result.peak_memory_bytes for result in results) / 1e6,
         "processor_seconds": max(result.processor_seconds for result in results),
         "rounds": results[0].outcomes[0]["round_count"],
     }

@@ -37,7 +37,7 @@ def measure_command(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[U
     commands = json.dumps([minimal] if arguments == minimal else [minimal, minimal, arguments])
     child = (
         "import sys; from veilgrid.cli import main; "
-        f"from {__name__} import {in_turn.__name__} as run; run(main, sys.argv[1])"
+        f"from {__name__} import {run_commands.__name__} as run; run(main, sys.argv[1])"
     )
     command = [sys.executable, "-c", _STARTER, sys.executable, "-c", child, commands]
     process = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own
@@ -49,7 +49,7 @@ def measure_command(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[U
     return start, Usage(seconds, after_real.megabytes - start.megabytes)
 
 
-def in_turn(main: Callable[[list[str]], None], commands: str) -> None:
+def run_commands(main: Callable[[list[str]], None], commands: str) -> None:
     """Run commands given as JSON, and print this process's cumulative usage after each."""
     for arguments in json.loads(commands):
         try:

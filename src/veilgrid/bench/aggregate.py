@@ -17,10 +17,15 @@ from nacl.public import PrivateKey
 
 from veilgrid.analytics.aggregate.run_hierarchy import RegionMode
 from veilgrid.bench._cleartext import compare_with_cleartext
-from veilgrid.bench.aggregate_workload import AggregateWorkload, expected, inputs_of, round_of
+from veilgrid.bench.aggregate_workload import (
+    AggregateWorkload,
+    build_round,
+    compute_cleartext,
+    generate_inputs,
+)
 from veilgrid.errors import RunAborted
 from veilgrid.mpc.inputs.batch import BulkMailbox
-from veilgrid.mpc.inputs.client import Enrolled, submit
+from veilgrid.mpc.inputs.client import EnrolledClient, submit
 from veilgrid.mpc.inputs.layout import Layout
 from veilgrid.mpc.inputs.registered_keys import (
     ClientKeys,
@@ -42,8 +47,8 @@ DEGREE: Final = 1
 INTAKE_SAMPLE: Final = 500
 REGION_SOURCES: Final = 400
 REGIONS: Final = 20
-WAYS: Final = {"clear": "gateways", "committee": "small committees"}
-REGIONAL: Final[tuple[tuple[str, tuple[RegionMode, ...]], ...]] = (
+MODE_LABELS: Final = {"clear": "gateways", "committee": "small committees"}
+REGIONAL_CASES: Final[tuple[tuple[str, tuple[RegionMode, ...]], ...]] = (
     ("sum", ("clear", "committee")),
     ("weighted-mean", ("clear", "committee")),
     ("trimmed-mean", ("clear",)),
@@ -56,7 +61,7 @@ def bench_aggregate(sizes: tuple[int, ...] = SIZES) -> list[dict[str, Any]]:
 
     The peer is the same computation in cleartext in one process.
     """
-    rows = [round_row(AggregateWorkload("trimmed-mean", size, DEGREE)) for size in sizes]
+    rows = [time_aggregate_round(AggregateWorkload("trimmed-mean", size, DEGREE)) for size in sizes]
     return [
         *rows,
         *_stage_rows(min(sizes)),
@@ -73,7 +78,8 @@ def _stage_rows(count: int) -> list[dict[str, Any]]:
     stages = ("keys", "check", "figure")
     labels = ("agree on keys", "agree on inputs and check them", "compute and open the figure")
     cumulative_rows = [
-        round_row(AggregateWorkload("trimmed-mean", count, DEGREE, stage)) for stage in stages
+        time_aggregate_round(AggregateWorkload("trimmed-mean", count, DEGREE, stage))
+        for stage in stages
     ]
     rows, previous_seconds = [], 0.0
     for label, cumulative in zip(labels, cumulative_rows, strict=True):
@@ -84,7 +90,7 @@ def _stage_rows(count: int) -> list[dict[str, Any]]:
     return rows
 
 
-def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]:
+def time_aggregate_round(workload: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]:
     """Run a round on processes over TLS and in cleartext, and compare the results.
 
     Raises
@@ -92,13 +98,15 @@ def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]
     RunAborted
         The results differ, or a party ended without one.
     """
-    expected(AggregateWorkload(work.function, 60, work.degree))  # This loads the compiled kernels.
+    compute_cleartext(
+        AggregateWorkload(workload.function, 60, workload.degree)
+    )  # This loads the compiled kernels.
     return compare_with_cleartext(
-        f"weighted trimmed mean, {work.count} sources",
+        f"weighted trimmed mean, {workload.count} sources",
         "veilgrid.bench.aggregate_workload:build_party",
-        work,
+        workload,
         parties,
-        lambda: expected(work),
+        lambda: compute_cleartext(workload),
         lambda result: (result or {}).get("numbers"),
     )
 
@@ -117,13 +125,13 @@ def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
     )
     from veilgrid.analytics.local_committee import CommitteeConfig
 
-    sources = round_of(AggregateWorkload("sum", count, DEGREE)).sources
+    sources = build_round(AggregateWorkload("sum", count, DEGREE)).sources
     values = tuple(1.0 + 0.01 * (row % 700) for row in range(count))
     region_names = tuple(f"region {row % regions}" for row in range(count))
     readings = Readings(sources, values, regions=region_names)
     config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
-    for function, modes in REGIONAL:
+    for function, modes in REGIONAL_CASES:
         flat = aggregate_readings(readings, AggregateSpec(function=function), config).report
         prefix = f"{function} of {count} sources"
         rows.append(_timing_row(f"{prefix}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
@@ -131,56 +139,65 @@ def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
             result, hierarchy = aggregate_by_region(
                 readings, AggregateSpec(function=function), config, mode
             )
-            label = f"{prefix}, {regions} {WAYS[mode]} first"
+            label = f"{prefix}, {regions} {MODE_LABELS[mode]} first"
             if abs(float(result.report["value"]) / float(flat["value"]) - 1) > 1e-6:
                 raise RunAborted(f"{label}: the result differs from that of the flat aggregation")
-            rows.append(_timing_row(label, hierarchy.seconds, hierarchy.octets, flat["seconds"]))
+            rows.append(
+                _timing_row(label, hierarchy.seconds, hierarchy.byte_count, flat["seconds"])
+            )
             label = f"{label}: the big committee's part"
             rows.append(
-                _timing_row(label, hierarchy.top.seconds, hierarchy.top.octets, flat["seconds"])
+                _timing_row(
+                    label,
+                    hierarchy.main_round.seconds,
+                    hierarchy.main_round.bytes_sent,
+                    flat["seconds"],
+                )
             )
     return rows
 
 
-def _timing_row(label: str, seconds: float, traffic: int, flat: float) -> dict[str, Any]:
+def _timing_row(
+    label: str, seconds: float, byte_count: int, reference_seconds: float
+) -> dict[str, Any]:
     return {
         "what": label,
         "ours": seconds,
-        "peer": flat,
-        "ratio": flat / seconds if seconds else None,
+        "peer": reference_seconds,
+        "ratio": reference_seconds / seconds if seconds else None,
         "unit": "s",
         "peer_name": "the flat figure",
-        "ours_megabytes": traffic / 1e6,
+        "ours_megabytes": byte_count / 1e6,
     }
 
 
 @dataclass(frozen=True)
-class _Arrivals:
+class _IntakeWorkload:
     """Sources with their keys and inputs, and the committee to which they send."""
 
     inputs: dict[str, list[int]]
     signers: dict[str, Signer]
-    public: list[bytes]
-    enrolled: dict[str, Enrolled]
-    key: Secret[bytes]
+    encryption_keys: list[bytes]
+    enrolled: dict[str, EnrolledClient]
+    decryption_key: Secret[bytes]
     """The first party's private key, which decrypts its part of each message."""
     layout: Layout
 
     @classmethod
-    def of(cls, count: int) -> "_Arrivals":
+    def create(cls, count: int) -> "_IntakeWorkload":
         """Return some sources of the timed rounds."""
         workload = AggregateWorkload("trimmed-mean", count, DEGREE)
-        round_, random_bytes = round_of(workload), SystemRandomness().octets
-        rows = inputs_of(workload, round_).tolist()
+        round_, random_bytes = build_round(workload), SystemRandomness().random_bytes
+        rows = generate_inputs(workload, round_).tolist()
         names = [source.name for source in round_.sources]
         signers = {name: Signer(Secret(random_bytes(32))) for name in names}
         private_keys = [PrivateKey(random_bytes(32)) for _ in range(PARTIES)]
-        enrolled = {name: Enrolled(signer.verify_key) for name, signer in signers.items()}
+        enrolled = {name: EnrolledClient(signer.verify_key) for name, signer in signers.items()}
         key, layout = Secret(bytes(private_keys[0])), round_.plan().layout
         public_keys = [bytes(private_key.public_key) for private_key in private_keys]
         return cls(dict(zip(names, rows, strict=True)), signers, public_keys, enrolled, key, layout)
 
-    def signed(self) -> Iterator[Submission]:
+    def create_submissions(self) -> Iterator[Submission]:
         """Create every source's signed and encrypted message."""
         for name, bits in self.inputs.items():
             yield submit(
@@ -188,19 +205,19 @@ class _Arrivals:
                 name,
                 bits,
                 degree=DEGREE,
-                box_keys=self.public,
+                encryption_keys=self.encryption_keys,
                 signer=self.signers[name],
                 randomness=SystemRandomness(),
             )
 
-    def registrations(self) -> Iterator[tuple[Registration, ClientKeys]]:
+    def create_registrations(self) -> Iterator[tuple[Registration, ClientKeys]]:
         """Register every source."""
         for name, signer in self.signers.items():
             yield register(
                 b"day",
                 name,
                 degree=DEGREE,
-                box_keys=self.public,
+                encryption_keys=self.encryption_keys,
                 signer=signer,
                 randomness=SystemRandomness(),
             )
@@ -208,17 +225,17 @@ class _Arrivals:
 
 def _intake_rows(count: int) -> list[dict[str, Any]]:
     """Time the creation and receipt of one source's message, with and without registration."""
-    workload = _Arrivals.of(count)
-    enrolled, key, layout = workload.enrolled, workload.key, workload.layout
-    create_seconds, signed = _timed(workload.signed())
+    workload = _IntakeWorkload.create(count)
+    enrolled, key, layout = workload.enrolled, workload.decryption_key, workload.layout
+    create_seconds, signed = _time_iteration(workload.create_submissions())
     mailbox = BulkMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout)
-    accept_seconds, signed_rejections = _timed(mailbox.accept(entry) for entry in signed)
-    _, registered = _timed(workload.registrations())
-    admit_seconds, keys = _timed(
+    accept_seconds, signed_rejections = _time_iteration(mailbox.accept(entry) for entry in signed)
+    _, registered = _time_iteration(workload.create_registrations())
+    admit_seconds, keys = _time_iteration(
         admit(message, b"day", enrolled[message.client], 1, PARTIES, DEGREE, key)
         for message, _ in registered
     )
-    keyed_create_seconds, keyed = _timed(
+    keyed_create_seconds, keyed = _time_iteration(
         submit_keyed(b"intake", name, bits, client_keys)
         for (name, bits), (_, client_keys) in zip(workload.inputs.items(), registered, strict=True)
     )
@@ -226,7 +243,9 @@ def _intake_rows(count: int) -> list[dict[str, Any]]:
         name: entry for name, entry in zip(workload.inputs, keys, strict=True) if entry is not None
     }
     keyed_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, party_keys)
-    keyed_accept_seconds, keyed_rejections = _timed(keyed_mailbox.accept(entry) for entry in keyed)
+    keyed_accept_seconds, keyed_rejections = _time_iteration(
+        keyed_mailbox.accept(entry) for entry in keyed
+    )
     rejections = [reason for reason in (*signed_rejections, *keyed_rejections) if reason]
     if rejections:
         raise RunAborted(f"intake: {rejections[0]}")
@@ -251,7 +270,7 @@ def _intake_rows(count: int) -> list[dict[str, Any]]:
     ]
 
 
-def _timed(work: Iterable[T]) -> tuple[float, list[T]]:
+def _time_iteration(iterable: Iterable[T]) -> tuple[float, list[T]]:
     started = time.perf_counter()
-    items = list(work)
+    items = list(iterable)
     return time.perf_counter() - started, items

@@ -17,19 +17,19 @@ import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import AggregateSpec, Source, answer_steps
-from veilgrid.analytics.query import program_of
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source, compute_aggregate
+from veilgrid.analytics.query import build_program
 from veilgrid.machine import NodeId
-from veilgrid.mpc import Party, Program, Steps
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc import MpcCoroutine, Party, Program
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake, plain_batch
-from veilgrid.mpc.inputs.client import Enrolled
+from veilgrid.mpc.inputs.batch import BulkMailbox, cleartext_batch, receive_batch
+from veilgrid.mpc.inputs.client import EnrolledClient
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep, shares_of, warm_up
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 UPPER_KW = 20.0
 _CHUNK_SIZE: Final = 2048
@@ -57,62 +57,68 @@ class AggregateWorkload(msgspec.Struct, frozen=True):
     until: str = "figure"
 
 
-def round_of(work: AggregateWorkload) -> AggregateRound:
+def build_round(workload: AggregateWorkload) -> AggregateRound:
     """Return the round: households of all reliabilities, so that weights differ."""
-    reliabilities = np.random.Generator(np.random.PCG64(5)).uniform(0.5, 1.0, work.count).round(3)
+    reliabilities = (
+        np.random.Generator(np.random.PCG64(5)).uniform(0.5, 1.0, workload.count).round(3)
+    )
     sources = tuple(
         Source(str(row), "household", 0.0, UPPER_KW, None, float(reliabilities[row]))
-        for row in range(work.count)
+        for row in range(workload.count)
     )
     return AggregateRound(
-        question=AggregateSpec(function=work.function, method="histogram"), sources=sources
+        spec=AggregateSpec(function=workload.function, method="histogram"), sources=sources
     )
 
 
-def inputs_of(work: AggregateWorkload, round_: AggregateRound) -> Integers:
+def generate_inputs(workload: AggregateWorkload, round_: AggregateRound) -> Integers:
     """Return the encoded readings: loads of a few kilowatts, a twentieth at the upper bound."""
     generator = np.random.Generator(np.random.PCG64(20261122))
-    values = generator.gamma(4.0, 0.5, work.count).clip(0, UPPER_KW)
+    values = generator.gamma(4.0, 0.5, workload.count).clip(0, UPPER_KW)
     values[::20] = UPPER_KW
     return round_.plan().encode(values.tolist())
 
 
-def expected(work: AggregateWorkload) -> list[str]:
+def compute_cleartext(workload: AggregateWorkload) -> list[str]:
     """Return the result of the cleartext computation."""
-    if work.until != "figure":
+    if workload.until != "figure":
         return []
-    round_ = round_of(work)
-    plan, mpc = round_.plan(), Plain()
-    batch = plain_batch(mpc, plan.layout, inputs_of(work, round_), plan.names)
-    result: Any = mpc.run(answer_steps(mpc, batch, plan))
+    round_ = build_round(workload)
+    plan, mpc = round_.plan(), CleartextEngine()
+    batch = cleartext_batch(mpc, plan.layout, generate_inputs(workload, round_), plan.names)
+    result: Any = mpc.run(compute_aggregate(mpc, batch, plan))
     numbers: list[str] = result["numbers"]
     return numbers
 
 
-def measured_program(
-    work: AggregateWorkload, round_: AggregateRound, mailbox: BulkMailbox
+def build_measured_program(
+    workload: AggregateWorkload, round_: AggregateRound, mailbox: BulkMailbox
 ) -> Program:
     """Return one party's computation, up to the stage after which the round ends."""
-    if work.until == "figure":
-        return program_of(round_, mailbox)
+    if workload.until == "figure":
+        return build_program(round_, mailbox)
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        if work.until == "check":
-            yield from bulk_intake(mpc, mailbox)
-        yield from mpc.agree()
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
+        if workload.until == "check":
+            yield from receive_batch(mpc, mailbox)
+        yield from mpc.verify_and_agree()
         return {"numbers": []}
 
     return program
 
 
-def mailbox_of(work: AggregateWorkload, round_: AggregateRound, party: int, n: int) -> BulkMailbox:
+def build_mailbox(
+    workload: AggregateWorkload, round_: AggregateRound, party: int, n: int
+) -> BulkMailbox:
     """Return a mailbox that holds the shares of all inputs, as if they had arrived."""
-    layout, inputs = round_.plan().layout, inputs_of(work, round_)
-    clients = {source.name: Enrolled(bytes(32)) for source in round_.sources}
-    mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)
+    layout, inputs = round_.plan().layout, generate_inputs(workload, round_)
+    clients = {source.name: EnrolledClient(bytes(32)) for source in round_.sources}
+    mailbox = BulkMailbox(
+        party, n, workload.degree, b"workload", clients, Secret(bytes(32)), layout
+    )
     for first in range(0, len(inputs), _CHUNK_SIZE):
         chunk = inputs[first : first + _CHUNK_SIZE]
-        shares = shares_of(chunk.reshape(-1), party, work.degree)
+        shares = shares_of(chunk.reshape(-1), party, workload.degree)
         mailbox.received.shares[first : first + _CHUNK_SIZE] = shares.reshape(*chunk.shape, 2)
     mailbox.fill(mailbox.received.shares)
     return mailbox
@@ -123,31 +129,31 @@ def build_party(
     arguments: AggregateWorkload,
     randomness: Randomness,
     peers: list[NodeId],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Party:
     """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.deployment`."""
-    _warm(AggregateWorkload(arguments.function, 60, 1))
+    _load_kernels(AggregateWorkload(arguments.function, 60, 1))
     names = tuple(sorted(peers))
-    round_ = round_of(arguments)
-    mailbox = mailbox_of(arguments, round_, names.index(me) + 1, len(names))
+    round_ = build_round(arguments)
+    mailbox = build_mailbox(arguments, round_, names.index(me) + 1, len(names))
     return Party(
         me,
         names,
         arguments.degree,
-        measured_program(arguments, round_, mailbox),
+        build_measured_program(arguments, round_, mailbox),
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
         session=b"workload",
-        patience_ns=120_000_000_000,
+        timeout_ns=120_000_000_000,
     )
 
 
-def _warm(work: AggregateWorkload) -> None:
+def _load_kernels(workload: AggregateWorkload) -> None:
     """Load every compiled kernel with a small round of three parties in this process."""
     warm_up()
-    keys, round_ = derive_keys(3, 1, b"warm"), round_of(work)
-    programs = [program_of(round_, mailbox_of(work, round_, i, 3)) for i in (1, 2, 3)]
+    keys, round_ = derive_keys(3, 1, b"warm"), build_round(workload)
+    programs = [build_program(round_, build_mailbox(workload, round_, i, 3)) for i in (1, 2, 3)]
     engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
     lockstep([program(engine) for program, engine in zip(programs, engines, strict=True)])

@@ -14,7 +14,13 @@ import msgspec
 
 from veilgrid.deploy.cometbft.engine import LocalNet, Rpc
 from veilgrid.errors import RunAborted
-from veilgrid.ledger.pbft.messages import Configuration, Member, Notary, encode, signed_request
+from veilgrid.ledger.pbft.messages import (
+    Configuration,
+    Member,
+    SigningContext,
+    encode,
+    signed_request,
+)
 from veilgrid.ledger.workload import Load, operation_of
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
@@ -26,8 +32,8 @@ _TIMEOUT_S: Final = 300.0
 class _Client:
     """A CometBFT client with a fixed number of requests in flight, as in the pBFT workload."""
 
-    def __init__(self, name: str, signer: Signer, notary: Notary, rpc: Rpc) -> None:
-        self._name, self._signer, self._notary, self._rpc = name, signer, notary, rpc
+    def __init__(self, name: str, signer: Signer, verifier: SigningContext, rpc: Rpc) -> None:
+        self._name, self._signer, self._verifier, self._rpc = name, signer, verifier, rpc
         self._number = 0
 
     def __enter__(self) -> "_Client":
@@ -36,30 +42,30 @@ class _Client:
     def __exit__(self, *_: object) -> None:
         self._rpc.close()
 
-    def transaction(self, operation_count: int) -> bytes:
+    def next_transaction(self, operation_count: int) -> bytes:
         """Sign the next request."""
         self._number += 1
         operations = (operation_of(self._number),) * operation_count
-        request = signed_request(self._notary, self._signer, self._name, self._number, operations)
+        request = signed_request(self._verifier, self._signer, self._name, self._number, operations)
         return encode(request)
 
-    def one_by_one(self, count: int) -> list[float]:
+    def send_sequentially(self, count: int) -> list[float]:
         """Send ``count`` requests sequentially and return their latencies in milliseconds."""
         times = []
         for number in range(1, count + 1):
             started = time.perf_counter()
-            data = self._rpc.commit(self.transaction(1))
+            data = self._rpc.commit(self.next_transaction(1))
             times.append(1e3 * (time.perf_counter() - started))
             if data != encode((encode(number),)):
                 raise RunAborted(f"request {number} has the result {data.hex()[:40]}")
         return times
 
-    def load(self, load: Load) -> None:
+    def submit_load(self, load: Load) -> None:
         """Submit a load and wait until all of it is executed."""
         executed, name, deadline = 0, self._name.encode(), time.monotonic() + _TIMEOUT_S
         while executed < load.request_count:
-            while self._number < load.request_count and self._number - executed < load.at_once:
-                self._rpc.submit(self.transaction(load.operation_count))
+            while self._number < load.request_count and self._number - executed < load.concurrency:
+                self._rpc.submit(self.next_transaction(load.operation_count))
             executed = msgspec.msgpack.decode(self._rpc.query("last", name))
             if time.monotonic() > deadline:
                 raise RunAborted(f"CometBFT did not finish the load within {_TIMEOUT_S:.0f} s")
@@ -78,7 +84,7 @@ def _start_network(validators: int, clients: int) -> tuple[LocalNet, list[_Clien
     genesis = Configuration(
         0, tuple(members[n] for n in names), tuple(members[n] for n in client_names)
     )
-    network, verifier = LocalNet(genesis), Notary(genesis.digest())
+    network, verifier = LocalNet(genesis), SigningContext(genesis.digest())
     try:
         network.start()
     except BaseException:
@@ -104,7 +110,7 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
     """
     network, (single_client,) = _start_network(validators, 1)
     with network, single_client:
-        times = single_client.one_by_one(requests)
+        times = single_client.send_sequentially(requests)
         version = network.version
     rows = [
         {
@@ -132,7 +138,7 @@ def _run_concurrently(clients: list[_Client], loads: list[Load]) -> None:
 
     def run(client: _Client, load: Load) -> None:
         try:
-            client.load(load)
+            client.submit_load(load)
         except (RunAborted, OSError) as error:
             errors.append(error)
 

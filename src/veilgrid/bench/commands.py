@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.bench._resource_usage import Usage, measure_command
-from veilgrid.bench.dispatch import copies
+from veilgrid.bench.dispatch import replicate_feeder
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 FACTORS: Final = (1, 10, 100)
@@ -19,7 +19,7 @@ FACTORS: Final = (1, 10, 100)
 DEFAULT_SIZES: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
 """The default numbers of sites, sources, devices and orders."""
 
-GOAL: Final = 1.1
+EXPONENT_MAX: Final = 1.1
 """The largest acceptable scaling exponent; 1 is linear."""
 
 REPEATED_S: Final = 30.0
@@ -72,9 +72,9 @@ def bench_growth(
     return rows
 
 
-def _exponent(small: float, large: float, start: float, times: float) -> float | None:
+def _exponent(small: float, large: float, startup: float, size_ratio: float) -> float | None:
     """Return the scaling exponent; None if the smaller input adds too little to the startup."""
-    return None if small < 0.1 * start else math.log(large / small, times)
+    return None if small < 0.1 * startup else math.log(large / small, size_ratio)
 
 
 def _minimal_size(kind: str) -> int:
@@ -86,13 +86,13 @@ def _command(kind: str, size: int, folder_path: Path) -> list[str]:
     path = folder_path / f"{kind}-{size}"
     if kind == "plan":
         if not path.exists():
-            save_scenario(copies(open_scenario(), size // DEFAULT_SIZES[kind]), path)
+            save_scenario(replicate_feeder(open_scenario(), size // DEFAULT_SIZES[kind]), path)
         return ["run", str(path), "--scheme", "exchange"]
-    path.write_text("\n".join(_lines(kind, size)) + "\n", encoding="utf-8")
+    path.write_text("\n".join(_generate_table(kind, size)) + "\n", encoding="utf-8")
     return [kind, str(path), *(["--function", "mean"] if kind == "aggregate" else [])]
 
 
-def _lines(kind: str, size: int) -> Iterator[str]:
+def _generate_table(kind: str, size: int) -> Iterator[str]:
     """Yield the lines of a deterministic input table."""
     generator = np.random.Generator(np.random.PCG64(20261221))
     if kind == "aggregate":

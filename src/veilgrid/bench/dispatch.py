@@ -26,7 +26,7 @@ SIZES = (60, 250, 1000)
 """The numbers of sites, which are reached by attaching copies of a feeder to its substation."""
 
 
-def copies(scenario: Scenario, count: int) -> Scenario:
+def replicate_feeder(scenario: Scenario, count: int) -> Scenario:
     """Attach ``count`` copies of a feeder to one substation."""
     network = scenario.network
     slack = network.slack_bus
@@ -78,18 +78,18 @@ def copies(scenario: Scenario, count: int) -> Scenario:
     )
 
 
-def measured(scenario: str, scheme: str, count: int) -> Row:
+def measure_scheme(scenario: str, scheme: str, count: int) -> Row:
     """Plan one day in this process; return seconds, peak memory, iterations and cost."""
     import resource
 
-    from veilgrid.kernels import compiling
+    from veilgrid.kernels import force_compilation
     from veilgrid.plan.day_plan import plan_cost
     from veilgrid.plan.schemes import SCHEMES
 
     warm_up_day = open_scenario("six-bus").day()
-    with compiling():
+    with force_compilation():
         SCHEMES[scheme](warm_up_day, Limits.of(warm_up_day.network), None, None)
-    day = copies(open_scenario(scenario), count).day()
+    day = replicate_feeder(open_scenario(scenario), count).day()
     limits = Limits.of(day.network)
     started = time.perf_counter()
     outcome = SCHEMES[scheme](day, limits, None, None)
@@ -104,10 +104,10 @@ def measured(scenario: str, scheme: str, count: int) -> Row:
     }
 
 
-def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | None:
-    """Run :func:`measured` in a fresh process, so that its peak memory is its own."""
+def measure_in_subprocess(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | None:
+    """Run :func:`measure_scheme` in a fresh process, so that its peak memory is its own."""
     code = (
-        f"import json, sys; from {__name__} import {measured.__name__} as measure; "
+        f"import json, sys; from {__name__} import {measure_scheme.__name__} as measure; "
         "print(json.dumps(measure(sys.argv[1], sys.argv[2], int(sys.argv[3]))))"
     )
     try:
@@ -144,7 +144,7 @@ def bench_dispatch(
     rows: list[Row] = []
     for size in sizes:
         count = max(1, round(size / feeder_size))
-        peer = in_child(scenario, "central", count, timeout_s)
+        peer = measure_in_subprocess(scenario, "central", count, timeout_s)
         if peer is None:
             progress(f"central took more than {timeout_s:.0f} s at {size} sites")
         reference = peer or {
@@ -154,7 +154,11 @@ def bench_dispatch(
             "cost": None,
         }
         for scheme in schemes:
-            ours = peer if scheme == "central" else in_child(scenario, scheme, count, timeout_s)
+            ours = (
+                peer
+                if scheme == "central"
+                else measure_in_subprocess(scenario, scheme, count, timeout_s)
+            )
             rows.append(_row(scheme, ours, reference, timeout_s))
             progress(f"{rows[-1]['what']}: {rows[-1]['status']}")
     if all(row["ours"] is None and row["peer"] is None for row in rows):
@@ -162,21 +166,23 @@ def bench_dispatch(
     return rows
 
 
-def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
-    label = f"{scheme}, {peer['sites']} sites"
-    common = {"what": label, "peer": peer["seconds"], "unit": "s", "peer_name": "central"}
-    memory = {"peer_memory_mib": peer["memory_mib"]}
-    if ours is None:
+def _row(scheme: str, measurement: Row | None, reference: Row, timeout_s: float) -> Row:
+    label = f"{scheme}, {reference['sites']} sites"
+    common = {"what": label, "peer": reference["seconds"], "unit": "s", "peer_name": "central"}
+    memory = {"peer_memory_mib": reference["memory_mib"]}
+    if measurement is None:
         missing = {"ours": None, "ratio": None, "memory_mib": None, "iterations": None}
         return {**common, **memory, **missing, "gap": None, "status": f"over {timeout_s:.0f} s"}
-    has_costs = ours["cost"] is not None and bool(peer["cost"])
+    has_costs = measurement["cost"] is not None and bool(reference["cost"])
     return {
         **common,
         **memory,
-        "ours": ours["seconds"],
-        "ratio": peer["seconds"] and peer["seconds"] / ours["seconds"],
-        "memory_mib": ours["memory_mib"],
-        "iterations": ours["iterations"],
-        "gap": (ours["cost"] - peer["cost"]) / abs(peer["cost"]) if has_costs else None,
-        "status": ours["status"],
+        "ours": measurement["seconds"],
+        "ratio": reference["seconds"] and reference["seconds"] / measurement["seconds"],
+        "memory_mib": measurement["memory_mib"],
+        "iterations": measurement["iterations"],
+        "gap": (measurement["cost"] - reference["cost"]) / abs(reference["cost"])
+        if has_costs
+        else None,
+        "status": measurement["status"],
     }

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from veilgrid.bench.dispatch import Row
-from veilgrid.bench.network_namespaces import apart
+from veilgrid.bench.network_namespaces import create_delayed_network
 from veilgrid.deploy.local.sealed import SealedRun, run_sealed
 from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.grid.day import Day
@@ -22,7 +22,7 @@ DELAY_MAX_MS = 2000.0
 """The longest round trip; longer ones trigger the retransmission timeouts."""
 
 
-def round_trips(text: str) -> tuple[float, ...]:
+def parse_round_trips(text: str) -> tuple[float, ...]:
     """Parse a list of round-trip times in milliseconds, reporting all invalid entries."""
     findings, delays = [], []
     for entry in [part.strip() for part in text.split(",")] if text else []:
@@ -42,26 +42,26 @@ def round_trips(text: str) -> tuple[float, ...]:
     return tuple(delays)
 
 
-def check_rights(by: str) -> None:
+def check_permissions(delay_by: str) -> None:
     """Raise :class:`SetupError` before the first run if delays cannot be set up."""
-    with apart(by, [NodeId("here"), NodeId("there")], 0.0):
+    with create_delayed_network(delay_by, [NodeId("here"), NodeId("there")], 0.0):
         pass
 
 
-def predict_seconds(seconds: float, trips: int, round_trip_ms: float) -> float:
+def predict_seconds(seconds: float, message_count: int, round_trip_ms: float) -> float:
     """Predict the duration of a day with network latency [sealed 3.5].
 
     Parameters
     ----------
     seconds
         The duration on loopback.
-    trips
+    message_count
         The number of messages on the critical path, each of which takes half a round trip.
     round_trip_ms
         The round-trip time between any two processes.
     """
-    invariant(seconds >= 0.0 and trips >= 0, "the time and the count are not negative")
-    return seconds + trips * round_trip_ms / 2e3
+    invariant(seconds >= 0.0 and message_count >= 0, "the time and the count are not negative")
+    return seconds + message_count * round_trip_ms / 2e3
 
 
 def check_model(
@@ -69,7 +69,7 @@ def check_model(
     *,
     parties: int,
     round_trips_ms: tuple[float, ...],
-    by: str,
+    delay_by: str,
     timeout_s: float,
     progress: Callable[[str], None],
 ) -> list[Row]:
@@ -87,29 +87,31 @@ def check_model(
         The number of MPC parties.
     round_trips_ms
         The round-trip times, with one run for each.
-    by
+    delay_by
         ``namespaces`` or ``relays``.
     timeout_s
         The time limit of each run.
     progress
         Called with a progress message after each run.
     """
-    rows, seconds_before = [], _run(day, parties, timeout_s, None).seconds
+    rows, seconds_before = [], _plan_day(day, parties, timeout_s, None).seconds
     for round_trip_ms in round_trips_ms:
-        run, link = _run_with_delay(day, parties, round_trip_ms, by=by, timeout_s=timeout_s)
-        seconds_after = _run(day, parties, timeout_s, None).seconds
+        run, link = _run_with_delay(
+            day, parties, round_trip_ms, delay_by=delay_by, timeout_s=timeout_s
+        )
+        seconds_after = _plan_day(day, parties, timeout_s, None).seconds
         rows.append(_row(len(day.sites), (seconds_before, seconds_after), run, link))
         progress(
             f"{round_trip_ms:g} ms by {link['by']}: {run.seconds:.2f} s; on loopback before and "
             f"after {seconds_before:.2f} and {seconds_after:.2f} s, "
-            f"{run.rounds} rounds, {run.trips} trips of "
+            f"{run.rounds} rounds, {run.message_delays} trips of "
             f"{link['round_trip_ms'] / 2:.3f} ms: the model says {rows[-1]['peer']:.2f} s"
         )
         seconds_before = seconds_after
     return rows
 
 
-def _run(day: Day, parties: int, timeout_s: float, wiring: Any) -> SealedRun:
+def _plan_day(day: Day, parties: int, timeout_s: float, wiring: Any) -> SealedRun:
     return run_sealed(
         day,
         Limits.of(day.network),
@@ -121,20 +123,24 @@ def _run(day: Day, parties: int, timeout_s: float, wiring: Any) -> SealedRun:
 
 
 def _run_with_delay(
-    day: Day, parties: int, round_trip_ms: float, *, by: str, timeout_s: float
+    day: Day, parties: int, round_trip_ms: float, *, delay_by: str, timeout_s: float
 ) -> tuple[SealedRun, Row]:
     nodes = [*(NodeId(f"party-{k}") for k in range(1, parties + 1)), SITES, AGENT_NODE]
-    with apart(by, nodes, round_trip_ms / 2e3) as wiring:
+    with create_delayed_network(delay_by, nodes, round_trip_ms / 2e3) as wiring:
         measured_ms = wiring.round_trip_s() * 1e3
-        link: Row = {"delay_ms": round_trip_ms, "round_trip_ms": measured_ms, "by": wiring.what}
-        run = _run(day, parties, timeout_s, wiring)
-    if run.trips == 0:
+        link: Row = {
+            "delay_ms": round_trip_ms,
+            "round_trip_ms": measured_ms,
+            "by": wiring.description,
+        }
+        run = _plan_day(day, parties, timeout_s, wiring)
+    if run.message_delays == 0:
         raise RunAborted("the day ended without a message")
     return run, link
 
 
 def _row(sites: int, loopback_seconds: tuple[float, float], run: SealedRun, link: Row) -> Row:
-    model = predict_seconds(sum(loopback_seconds) / 2.0, run.trips, link["round_trip_ms"])
+    model = predict_seconds(sum(loopback_seconds) / 2.0, run.message_delays, link["round_trip_ms"])
     return {
         "what": f"sealed, {sites} sites, {link['delay_ms']:g} ms apart, beside the model",
         "ours": run.seconds,
@@ -146,8 +152,8 @@ def _row(sites: int, loopback_seconds: tuple[float, float], run: SealedRun, link
         "iterations": run.coordination.iteration_count,
         "status": str(run.coordination.status),
         "rounds": run.rounds,
-        "trips": run.trips,
-        "megabytes": run.octets_a_party / 1e6,
+        "trips": run.message_delays,
+        "megabytes": run.bytes_per_party / 1e6,
         "loopback_seconds": list(loopback_seconds),
         **link,
     }

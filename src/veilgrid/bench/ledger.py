@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from veilgrid.bench.cometbft import cometbft_rows
-from veilgrid.deploy.cometbft.engine import HOW, find_engine
+from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.errors import RunAborted
 from veilgrid.ledger.workload import VALIDATOR, Load
 from veilgrid.machine import NodeId
@@ -64,26 +64,26 @@ def _run_loads(validators: int, loads: list[Load]) -> tuple[list[ProcessResult],
     return results[:validators], clients
 
 
-def _extra(replicas: list[ProcessResult], operations: int) -> dict[str, Any]:
+def _resource_fields(replicas: list[ProcessResult], operations: int) -> dict[str, Any]:
     return {
         "validators": len(replicas),
         "operations": operations,
-        "megabytes": max(result.octets_sent for result in replicas) / 1e6,
-        "memory_mib": max(result.peak_memory_octets for result in replicas) / 2**20,
+        "megabytes": max(result.bytes_sent for result in replicas) / 1e6,
+        "memory_mib": max(result.peak_memory_bytes for result in replicas) / 2**20,
         "processor_seconds": max(result.processor_seconds for result in replicas),
     }
 
 
-def _loads(batched: int) -> list[tuple[str, list[Load]]]:
+def _loads(operation_count: int) -> list[tuple[str, list[Load]]]:
     return [
-        ("operations, 64 a request", [Load(max(1, batched // 64), 64, 16)]),
-        ("operations, one a request, 4 clients", [Load(max(1, batched // 16), 1, 16)] * 4),
+        ("operations, 64 a request", [Load(max(1, operation_count // 64), 64, 16)]),
+        ("operations, one a request, 4 clients", [Load(max(1, operation_count // 16), 1, 16)] * 4),
     ]
 
 
 def bench_ledger(
     requests: int,
-    batched: int,
+    operation_count: int,
     validators: int = 4,
     engine: str = "auto",
     progress: Callable[[str], None] = lambda _: None,
@@ -95,7 +95,7 @@ def bench_ledger(
     requests
         The number of sequential requests of one operation each. Their median is the commit latency
         at the client, including signatures, TLS and synced journals.
-    batched
+    operation_count
         The number of operations sent in requests of 64, by one client with 16 requests in flight.
     validators
         The number of validators, 3f + 1.
@@ -106,14 +106,14 @@ def bench_ledger(
     progress
         Called with the reason if there is no peer.
     """
-    loads = _loads(batched)
+    loads = _loads(operation_count)
     if engine == "cometbft":
         measured = cometbft_rows(requests, [group for _, group in loads], validators)
         return _rows(loads, measured, [], engine)
     measurements = _pbft_rows(requests, loads, validators)
     peers: list[dict[str, Any]] = []
     if engine == "auto" and find_engine() is None:
-        progress(f"no peer: CometBFT is not installed; {HOW}")
+        progress(f"no peer: CometBFT is not installed; {INSTALL_ADVICE}")
     elif engine == "auto":
         peers = cometbft_rows(requests, [group for _, group in loads], validators)
     return _rows(loads, measurements, peers, "pbft")
@@ -129,14 +129,14 @@ def _pbft_rows(
         {
             "value": statistics.median(latencies_ms),
             "percentile_95": sorted(latencies_ms)[int(0.95 * len(latencies_ms))],
-            **_extra(replicas, requests),
+            **_resource_fields(replicas, requests),
         }
     ]
     for _, group in loads:
         replicas, clients = _run_loads(validators, group)
         total = sum(load.request_count * load.operation_count for load in group)
         rate = total / max(client.seconds for client in clients)
-        rows.append({"value": rate, **_extra(replicas, total)})
+        rows.append({"value": rate, **_resource_fields(replicas, total)})
     return rows
 
 

@@ -1,4 +1,4 @@
-"""The workloads of the ``market`` and ``capacity`` benchmarks [figures 6.9].
+"""The workloads of the ``market`` and ``capacity`` benchmarks [analytics 6.9].
 
 Inputs are generated from a public seed and placed at the parties as shares. Input agreement,
 validation and the computation are those of a real round. Receiving the clients' messages happens
@@ -19,31 +19,37 @@ import numpy.typing as npt
 
 from veilgrid.analytics.capacity.program import (
     Bins,
-    Classes,
+    FailureClasses,
     FailureModel,
-    Tally,
-    bins_of,
+    FleetSums,
+    make_bins,
     saddlepoint_capacity,
-    tally,
+    sum_inputs,
 )
-from veilgrid.analytics.market.auction import RADIX, UNIFORM, clear, encode, layout_of
-from veilgrid.analytics.market.program import trade
-from veilgrid.analytics.market.surveillance import Groups
-from veilgrid.analytics.market.workload import warm_up_rounds
+from veilgrid.analytics.market.auction import (
+    RADIX,
+    UNIFORM_PRICE,
+    clear,
+    encode_orders,
+    order_layout,
+)
+from veilgrid.analytics.market.flag_orders_mpc import OrderGroups
+from veilgrid.analytics.market.program import screen_and_clear
+from veilgrid.analytics.market.warm_up import warm_up_rounds
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party, Program
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, octets_of, words_of
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake, plain_batch
-from veilgrid.mpc.inputs.client import Enrolled
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, bytes_of, words_of
+from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, cleartext_batch, receive_batch
+from veilgrid.mpc.inputs.client import EnrolledClient
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.session.workload import shares_of, shares_of_words
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 KINDS: Final = ("market", "prices", "capacity", "refresh")
 QUANTITY_BITS: Final = 30
@@ -74,7 +80,7 @@ class MarketWorkload(msgspec.Struct, frozen=True):
 # -- inputs ----------------------------------------------------------------------------------------
 
 
-def orders_of(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
+def generate_orders(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
     """Return ticks, quantities and sides of orders: (order,) each."""
     generator = np.random.Generator(np.random.PCG64(20261122))
     is_buy = generator.random(count) < 0.5
@@ -84,10 +90,10 @@ def orders_of(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
     return ticks.astype(np.int64), quantities, is_buy
 
 
-def fleet_of(count: int) -> tuple[Bins, Integers, FailureModel]:
+def generate_fleet(count: int) -> tuple[Bins, Integers, FailureModel]:
     """Return the bins, the devices' inputs and a failure model with sixteen scenarios."""
     generator = np.random.Generator(np.random.PCG64(7))
-    bins = bins_of(2.0, 12.0)
+    bins = make_bins(2.0, 12.0)
     base_probability = generator.choice([0.005, 0.01, 0.02, 0.03, 0.05, 0.08], count)
     rows = [base_probability]
     rows += [
@@ -97,36 +103,42 @@ def fleet_of(count: int) -> tuple[Bins, Integers, FailureModel]:
     return bins, bins.encode(generator.uniform(2, 12, count)), FailureModel(weights, np.stack(rows))
 
 
-def inputs_of(work: MarketWorkload) -> tuple[Layout, Integers]:
+def generate_inputs(workload: MarketWorkload) -> tuple[Layout, Integers]:
     """Return the layout and the inputs that arrive in the measured round."""
-    if work.kind in ("market", "prices"):
-        ticks, quantities, _ = orders_of(work.count)
-        layout = layout_of(np.full(work.count, 2**QUANTITY_BITS - 1), TICK_DIGITS)
-        return layout, encode(layout, ticks, quantities)
-    bins, inputs, _ = fleet_of(work.count)
-    return bins.layout(), inputs[: work.count // 100] if work.kind == "refresh" else inputs
+    if workload.kind in ("market", "prices"):
+        ticks, quantities, _ = generate_orders(workload.count)
+        layout = order_layout(np.full(workload.count, 2**QUANTITY_BITS - 1), TICK_DIGITS)
+        return layout, encode_orders(layout, ticks, quantities)
+    bins, inputs, _ = generate_fleet(workload.count)
+    return bins.layout(), inputs[: workload.count // 100] if workload.kind == "refresh" else inputs
 
 
 # -- programs --------------------------------------------------------------------------------------
 
 
-def answer(
-    mpc: Mpc, work: MarketWorkload, batch: BulkBatch, previous: Tally | None
-) -> Steps[list[Any]]:
+def compute_result(
+    mpc: Mpc, workload: MarketWorkload, batch: BulkBatch, previous: FleetSums | None
+) -> MpcCoroutine[list[Any]]:
     """Return the public result of a round, which is the same on shares and in cleartext."""
-    if work.kind == "market":
-        weights = np.ones(work.count, np.int64)
-        output = yield from trade(mpc, batch, groups_of(work.count), weights, UNIFORM)
-        unpadded = hashlib.sha256(_without_pads(mpc, work, output.padded)).hexdigest()
-        flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(output.kinds.items())]
+    if workload.kind == "market":
+        weights = np.ones(workload.count, np.int64)
+        output = yield from screen_and_clear(
+            mpc, batch, generate_groups(workload.count), weights, UNIFORM_PRICE
+        )
+        unpadded = hashlib.sha256(
+            _without_pads(mpc, workload, output.padded_allocations)
+        ).hexdigest()
+        flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(output.flags.items())]
         return [output.price.low, output.price.high, output.price.volume, flags, unpadded]
-    if work.kind == "prices":
-        _, _, is_buy = orders_of(work.count)
-        cleared = yield from clear(mpc, batch, is_buy, np.ones(work.count, np.int64), UNIFORM)
+    if workload.kind == "prices":
+        _, _, is_buy = generate_orders(workload.count)
+        cleared = yield from clear(
+            mpc, batch, is_buy, np.ones(workload.count, np.int64), UNIFORM_PRICE
+        )
         return [cleared.low, cleared.high, cleared.volume]
-    bins, _, failure_model = _fleet(work.count)
-    classes = _classes(work.count)
-    sums = tally(batch, classes, np.arange(len(batch.names)), work.count)
+    bins, _, failure_model = _fleet(workload.count)
+    classes = _classes(workload.count)
+    sums = sum_inputs(batch, classes, np.arange(len(batch.names)), workload.count)
     if previous is not None:
         # The same devices send again, so their old inputs are subtracted and the new ones added.
         sums = previous.plus(sums, -1).plus(sums)
@@ -134,65 +146,67 @@ def answer(
     return [result.mean_kw, result.capacity_kw, result.certified_kw, result.cvar_kw]
 
 
-def groups_of(count: int) -> Groups:
+def generate_groups(count: int) -> OrderGroups:
     """Return the owners of the orders: nine in ten have one order, the others buy and sell."""
-    _, _, is_buy = orders_of(count)
+    _, _, is_buy = generate_orders(count)
     owners = np.arange(count)
     pairs = min(int(is_buy.sum()), int((~is_buy).sum()), count // 20)
     owners[np.flatnonzero(~is_buy)[:pairs]] = np.flatnonzero(is_buy)[:pairs]
     capabilities = np.where(owners % 4 == 0, 2**QUANTITY_BITS - 1, -1)
-    return Groups(owners, is_buy, capabilities)
+    return OrderGroups(owners, is_buy, capabilities)
 
 
-def pads_of(count: int) -> Words:
+def generate_pads(count: int) -> UInt64Array:
     """Return the one-time pads of the orders' private outputs: (order, 2)."""
     words = np.random.Generator(np.random.PCG64(3)).integers(0, 2**63, 2 * count, dtype=np.uint64)
     return PRIME_FIELD.from_words(words)
 
 
-def _without_pads(mpc: Mpc, work: MarketWorkload, padded: bytes) -> bytes:
-    if isinstance(mpc, Plain):
+def _without_pads(mpc: Mpc, workload: MarketWorkload, padded: bytes) -> bytes:
+    if isinstance(mpc, CleartextEngine):
         return padded
     opened = PRIME_FIELD.from_words(words_of(padded))
-    unpadded = PRIME_FIELD.subtract(opened, pads_of(work.count))
-    return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(unpadded))))
+    unpadded = PRIME_FIELD.subtract(opened, generate_pads(workload.count))
+    return bytes(bytes_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(unpadded))))
 
 
-_FLEET_CACHE: dict[int, tuple[Bins, Integers, FailureModel, list[Classes]]] = {}
+_FLEET_CACHE: dict[int, tuple[Bins, Integers, FailureModel, list[FailureClasses]]] = {}
 
 
 def _fleet(count: int) -> tuple[Bins, Integers, FailureModel]:
     if count not in _FLEET_CACHE:
-        bins, inputs, failure_model = fleet_of(count)
+        bins, inputs, failure_model = generate_fleet(count)
         _FLEET_CACHE[count] = (bins, inputs, failure_model, failure_model.classes())
     return _FLEET_CACHE[count][:3]
 
 
-def _classes(count: int) -> list[Classes]:
+def _classes(count: int) -> list[FailureClasses]:
     _fleet(count)
     return _FLEET_CACHE[count][3]
 
 
-def expected(work: MarketWorkload) -> list[Any]:
+def compute_cleartext(workload: MarketWorkload) -> list[Any]:
     """Return the result of the cleartext computation."""
-    layout, inputs = inputs_of(work)
-    mpc = Plain()
+    layout, inputs = generate_inputs(workload)
+    mpc = CleartextEngine()
     result = mpc.run(
-        answer(mpc, work, plain_batch(mpc, layout, inputs), _fleet_tally(mpc, work, None))
+        compute_result(
+            mpc, workload, cleartext_batch(mpc, layout, inputs), _fleet_sums(mpc, workload, None)
+        )
     )
     return list(result)  # type: ignore[call-overload, no-any-return]
 
 
-def _fleet_tally(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
+def _fleet_sums(mpc: Mpc, workload: MarketWorkload, party: int | None) -> FleetSums | None:
     """Return the sums over the whole fleet that a refresh starts from."""
-    if work.kind != "refresh":
+    if workload.kind != "refresh":
         return None
-    bins, inputs, _ = _fleet(work.count)
-    if isinstance(mpc, Plain):
-        batch = plain_batch(mpc, bins.layout(), inputs)
+    bins, inputs, _ = _fleet(workload.count)
+    if isinstance(mpc, CleartextEngine):
+        batch = cleartext_batch(mpc, bins.layout(), inputs)
     else:
-        batch = _shared_batch(mpc, bins.layout(), inputs, party or mpc.me, work.degree)
-    return tally(batch, _classes(work.count), np.arange(work.count), work.count)
+        batch = _shared_batch(mpc, bins.layout(), inputs, party or mpc.me, workload.degree)
+    return sum_inputs(batch, _classes(workload.count), np.arange(workload.count), workload.count)
 
 
 def _shared_batch(
@@ -204,32 +218,34 @@ def _shared_batch(
     return BulkBatch(mpc, names, layout, data, is_present, ~is_present)
 
 
-def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
+def build_program(workload: MarketWorkload, mailbox: BulkMailbox) -> Program:
     """Return one party's computation on inputs that lie in its mailbox."""
-    previous: list[Tally | None] = []
-    if work.kind == "refresh":
+    previous: list[FleetSums | None] = []
+    if workload.kind == "refresh":
         keys = derive_keys(mailbox.n, mailbox.degree, b"kept")
         engine = Engine(
             keyring_of(mailbox.party, mailbox.n, mailbox.degree, keys, b""), lambda: bytes(32)
         )
-        previous.append(_fleet_tally(engine, work, mailbox.party))
+        previous.append(_fleet_sums(engine, workload, mailbox.party))
 
-    def program(mpc: Engine) -> Steps[list[Any]]:
-        batch = yield from bulk_intake(mpc, mailbox)
-        return (yield from answer(mpc, work, batch, previous[0] if previous else None))
+    def program(mpc: Engine) -> MpcCoroutine[list[Any]]:
+        batch = yield from receive_batch(mpc, mailbox)
+        return (yield from compute_result(mpc, workload, batch, previous[0] if previous else None))
 
     return program
 
 
-def mailbox_of(work: MarketWorkload, party: int, n: int) -> BulkMailbox:
+def build_mailbox(workload: MarketWorkload, party: int, n: int) -> BulkMailbox:
     """Return a mailbox that holds the shares of all inputs, as if they had arrived."""
-    layout, inputs = inputs_of(work)
-    clients = {str(row): Enrolled(bytes(32)) for row in range(len(inputs))}
-    mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)
-    shares = shares_of(inputs.reshape(-1), party, work.degree)
+    layout, inputs = generate_inputs(workload)
+    clients = {str(row): EnrolledClient(bytes(32)) for row in range(len(inputs))}
+    mailbox = BulkMailbox(
+        party, n, workload.degree, b"workload", clients, Secret(bytes(32)), layout
+    )
+    shares = shares_of(inputs.reshape(-1), party, workload.degree)
     pads = None
-    if work.kind == "market":
-        pads = shares_of_words(pads_of(work.count), party, work.degree)
+    if workload.kind == "market":
+        pads = shares_of_words(generate_pads(workload.count), party, workload.degree)
     mailbox.fill(shares.reshape(*inputs.shape, 2), pads)
     return mailbox
 
@@ -239,22 +255,22 @@ def build_party(
     arguments: MarketWorkload,
     randomness: Randomness,
     peers: list[NodeId],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Party:
     """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.deployment`."""
     warm_up_rounds()
     names = tuple(sorted(peers))
-    mailbox = mailbox_of(arguments, names.index(me) + 1, len(names))
+    mailbox = build_mailbox(arguments, names.index(me) + 1, len(names))
     _classes(arguments.count if arguments.kind in ("capacity", "refresh") else 64)
     return Party(
         me,
         names,
         arguments.degree,
-        program_of(arguments, mailbox),
+        build_program(arguments, mailbox),
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
         session=b"workload",
-        patience_ns=120_000_000_000,
+        timeout_ns=120_000_000_000,
     )

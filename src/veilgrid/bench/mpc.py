@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from veilgrid.errors import RunAborted
 from veilgrid.machine import NodeId
-from veilgrid.mpc.session.workload import Workload, expected
+from veilgrid.mpc.session.workload import Workload, expected_outputs
 from veilgrid.runtime.supervisor.deployment import run_processes
 from veilgrid.runtime.supervisor.spec import ProcessSpec
 
-_PEER: Final = """
+_MPYC_SCRIPT: Final = """
 import json, sys, time
 import numpy as np
 from mpyc.runtime import mpc
@@ -54,7 +54,7 @@ async def main():
 mpc.run(main())
 """
 
-_WORK: Final = (
+_WORKLOADS: Final = (
     ("comparisons", 10_000),
     ("multiplications", 1_000_000),
     ("sort", 1_000),
@@ -73,10 +73,10 @@ def bench_mpc(
     """
     rows = []
     for n in committees:
-        for kind, count in _WORK:
-            ours = measured(Workload(kind, count, (n - 1) // 2), n)
-            continued = measured(Workload(kind, count, (n - 1) // 2, is_continued=True), n)
-            peer = _peer(kind, count) if with_peer and n == 3 else None
+        for kind, count in _WORKLOADS:
+            ours = measure_workload(Workload(kind, count, (n - 1) // 2), n)
+            continued = measure_workload(Workload(kind, count, (n - 1) // 2, is_continued=True), n)
+            peer = _measure_mpyc(kind, count) if with_peer and n == 3 else None
             rows.append(
                 {
                     "what": kind if n == 3 else f"{kind}, {n} parties",
@@ -99,7 +99,7 @@ def bench_mpc(
     return rows
 
 
-def specs_of(workload: Workload, n: int) -> list[ProcessSpec]:
+def build_specs(workload: Workload, n: int) -> list[ProcessSpec]:
     """Return one process for each of ``n`` parties."""
     return [
         ProcessSpec(
@@ -113,10 +113,10 @@ def specs_of(workload: Workload, n: int) -> list[ProcessSpec]:
     ]
 
 
-def measured(workload: Workload, n: int) -> dict[str, float]:
+def measure_workload(workload: Workload, n: int) -> dict[str, float]:
     """Run a workload with ``n`` processes and check its result."""
-    results = run_processes(specs_of(workload, n), timeout_s=600, start_timeout_s=120)
-    expected_result = expected(workload)
+    results = run_processes(build_specs(workload, n), timeout_s=600, start_timeout_s=120)
+    expected_result = expected_outputs(workload)
     for result in results:
         outcome = result.outcomes[-1] if result.outcomes else {"reason": result.stderr}
         if outcome.get("result") != expected_result:
@@ -124,18 +124,18 @@ def measured(workload: Workload, n: int) -> dict[str, float]:
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
         "seconds": max(result.seconds - sum(result.outcome_seconds[:-1]) for result in results),
-        "bytes": max(result.octets_sent for result in results),
-        "peak": max(result.peak_memory_octets for result in results),
+        "bytes": max(result.bytes_sent for result in results),
+        "peak": max(result.peak_memory_bytes for result in results),
         "processor_seconds": max(result.processor_seconds for result in results),
         "rounds": results[0].outcomes[-1]["round_count"],
     }
 
 
-def _peer(kind: str, count: int) -> dict[str, float] | None:
+def _measure_mpyc(kind: str, count: int) -> dict[str, float] | None:
     """Run the same work with MPyC in three processes; None if it is not installed or fails."""
     with tempfile.TemporaryDirectory(prefix="veilgrid-peer-") as folder:
         script = Path(folder) / "peer.py"
-        script.write_text(_PEER, encoding="utf-8")
+        script.write_text(_MPYC_SCRIPT, encoding="utf-8")
         process = subprocess.run(  # noqa: S603 - our own interpreter, our own script
             [sys.executable, str(script), kind, str(count), "-M3", "--no-log"],
             capture_output=True,

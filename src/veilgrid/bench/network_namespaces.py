@@ -37,26 +37,26 @@ _VIRTIO_LENGTH: Final = 10
 _SOURCE: Final = slice(_VIRTIO_LENGTH + 12, _VIRTIO_LENGTH + 16)
 _DESTINATION: Final = slice(_VIRTIO_LENGTH + 16, _VIRTIO_LENGTH + 20)
 _DEVICE: Final = b"day"
-_QUEUE: Final = 10_000
+_QUEUE_LIMIT: Final = 10_000
 _PACKET_MAX: Final = 1 << 17
 _BURST: Final = 64
 _PINGS: Final = 15
-_RIGHTS: Final = (
+_PERMISSION_ADVICE: Final = (
     "run it as root or under `unshare --user --map-root-user --net`, or use relays on loopback "
     "(--delay-by relays)"
 )
 
 
-def _system_call(action: str, number: int) -> None:
-    if number != 0:
+def _check_system_call(action: str, return_code: int) -> None:
+    if return_code != 0:
         reason = os.strerror(ctypes.get_errno())
-        raise SetupError(f"cannot {action} ({reason}); {_RIGHTS}")
+        raise SetupError(f"cannot {action} ({reason}); {_PERMISSION_ADVICE}")
 
 
-def _library() -> ctypes.CDLL:
+def _load_libc() -> ctypes.CDLL:
     library = ctypes.CDLL(None, use_errno=True)
     if not hasattr(library, "setns"):
-        raise SetupError(f"this system has no network namespaces; {_RIGHTS}")
+        raise SetupError(f"this system has no network namespaces; {_PERMISSION_ADVICE}")
     return library
 
 
@@ -79,26 +79,26 @@ class Namespaces:
     def __init__(self, nodes: Sequence[NodeId], delay_s: float) -> None:
         invariant(0 < len(nodes) < 250, "there is an address for every process")
         self._nodes, self._delay_s = list(nodes), delay_s
-        self._library = _library()
-        self._home = self._namespace()
+        self._libc = _load_libc()
+        self._original_namespace = self._open_current_namespace()
         self._namespaces: dict[NodeId, int] = {}
         self._devices: dict[bytes, int] = {}
-        self._by_kernel = False
-        self._cut: frozenset[bytes] = frozenset()
-        self._stop, self._stopping = os.pipe()
+        self._uses_netem = False
+        self._isolated_addresses: frozenset[bytes] = frozenset()
+        self._stop_reader, self._stop_writer = os.pipe()
         self._thread = threading.Thread(target=self._forward_packets, name="links")
 
     @property
-    def what(self) -> str:
+    def description(self) -> str:
         """The mechanism that delays the packets."""
-        link = "netem" if self._by_kernel else "own links between TUN devices"
+        link = "netem" if self._uses_netem else "own links between TUN devices"
         return f"network namespaces, {link}"
 
     def __enter__(self) -> "Namespaces":
         try:
             for node in self._nodes:
-                self._make(node)
-            self._by_kernel = self._delay_s > 0 and all(map(self._has_netem, self._nodes))
+                self._create_namespace(node)
+            self._uses_netem = self._delay_s > 0 and all(map(self._try_netem, self._nodes))
         except BaseException:
             self._close()
             raise
@@ -106,7 +106,7 @@ class Namespaces:
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.write(self._stopping, b"!")
+        os.write(self._stop_writer, b"!")
         self._thread.join()
         self._close()
 
@@ -114,34 +114,37 @@ class Namespaces:
         """Return the address of a process in its own namespace."""
         return f"10.77.0.{self._nodes.index(node) + 1}"
 
-    def reached(self, node: NodeId, port: int) -> tuple[str, int]:
+    def dial_address(self, node: NodeId, port: int) -> tuple[str, int]:
         """Return the process's own address, since no relay is in between."""
         return self.host(node), port
 
     @contextlib.contextmanager
-    def inside(self, node: NodeId) -> Iterator[None]:
+    def launch_context(self, node: NodeId) -> Iterator[None]:
         """Move this thread into a namespace; processes and sockets made meanwhile stay there."""
         self._enter(self._namespaces[node])
         try:
             yield
         finally:
-            self._enter(self._home)
+            self._enter(self._original_namespace)
 
-    def cut(self, *nodes: NodeId) -> None:
+    def isolate(self, *nodes: NodeId) -> None:
         """Drop all packets from and to these namespaces; without any, restore all links."""
-        self._cut = frozenset(socket.inet_aton(self.host(node)) for node in nodes)
+        self._isolated_addresses = frozenset(socket.inet_aton(self.host(node)) for node in nodes)
 
-    def delay(self, delay_s: float) -> None:
+    def set_delay(self, delay_s: float) -> None:
         """Set the one-way delay of links that were created without one."""
-        invariant(not self._by_kernel, "a netem delay cannot be changed")
+        invariant(not self._uses_netem, "a netem delay cannot be changed")
         self._delay_s = delay_s
 
     def round_trip_s(self) -> float:
         """Measure the median round-trip time of a few bytes between the first two processes."""
         client_node, server_node = self._nodes[:2]
-        with self.inside(server_node), socket.create_server((self.host(server_node), 0)) as server:
+        with (
+            self.launch_context(server_node),
+            socket.create_server((self.host(server_node), 0)) as server,
+        ):
             port = server.getsockname()[1]
-            with self.inside(client_node):
+            with self.launch_context(client_node):
                 client = socket.create_connection((self.host(server_node), port), timeout=10)
             connection, _ = server.accept()
         with client, connection:
@@ -152,27 +155,29 @@ class Namespaces:
     # -- set up ----------------------------------------------------------------------------------
 
     @staticmethod
-    def _namespace() -> int:
+    def _open_current_namespace() -> int:
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
-    def _enter(self, place: int) -> None:
-        _system_call("enter a network namespace", self._library.setns(place, _CLONE_NEWNET))
+    def _enter(self, descriptor: int) -> None:
+        _check_system_call("enter a network namespace", self._libc.setns(descriptor, _CLONE_NEWNET))
 
-    def _make(self, node: NodeId) -> None:
+    def _create_namespace(self, node: NodeId) -> None:
         """Make a namespace with its device up."""
-        _system_call("make a network namespace", self._library.unshare(_CLONE_NEWNET))
+        _check_system_call("make a network namespace", self._libc.unshare(_CLONE_NEWNET))
         try:
-            self._namespaces[node] = self._namespace()
-            self._devices[socket.inet_aton(self.host(node))] = self._device(self.host(node))
+            self._namespaces[node] = self._open_current_namespace()
+            self._devices[socket.inet_aton(self.host(node))] = self._create_device(self.host(node))
         finally:
-            self._enter(self._home)
+            self._enter(self._original_namespace)
 
     @staticmethod
-    def _device(host: str) -> int:
+    def _create_device(host: str) -> int:
         try:
             device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError as error:
-            raise SetupError(f"cannot open /dev/net/tun ({error.strerror}); {_RIGHTS}") from None
+            raise SetupError(
+                f"cannot open /dev/net/tun ({error.strerror}); {_PERMISSION_ADVICE}"
+            ) from None
         try:
             fcntl.ioctl(device, _TUN_SET_INTERFACE, struct.pack("16sH22x", _DEVICE, _FLAGS))
             fcntl.ioctl(device, _TUN_SET_OFFLOAD, _OFFLOAD)
@@ -188,18 +193,20 @@ class Namespaces:
                     )
         except OSError as error:
             os.close(device)
-            raise SetupError(f"cannot make a TUN device ({error.strerror}); {_RIGHTS}") from None
+            raise SetupError(
+                f"cannot make a TUN device ({error.strerror}); {_PERMISSION_ADVICE}"
+            ) from None
         return device
 
-    def _has_netem(self, node: NodeId) -> bool:
+    def _try_netem(self, node: NodeId) -> bool:
         """Try to let the kernel delay the packets with netem; return whether it can."""
         delay = f"{self._delay_s * 1e6:.0f}us"
         device = _DEVICE.decode()
         command = ["tc", "qdisc", "add", "dev", device, "root", "netem", "delay", delay]
         try:
-            with self.inside(node):
+            with self.launch_context(node):
                 process = subprocess.run(  # noqa: S603 - no part of it comes from outside
-                    [*command, "limit", str(_QUEUE)], capture_output=True, check=False
+                    [*command, "limit", str(_QUEUE_LIMIT)], capture_output=True, check=False
                 )
         except OSError:
             return False  # There is no tc.
@@ -208,7 +215,7 @@ class Namespaces:
     def _close(self) -> None:
         for descriptor in (*self._namespaces.values(), *self._devices.values()):
             os.close(descriptor)
-        for descriptor in (self._home, self._stop, self._stopping):
+        for descriptor in (self._original_namespace, self._stop_reader, self._stop_writer):
             os.close(descriptor)
         self._namespaces.clear()
         self._devices.clear()
@@ -218,17 +225,17 @@ class Namespaces:
     def _forward_packets(self) -> None:
         """Forward each packet to its destination after the delay, until stopped."""
         waiting: deque[tuple[float, int, bytes]] = deque()
-        watched = [self._stop, *self._devices.values()]
+        watched = [self._stop_reader, *self._devices.values()]
         while True:
             wait = max(0.0, waiting[0][0] - time.monotonic()) if waiting else None
             ready, _, _ = select.select(watched, [], [], wait)
-            if self._stop in ready:
+            if self._stop_reader in ready:
                 return
-            delay_s = 0.0 if self._by_kernel else self._delay_s
+            delay_s = 0.0 if self._uses_netem else self._delay_s
             for device in ready:
                 for packet in self._read(device):
                     target = self._devices.get(packet[_DESTINATION])
-                    if {packet[_SOURCE], packet[_DESTINATION]} & self._cut:
+                    if {packet[_SOURCE], packet[_DESTINATION]} & self._isolated_addresses:
                         continue
                     if target is not None:  # Broadcasts of the kernel have no target.
                         waiting.append((time.monotonic() + delay_s, target, packet))
@@ -255,12 +262,14 @@ def _ping(client: socket.socket, connection: socket.socket) -> float:
     return time.perf_counter() - started
 
 
-def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Relays":
+def create_delayed_network(
+    delay_by: str, nodes: Sequence[NodeId], delay_s: float
+) -> "Namespaces | Relays":
     """Return the mechanism that adds a delay between processes.
 
     Parameters
     ----------
-    by
+    delay_by
         ``namespaces`` or ``relays``.
     nodes
         All processes.
@@ -270,10 +279,10 @@ def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Rel
     Raises
     ------
     SetupError
-        This process is not permitted to create namespaces, or ``by`` is unknown.
+        This process is not permitted to create namespaces, or ``delay_by`` is unknown.
     """
-    if by == "relays":
+    if delay_by == "relays":
         return Relays(delay_s)
-    if by == "namespaces":
+    if delay_by == "namespaces":
         return Namespaces(nodes, delay_s)
-    raise SetupError(f"{by} is not a way to delay messages; use namespaces or relays")
+    raise SetupError(f"{delay_by} is not a way to delay messages; use namespaces or relays")

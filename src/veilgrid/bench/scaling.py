@@ -8,16 +8,16 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.bench.mpc import measured, specs_of
+from veilgrid.bench.mpc import build_specs, measure_workload
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import write_file
 from veilgrid.mpc.session.workload import Workload
 from veilgrid.runtime.supervisor.deployment import Deployment
 
-BEGIN: Final = "<!-- growth: written by `veilgrid bench mpc --growth --update` -->"
-END: Final = "<!-- /growth -->"
-PICTURE: Final = "mpc-growth.svg"
-COUNTED: Final = "how many (comparisons, products, numbers sorted)"
+BEGIN_MARKER: Final = "<!-- growth: written by `veilgrid bench mpc --growth --update` -->"
+END_MARKER: Final = "<!-- /growth -->"
+CHART_FILE: Final = "mpc-growth.svg"
+X_LABEL: Final = "how many (comparisons, products, numbers sorted)"
 
 SIZES: Final[tuple[tuple[str, int, tuple[int, ...]], ...]] = (
     ("comparisons", 3, (100, 1_000, 10_000, 100_000)),
@@ -58,10 +58,10 @@ def bench_growth(
 
     The parties are processes with mutual TLS on loopback and have malicious security.
     """
-    rows: list[dict[str, Any]] = [start_up(is_cold=True), start_up(is_cold=False)]
+    rows: list[dict[str, Any]] = [measure_start_up(is_cold=True), measure_start_up(is_cold=False)]
     for kind, n, counts in sizes:
         for count in counts:
-            measurement = measured(Workload(kind, count, (n - 1) // 2), n)
+            measurement = measure_workload(Workload(kind, count, (n - 1) // 2), n)
             progress(f"{count} {kind}, {n} parties: {measurement['seconds']:.2f} s")
             rows.append(
                 {
@@ -78,7 +78,7 @@ def bench_growth(
     return rows
 
 
-def start_up(*, is_cold: bool) -> dict[str, Any]:
+def measure_start_up(*, is_cold: bool) -> dict[str, Any]:
     """Return how long three parties take to start, connect and load every kernel.
 
     Parameters
@@ -92,7 +92,7 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
         if is_cold:
             environment["NUMBA_CACHE_DIR"] = folder
         started = time.perf_counter()
-        with Deployment(specs_of(workload, 3), environment=environment) as deployment:
+        with Deployment(build_specs(workload, 3), environment=environment) as deployment:
             deployment.start(300)
             seconds = time.perf_counter() - started
             deployment.wait(60)
@@ -104,7 +104,7 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
         "seconds": seconds,
         "megabytes": None,
         "rounds": None,
-        "peak_megabytes": max(result.peak_memory_octets for result in results) / 1e6,
+        "peak_megabytes": max(result.peak_memory_bytes for result in results) / 1e6,
         "processor_seconds": max(result.processor_seconds for result in results),
     }
 
@@ -112,7 +112,7 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
 # -- text -----------------------------------------------------------------------------------------
 
 
-def table(rows: Sequence[dict[str, Any]]) -> str:
+def format_table(rows: Sequence[dict[str, Any]]) -> str:
     """Return the rows as a table in Markdown."""
     lines = [
         "| work | parties | count | s | MB sent a party | rounds | peak MB | processor s |",
@@ -136,11 +136,13 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return update_page(page, (BEGIN, END), PICTURE, plot_svg(rows), table(rows))
+    return update_page(
+        page, (BEGIN_MARKER, END_MARKER), CHART_FILE, plot_svg(rows), format_table(rows)
+    )
 
 
 def update_page(
-    page: Path, marks: tuple[str, str], picture: str, svg: str, markdown: str
+    page: Path, markers: tuple[str, str], chart_file: str, svg: str, markdown: str
 ) -> list[Path]:
     """Write a plot and a table between two markers of a page; return the written paths.
 
@@ -149,17 +151,17 @@ def update_page(
     InputError
         The page has no such markers.
     """
-    begin, end = marks
+    begin, end = markers
     text = page.read_text(encoding="utf-8") if page.exists() else ""
     before, has_begin, rest = text.partition(begin)
     _, has_end, after = rest.partition(end)
     if not (has_begin and has_end):
         problem = "the page has no markers for this benchmark"
         raise InputError([Finding(str(page), problem, f"add {begin} and {end}")])
-    path = page.parent / "img" / picture
+    path = page.parent / "img" / chart_file
     path.parent.mkdir(exist_ok=True)
     write_file(path, svg)
-    image_link = f"![Seconds, megabytes and rounds against the amount of work](img/{picture})"
+    image_link = f"![Seconds, megabytes and rounds against the amount of work](img/{chart_file})"
     parts = (begin, image_link, markdown, describe_load(), end)
     write_file(page, before + "\n\n".join(parts) + after)
     return [page, path]
@@ -177,7 +179,7 @@ def describe_load() -> str:
 # -- chart -- --------------------------------------------------------------------------------------
 
 
-def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
+def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = X_LABEL) -> str:
     """Return an SVG log-log plot of seconds, megabytes and rounds against the input size."""
     lines = [row for row in rows if row["count"] is not None]
     width, height = len(_PANELS) * (_WIDTH + _GAP) + 20, _HEIGHT + 130

@@ -9,19 +9,19 @@ from pathlib import Path
 from typing import Any, Final
 
 from veilgrid.bench import aggregate_workload, market_workload
-from veilgrid.bench.aggregate import round_row
-from veilgrid.bench.rounds import time_round
-from veilgrid.bench.scaling import plot_svg, table, update_page
+from veilgrid.bench.aggregate import time_aggregate_round
+from veilgrid.bench.market_and_capacity import time_round
+from veilgrid.bench.scaling import format_table, plot_svg, update_page
 
-BEGIN: Final = "<!-- rounds: written by `veilgrid bench aggregate --growth --update` -->"
-END: Final = "<!-- /rounds -->"
-PICTURE: Final = "rounds-growth.svg"
-COUNTED: Final = "how many (sources, orders, devices)"
-TRIMMED: Final = "trimmed mean"
+BEGIN_MARKER: Final = "<!-- rounds: written by `veilgrid bench aggregate --growth --update` -->"
+END_MARKER: Final = "<!-- /rounds -->"
+CHART_FILE: Final = "rounds-growth.svg"
+X_LABEL: Final = "how many (sources, orders, devices)"
+TRIMMED_MEAN: Final = "trimmed mean"
 
 SIZES: Final[tuple[tuple[str, int, tuple[int, ...]], ...]] = (
-    (TRIMMED, 3, (100, 1_000, 10_000, 100_000)),
-    (TRIMMED, 5, (100, 1_000, 10_000)),
+    (TRIMMED_MEAN, 3, (100, 1_000, 10_000, 100_000)),
+    (TRIMMED_MEAN, 5, (100, 1_000, 10_000)),
     ("market", 3, (100, 1_000, 5_000, 10_000, 100_000)),
     ("market", 5, (100, 1_000, 10_000)),
     ("capacity", 3, (200, 1_000, 10_000)),
@@ -44,16 +44,18 @@ def bench_growth(
     rows = []
     for kind, n, counts in sizes:
         for count in counts:
-            row = _measured(kind, n, count)
+            row = _measure_round(kind, n, count)
             progress(f"{kind}, {count} inputs, {n} parties: {row['seconds']:.2f} s")
             rows.append(row)
     return rows
 
 
-def _measured(kind: str, n: int, count: int) -> dict[str, Any]:
+def _measure_round(kind: str, n: int, count: int) -> dict[str, Any]:
     degree = (n - 1) // 2
-    if kind == TRIMMED:
-        row = round_row(aggregate_workload.AggregateWorkload("trimmed-mean", count, degree), n)
+    if kind == TRIMMED_MEAN:
+        row = time_aggregate_round(
+            aggregate_workload.AggregateWorkload("trimmed-mean", count, degree), n
+        )
     else:
         row = time_round(f"{kind}, {count}", market_workload.MarketWorkload(kind, count, degree), n)
     return {
@@ -76,4 +78,6 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return update_page(page, (BEGIN, END), PICTURE, plot_svg(rows, COUNTED), table(rows))
+    return update_page(
+        page, (BEGIN_MARKER, END_MARKER), CHART_FILE, plot_svg(rows, X_LABEL), format_table(rows)
+    )

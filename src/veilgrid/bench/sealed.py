@@ -8,8 +8,8 @@ label, ``ours`` is the measurement, and ``peer`` is that of the reference.
 from collections.abc import Callable
 from typing import Any
 
-from veilgrid.bench.dispatch import Row, copies, in_child
-from veilgrid.bench.latency import check_model, check_rights, predict_seconds
+from veilgrid.bench.dispatch import Row, measure_in_subprocess, replicate_feeder
+from veilgrid.bench.latency import check_model, check_permissions, predict_seconds
 from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.errors import SetupError
 from veilgrid.grid.lindistflow import Limits
@@ -36,13 +36,13 @@ def bench_sealed(
     the day is also planned with that delay and compared with the model.
     """
     if round_trips_ms:
-        check_rights(delay_by)
+        check_permissions(delay_by)
     base_scenario = open_scenario(scenario)
     feeder_size = len(base_scenario.network.buses) - 1
     rows: list[Row] = []
     for size in sizes:
         count = max(1, round(size / feeder_size))
-        day = copies(base_scenario, count).day()
+        day = replicate_feeder(base_scenario, count).day()
         run = run_sealed(
             day,
             Limits.of(day.network),
@@ -61,13 +61,15 @@ def bench_sealed(
             "status": str(plan.status),
             "cost": cost,
             "rounds": run.rounds,
-            "trips": run.trips,
-            "megabytes": run.octets_a_party / 1e6,
+            "trips": run.message_delays,
+            "megabytes": run.bytes_per_party / 1e6,
             "memory_mib": run.peak_megabytes * 1e6 / 2**20,
             "processor_seconds": list(run.processor_seconds),
         }
         for network_kind, milliseconds in ROUND_TRIPS_MS.items():
-            ours[f"{network_kind}_seconds"] = predict_seconds(run.seconds, run.trips, milliseconds)
+            ours[f"{network_kind}_seconds"] = predict_seconds(
+                run.seconds, run.message_delays, milliseconds
+            )
         progress(f"sealed, {len(day.sites)} sites: {plan.status}")
         rows += _peer_rows(scenario, peers, count, ours, timeout_s)
         if round_trips_ms:
@@ -75,7 +77,7 @@ def bench_sealed(
                 day,
                 parties=party_count,
                 round_trips_ms=round_trips_ms,
-                by=delay_by,
+                delay_by=delay_by,
                 timeout_s=timeout_s,
                 progress=progress,
             )
@@ -88,7 +90,7 @@ def _peer_rows(
     """Return one row per peer, each with the relative gap to the peer's cost."""
     rows = []
     for peer in peers:
-        peer_result = in_child(scenario, peer, count, timeout_s)
+        peer_result = measure_in_subprocess(scenario, peer, count, timeout_s)
         if peer_result is None and peer == "central":
             raise SetupError(f"central took more than {timeout_s:.0f} s")
         seconds = peer_result["seconds"] if peer_result else None

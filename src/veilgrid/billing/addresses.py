@@ -12,9 +12,9 @@ import msgspec
 from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.statements import Address, Bill
 from veilgrid.errors import InputError
-from veilgrid.scenario.discovery import File
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     TableSchema,
     check_unknown_columns,
     format_names,
@@ -33,7 +33,9 @@ _COLUMNS: Final = {
 }
 
 
-def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Address]:
+def read_addresses(
+    file: InputFile, members: list[str], diagnostics: Diagnostics
+) -> dict[str, Address]:
     """Return the addresses by member, with that of the community under `ISSUER`.
 
     Raises
@@ -41,23 +43,25 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
     InputError
         With all errors in the table.
     """
-    schema = TableSchema(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
-    table = read_table(file.name, file.data, schema, notes)
+    schema = TableSchema(required=("member",), optional=tuple(_COLUMNS)[1:], aliases=_COLUMNS)
+    table = read_table(file.name, file.data, schema, diagnostics)
     if table is None:
-        raise InputError(notes.findings)
-    check_unknown_columns(table, tuple(_COLUMNS), notes)
+        raise InputError(diagnostics.errors)
+    check_unknown_columns(table, tuple(_COLUMNS), diagnostics)
     if ISSUER in members:
         problem = f"cannot distinguish the member called {ISSUER} from the community"
-        notes.fault(file.name, problem, "rename that member")
+        diagnostics.add_error(file.name, problem, "rename that member")
     addresses: dict[str, Address] = {}
     for row in table.rows:
-        member, where = row.cells["member"], table.at(row.line, "member")
+        member, where = row.cells["member"], table.cell_location(row.line, "member")
         if not member or member in addresses:
             problem = f"repeats {member}" if member else "is empty"
-            notes.fault(where, problem, f"give each member one row, and the community {ISSUER}")
+            diagnostics.add_error(
+                where, problem, f"give each member one row, and the community {ISSUER}"
+            )
         elif member != ISSUER and member not in members:
             problem = f"{member} is not a member in this period, so the row is not used"
-            notes.remark(where, problem, suggest_name(member, [*members, ISSUER]))
+            diagnostics.add_warning(where, problem, suggest_name(member, [*members, ISSUER]))
         lines = [line.strip() for line in row.cells.get("address", "").split(";")]
         addresses[member] = Address(
             name=row.cells.get("name", ""),
@@ -65,9 +69,11 @@ def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Ad
             tax_number=row.cells.get("tax_number", ""),
             bank_account=row.cells.get("bank_account", ""),
         )
-    raise_errors(notes)
+    raise_errors(diagnostics)
     if absent := [name for name in (ISSUER, *members) if name not in addresses]:
-        notes.remark(file.name, f"has no row for {format_names(absent)}, whose address is left out")
+        diagnostics.add_warning(
+            file.name, f"has no row for {format_names(absent)}, whose address is left out"
+        )
     return addresses
 
 

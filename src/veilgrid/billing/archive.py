@@ -22,7 +22,7 @@ from veilgrid.tables.reader import format_names
 TERMS_FILE: Final = "terms.json"
 BILL_FILE: Final = "bill.json"
 BILL_FORMAT: Final = "veilgrid bill 1"
-_NOISE: Final = 2
+_TOLERANCE: Final = 2
 """Two computations of one total may differ by this many millionths of its unit."""
 _Stored = TypeVar("_Stored", BillingTerms, Statement, "_BillFile")
 
@@ -32,7 +32,7 @@ class _BillFile(msgspec.Struct, frozen=True):
     revision: int
     statements: tuple[Statement, ...]
     reconciliation: Reconciliation | None
-    remarks: tuple[Finding, ...]
+    warnings: tuple[Finding, ...] = msgspec.field(name="remarks")
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class ClosedBill:
     is_new: bool
 
 
-def encode(value: object) -> bytes:
+def encode_json(value: object) -> bytes:
     """Return indented JSON."""
     return msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n"
 
@@ -97,7 +97,7 @@ def _load_bill(folder: Path) -> ClosedBill:
         statements=stored.statements,
         reconciliation=stored.reconciliation,
         revision=stored.revision,
-        remarks=stored.remarks,
+        remarks=stored.warnings,
     )
     return ClosedBill(bill, folder, is_new=False)
 
@@ -125,9 +125,10 @@ def close_period(
     stored = _BillFile(
         BILL_FORMAT, bill.revision, bill.statements, bill.reconciliation, bill.remarks
     )
-    files = {TERMS_FILE: encode(bill.terms), BILL_FILE: encode(stored)}
+    files = {TERMS_FILE: encode_json(bill.terms), BILL_FILE: encode_json(stored)}
     files |= {
-        f"statements/{statement.file_stem}.json": encode(statement) for statement in bill.statements
+        f"statements/{statement.file_stem}.json": encode_json(statement)
+        for statement in bill.statements
     }
     _write_folder(folder, files | dict(render(bill)))
     return ClosedBill(bill, folder, is_new=True)
@@ -202,7 +203,7 @@ def _is_unchanged(closed: Bill, new: Bill) -> bool:
         old.totals.estimated_intervals == current.totals.estimated_intervals
         and current.issuer in (None, old.issuer)
         and current.recipient in (None, old.recipient)
-        and abs(getattr(old.totals, name) - getattr(current.totals, name)) <= _NOISE
+        and abs(getattr(old.totals, name) - getattr(current.totals, name)) <= _TOLERANCE
         for old, current in zip(closed.statements, new.statements, strict=True)
         for name in old.totals.__struct_fields__
     )

@@ -20,15 +20,15 @@ from veilgrid.machine import Decide, Effect, Event, NodeId, Received, Send
 from veilgrid.mpc import Submission
 from veilgrid.mpc.inputs.client import Seeds
 from veilgrid.mpc.session import messages
-from veilgrid.mpc.session.coordinator import Called, Concluded, Gateway, RoundCoordinator
+from veilgrid.mpc.session.coordinator import Gateway, RoundCalled, RoundConcluded, RoundCoordinator
 from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
-from veilgrid.mpc.session.messages import Call, Outcome, Record, RoundVerdict, Terms
+from veilgrid.mpc.session.messages import CommitteeTerms, Outcome, Record, RoundCall, RoundVerdict
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 Message = messages.Message | protocol.SignedResult
-OperatorRecord = Called | Concluded
+OperatorRecord = RoundCalled | RoundConcluded
 _SECOND_NS: Final = 10**9
 
 
@@ -39,13 +39,13 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
     ----------
     run
         A name that differs between any two runs, including corrections of one period.
-    parties, box_keys
+    parties, encryption_keys
         The parties and their public encryption keys, in the order of ``terms.party_keys``.
     member_nodes
         The nodes that submit for members.
     member_keys
         The verification key of each member; members on one node may share a key.
-    intake_s, timeout_s
+    input_timeout_s, timeout_s
         How long parties wait for the members' submissions, and for a message of another party.
     """
 
@@ -53,25 +53,27 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
     operator: NodeId
     operator_key: bytes
     parties: tuple[NodeId, ...]
-    box_keys: tuple[bytes, ...]
+    encryption_keys: tuple[bytes, ...] = msgspec.field(name="box_keys")
     member_nodes: tuple[NodeId, ...]
     member_keys: dict[str, bytes]
-    intake_s: int = 60
+    input_timeout_s: int = msgspec.field(default=60, name="intake_s")
     timeout_s: int = 30
 
-    def committee(self) -> Terms:
+    def committee(self) -> CommitteeTerms:
         """Return the configuration of the MPC committee, which assumes an honest majority."""
-        return Terms(b"billing " + self.run, self.parties, product_degree(len(self.parties)))
+        return CommitteeTerms(
+            b"billing " + self.run, self.parties, product_degree(len(self.parties))
+        )
 
     def verify_keys(self, terms: BillingTerms) -> dict[NodeId, bytes]:
         """Return the verification keys of the parties and the operator."""
         keys = dict(zip(self.parties, terms.party_keys, strict=True))
         return keys | {self.operator: self.operator_key}
 
-    def round(self, call: Call, session: bytes) -> protocol.Round:
+    def round_parameters(self, call: RoundCall, session: bytes) -> protocol.RoundParameters:
         """Return the parameters of a called round that a submission needs."""
-        keys = tuple(self.box_keys[index - 1] for index in call.members)
-        return protocol.Round(session, call.degree, keys)
+        keys = tuple(self.encryption_keys[index - 1] for index in call.members)
+        return protocol.RoundParameters(session, call.degree, keys)
 
 
 def member_machine(
@@ -79,7 +81,7 @@ def member_machine(
     roster: Roster,
     readings: Mapping[str, MeterSeries],
     *,
-    signer: Signs,
+    signer: SupportsSigning,
     randomness: Randomness,
     missing: Sequence[str] = (),
     admit_round: Callable[[], bool] = lambda: True,
@@ -90,10 +92,10 @@ def member_machine(
     ``admit_round`` is called before each submission, and prevents it by returning False.
     """
 
-    def submit(call: Call, session: bytes) -> list[Submission]:
+    def submit(call: RoundCall, session: bytes) -> list[Submission]:
         if not readings or not admit_round():
             return []
-        round_ = roster.round(call, session)
+        round_ = roster.round_parameters(call, session)
         return [
             protocol.submit_readings(terms, member, series, round_, signer, randomness)
             for member, series in readings.items()
@@ -116,41 +118,41 @@ class PartyMachine:
         terms: BillingTerms,
         roster: Roster,
         *,
-        box_key: Secret[bytes],
-        signer: Signs,
+        decryption_key: Secret[bytes],
+        signer: SupportsSigning,
         randomness: Randomness,
         records: Sequence[Record] = (),
         trusted_nodes: Sequence[NodeId] = (),
     ) -> None:
         self._operator, self._signer = roster.operator, signer
-        self._signed: protocol.SignedResult | None = None
-        self._inner = CommitteeMember(
+        self._signed_result: protocol.SignedResult | None = None
+        self._committee_member = CommitteeMember(
             me,
             roster.committee(),
             roster.operator,
             partial(protocol.billing_program, terms),
-            clients=protocol.enrol(terms, roster.member_keys, roster.operator_key),
-            box_key=box_key,
+            clients=protocol.enrol_clients(terms, roster.member_keys, roster.operator_key),
+            decryption_key=decryption_key,
             signer=signer,
             verify_keys=roster.verify_keys(terms),
             randomness=randomness,
             gateways=trusted_nodes,
             records=records,
-            intake_ns=roster.intake_s * _SECOND_NS,
-            patience_ns=roster.timeout_s * _SECOND_NS,
+            intake_ns=roster.input_timeout_s * _SECOND_NS,
+            timeout_ns=roster.timeout_s * _SECOND_NS,
         )
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. The signed result is sent ahead of each copy of its verdict."""
-        effects, has_verdict = self._inner.handle(event), False
+        effects, has_verdict = self._committee_member.handle(event), False
         for effect in effects:
             match effect:
                 case Decide(Outcome(kind="finished", result=entries)):
-                    self._signed = protocol.sign_result(entries, self._signer)
+                    self._signed_result = protocol.sign_result(entries, self._signer)
                 case Send(_, RoundVerdict(kind="finished")):
                     has_verdict = True
-        if has_verdict and self._signed is not None:
-            return [Send(self._operator, self._signed), *effects]
+        if has_verdict and self._signed_result is not None:
+            return [Send(self._operator, self._signed_result), *effects]
         return effects
 
 
@@ -169,10 +171,10 @@ class OperatorMachine:
         roster: Roster,
         substation_kwh: Floats | None,
         *,
-        signer: Signs,
+        signer: SupportsSigning,
         randomness: Randomness,
         records: Sequence[OperatorRecord] = (),
-        run_s: int = 3600,
+        run_timeout_s: int = 3600,
         on_round: Callable[[], None] = lambda: None,
     ) -> None:
         self._terms = terms
@@ -180,16 +182,16 @@ class OperatorMachine:
         self._results: dict[bytes, protocol.SignedResult] = {}
         self._is_opened = False
 
-        def submit(call: Call, session: bytes) -> list[Submission]:
+        def submit(call: RoundCall, session: bytes) -> list[Submission]:
             on_round()
             submissions, self._seeds[session] = protocol.submit_operator(
-                terms, substation_kwh, roster.round(call, session), signer, randomness
+                terms, substation_kwh, roster.round_parameters(call, session), signer, randomness
             )
             return submissions
 
         committee, keys = roster.committee(), roster.verify_keys(terms)
         self._keys = keys
-        self._inner = RoundCoordinator(
+        self._coordinator = RoundCoordinator(
             roster.operator,
             committee,
             signer=signer,
@@ -197,7 +199,7 @@ class OperatorMachine:
             gateways=roster.member_nodes,
             gateway=Gateway(committee, roster.operator, submit, keys),
             records=records,
-            patience_ns=(roster.intake_s + run_s) * _SECOND_NS,
+            timeout_ns=(roster.input_timeout_s + run_timeout_s) * _SECOND_NS,
         )
 
     def handle(self, event: Event) -> list[Effect]:
@@ -208,9 +210,11 @@ class OperatorMachine:
             case Received(sender, RoundVerdict(kind="finished") as verdict):
                 signed = self._results.get(self._keys.get(sender, b""))
                 has_signed_result = signed and digest_of_result(signed.entries) == verdict.digest
-                return self._inner.handle(event) if self._is_opened or has_signed_result else []
+                return (
+                    self._coordinator.handle(event) if self._is_opened or has_signed_result else []
+                )
             case _:
-                return self._inner.handle(event)
+                return self._coordinator.handle(event)
 
     def _on_result(self, result: protocol.SignedResult) -> list[Effect]:
         if self._is_opened or not protocol.is_authentic(self._terms, result):

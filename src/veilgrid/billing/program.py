@@ -29,7 +29,7 @@ import numpy as np
 from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
 from veilgrid.billing.totals import MICRO
 from veilgrid.grid.network import Integers
-from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.boolean import COMPARABLE_BITS
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
 
@@ -39,7 +39,7 @@ TOTAL_COUNT: Final = 8
 _FRACTION_BITS: Final = 36
 _BLOCK_READINGS: Final = 1 << 16
 """Members are processed in blocks of about this many readings, which bounds temporary memory."""
-_CHECKED_TOGETHER: Final = 8
+_RANGE_CHECK_GROUP: Final = 8
 """The exact range check compares sums of this many readings with the limit times this number."""
 
 
@@ -75,7 +75,7 @@ def total_scale(terms: BillingTerms) -> int:
 
 def _fraction_bits(terms: BillingTerms) -> int:
     """Return the fixed-point precision at which the community's sums still fit a comparison."""
-    sum_max = len(terms.members) * _CHECKED_TOGETHER * reading_limit(terms)
+    sum_max = len(terms.members) * _RANGE_CHECK_GROUP * reading_limit(terms)
     return min(_FRACTION_BITS, COMPARABLE_BITS - 2 - sum_max.bit_length())
 
 
@@ -91,14 +91,14 @@ def _sum_by_interval(block: Shares, intervals: int) -> Shares:
     return block[order.ravel()].sum(order.shape[1])
 
 
-def _minimum(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
-    lower = yield from mpc.where_negative(a - b, a - b)
-    return (b + lower).claim(min(a.bound, b.bound))
+def _minimum(mpc: Mpc, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
+    lower = yield from mpc.select_if_negative(a - b, a - b)
+    return (b + lower).with_bound(min(a.bound, b.bound))
 
 
 def _divide(
     mpc: Mpc, numerator: Shares, denominator: Shares, quotient_max: int, fraction_bits: int
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return ``numerator / denominator`` in fixed point by long division, rounded down.
 
     Both are non-negative and ``numerator <= quotient_max * denominator``. The result of 0 / 0 is
@@ -108,20 +108,22 @@ def _divide(
     divisor, remainder = denominator * 2**integer_bits, numerator
     quotient = mpc.constant([0] * len(numerator))
     for _ in range(integer_bits + fraction_bits):
-        doubled = remainder.claim(divisor.bound) * 2
-        bit = (1 - (yield from mpc.is_negative((doubled - divisor).claim(divisor.bound)))).claim(1)
+        doubled = remainder.with_bound(divisor.bound) * 2
+        bit = (
+            1 - (yield from mpc.is_negative((doubled - divisor).with_bound(divisor.bound)))
+        ).with_bound(1)
         remainder = doubled - (yield from mpc.multiply(bit, divisor))
         quotient = quotient * 2 + bit
-    return quotient.claim(2 ** (integer_bits + fraction_bits))
+    return quotient.with_bound(2 ** (integer_bits + fraction_bits))
 
 
 @dataclass(frozen=True)
-class _Satisfied:
+class _Coverage:
     """A bit for each covered member and interval, their import, and the other members' weight."""
 
     bits: list[Shares]
-    drawn: Shares
-    open_weight: Shares
+    covered_import: Shares
+    uncovered_weight: Shares
 
 
 class _Community:
@@ -130,18 +132,18 @@ class _Community:
     def __init__(self, mpc: Mpc, terms: BillingTerms) -> None:
         self.mpc, self.terms = mpc, terms
         self.intervals = terms.horizon.interval_count
-        self.presence = terms.presence()
+        self.presence = terms.membership_mask()
         self.weights = terms.weights()
         self.weight_sums: Integers = (self.weights @ self.presence).clip(min=1)
-        self.bound = _CHECKED_TOGETHER * reading_limit(terms)
+        self.bound = _RANGE_CHECK_GROUP * reading_limit(terms)
         self.sum_bound = self.bound * len(terms.members)
         self.fraction_bits = _fraction_bits(terms)
         self.zeros = mpc.constant([0] * self.intervals)
-        self.drawn = [self.zeros] * len(terms.members)
+        self.imported = [self.zeros] * len(terms.members)
         self.fed_in = [self.zeros] * len(terms.members)
 
     def _blocks(self, rows: Sequence[int] | None = None) -> Iterator[list[int]]:
-        rows = range(len(self.drawn)) if rows is None else rows
+        rows = range(len(self.imported)) if rows is None else rows
         size = max(_BLOCK_READINGS // self.intervals, 1)
         return (list(rows[first : first + size]) for first in range(0, len(rows), size))
 
@@ -153,171 +155,191 @@ class _Community:
 
     def total(self, series: Sequence[Shares]) -> Shares:
         """Add up the members' series by interval."""
-        return sum(series, self.zeros).claim(self.sum_bound)
+        return sum(series, self.zeros).with_bound(self.sum_bound)
 
-    def split(self, readings: Mapping[int, Shares]) -> Steps[list[int]]:
+    def split(self, readings: Mapping[int, Shares]) -> MpcCoroutine[list[int]]:
         """Split net demand into import and feed-in, and return the rows that are within range."""
         mpc, valid = self.mpc, []
-        padded = np.arange(self.intervals + -self.intervals % _CHECKED_TOGETHER)
+        padded = np.arange(self.intervals + -self.intervals % _RANGE_CHECK_GROUP)
         padded = padded.clip(max=self.intervals - 1)
         for rows in self._blocks(sorted(readings)):
             net = concatenate(readings[row] for row in rows)
             net = _scale(net, self.presence[rows].astype(np.int64).ravel())
-            fed_in = yield from mpc.where_negative(net, -net)
+            fed_in = yield from mpc.select_if_negative(net, -net)
             imported = net + fed_in
             order = np.arange(len(rows))[:, None] * self.intervals + padded
-            magnitudes = (imported + fed_in).claim(net.bound)[order.ravel()].sum(_CHECKED_TOGETHER)
+            magnitudes = (
+                (imported + fed_in).with_bound(net.bound)[order.ravel()].sum(_RANGE_CHECK_GROUP)
+            )
             excesses = yield from mpc.is_negative(self.bound - magnitudes)
             is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
             for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
-                self.drawn[rows[index]] = self._row(imported, index).claim(self.bound)
-                self.fed_in[rows[index]] = self._row(fed_in, index).claim(self.bound)
+                self.imported[rows[index]] = self._row(imported, index).with_bound(self.bound)
+                self.fed_in[rows[index]] = self._row(fed_in, index).with_bound(self.bound)
                 valid.append(rows[index])
         return valid
 
-    def estimate_others(self, valid: list[int]) -> Steps[None]:
+    def estimate_missing(self, valid: list[int]) -> MpcCoroutine[None]:
         """Give each member without valid readings the average import of the others."""
-        absent = sorted(set(range(len(self.drawn))) - set(valid))
+        absent = sorted(set(range(len(self.imported))) - set(valid))
         if not absent:
             return
         counts = self.mpc.constant(self.presence[valid].sum(axis=0).clip(min=1))
-        average = yield from _divide(self.mpc, self.total(self.drawn), counts, self.bound, 0)
+        average = yield from _divide(self.mpc, self.total(self.imported), counts, self.bound, 0)
         for row in absent:
-            self.drawn[row] = _scale(average.claim(self.bound), self.presence[row].astype(np.int64))
+            self.imported[row] = _scale(
+                average.with_bound(self.bound), self.presence[row].astype(np.int64)
+            )
 
-    def satisfied(self, energy: Shares, weight: Shares | None = None) -> Steps[_Satisfied]:
+    def find_covered(self, energy: Shares, weight: Shares | None = None) -> MpcCoroutine[_Coverage]:
         """Find the members whose part of ``energy / weight`` covers their import.
 
         By default, ``weight`` is the sum of all weights.
         """
         bits, import_sum, uncovered_weight = [], self.zeros, self.zeros
         for rows in self._blocks():
-            imported, weights = concatenate(self.drawn[row] for row in rows), self._weights_of(rows)
+            imported, weights = (
+                concatenate(self.imported[row] for row in rows),
+                self._weights_of(rows),
+            )
             if weight is None:
                 needed = _scale(imported, np.tile(self.weight_sums, len(rows)))
             else:
                 needed = yield from self.mpc.multiply(imported, weight.tile(len(rows)))
             bit = yield from self.mpc.is_negative(needed - _scale(energy.tile(len(rows)), weights))
             order = np.arange(len(bit)).reshape(len(rows), -1).T.ravel()
-            import_sum += yield from self.mpc.inner(bit[order], imported[order], len(rows))
+            import_sum += yield from self.mpc.inner_product(bit[order], imported[order], len(rows))
             uncovered_weight += _sum_by_interval(_scale(1 - bit, weights), self.intervals)
             bits.append(bit)
         weight_max = int(self.weight_sums.max())
-        return _Satisfied(
-            bits, import_sum.claim(self.sum_bound), uncovered_weight.claim(weight_max)
+        return _Coverage(
+            bits, import_sum.with_bound(self.sum_bound), uncovered_weight.with_bound(weight_max)
         )
 
-    def repeat_until_stable(self, generation: Shares) -> Steps[_Satisfied]:
+    def repeat_until_stable(self, generation: Shares) -> MpcCoroutine[_Coverage]:
         """Offer the unused feed-in to the other members until no further member is covered."""
-        coverage = yield from self.satisfied(generation)
+        coverage = yield from self.find_covered(generation)
         while True:
-            remaining = (generation - coverage.drawn).claim(self.sum_bound)
+            remaining = (generation - coverage.covered_import).with_bound(self.sum_bound)
             previous, coverage = (
                 coverage,
-                (yield from self.satisfied(remaining, coverage.open_weight)),
+                (yield from self.find_covered(remaining, coverage.uncovered_weight)),
             )
             is_stable = yield from self.mpc.is_zero(
-                (previous.open_weight - coverage.open_weight).sum()
+                (previous.uncovered_weight - coverage.uncovered_weight).sum()
             )
             if (yield from self.mpc.open(is_stable)) == [1]:
                 return coverage
 
-    def ratios(self, parts: Sequence[Shares], wholes: Sequence[Shares]) -> Steps[list[Shares]]:
+    def ratios(
+        self, numerators: Sequence[Shares], denominators: Sequence[Shares]
+    ) -> MpcCoroutine[list[Shares]]:
         """Return the quotients by interval of several pairs of series; each is at most one."""
-        numerator, denominator = concatenate(parts), concatenate(wholes)
+        numerator, denominator = concatenate(numerators), concatenate(denominators)
         joined = yield from _divide(self.mpc, numerator, denominator, 1, self.fraction_bits)
-        return [self._row(joined, index) for index in range(len(parts))]
+        return [self._row(joined, index) for index in range(len(numerators))]
 
-    def add_up(self, rule: "_Rule") -> Steps[Shares]:
+    def member_totals(self, rule: "_AllocationRule") -> MpcCoroutine[Shares]:
         """Apply the rule to every reading and return the totals of all members."""
         mpc, scale, totals = self.mpc, 2**self.fraction_bits, []
         unit = np.full(self.intervals, 10**PRICE_DECIMALS, np.int64)
         prices = np.array([self.terms.buy, self.terms.sell])
         buy, sell = np.rint(prices * 10**PRICE_DECIMALS).astype(np.int64)
         for block_index, rows in enumerate(self._blocks()):
-            imported = concatenate(self.drawn[row] for row in rows)
+            imported = concatenate(self.imported[row] for row in rows)
             fed_in = concatenate(self.fed_in[row] for row in rows)
             received = self.zeros.tile(len(rows))
             if rule.ratio is not None:
                 received = yield from mpc.multiply(imported, rule.ratio.tile(len(rows)))
-            if rule.level is not None:
-                received += _scale(rule.level.tile(len(rows)), self._weights_of(rows))
+            if rule.per_weight is not None:
+                received += _scale(rule.per_weight.tile(len(rows)), self._weights_of(rows))
                 received += yield from mpc.multiply(
-                    rule.satisfied[block_index], imported * scale - received
+                    rule.is_covered[block_index], imported * scale - received
                 )
-            supplied = yield from mpc.multiply(fed_in, rule.supplied.tile(len(rows)))
+            supplied = yield from mpc.multiply(fed_in, rule.supplied_fraction.tile(len(rows)))
             # Shared energy never exceeds the reading that it is a part of.
             blocks = (imported * scale, fed_in * scale, received, supplied)
             for index in range(len(rows)):
-                series = [self._row(block, index).claim(self.bound * scale) for block in blocks]
+                series = [
+                    self._row(block, index).with_bound(self.bound * scale) for block in blocks
+                ]
                 totals += [values.weighted_sum(unit) for values in series]
                 totals += map(Shares.weighted_sum, series, (buy, sell, buy, sell))
         return concatenate(totals)
 
 
 @dataclass(frozen=True)
-class _Rule:
-    """A key's factors by interval; ``supplied`` is the fraction of the feed-in that is shared."""
+class _AllocationRule:
+    """A key's factors by interval.
 
-    supplied: Shares
+    ``supplied_fraction`` is the fraction of the feed-in that is shared.
+    """
+
+    supplied_fraction: Shares
     ratio: Shares | None = None
-    level: Shares | None = None
-    satisfied: Sequence[Shares] = ()
+    per_weight: Shares | None = None
+    is_covered: Sequence[Shares] = ()
 
 
-def _pro_rata(community: _Community, demand: Shares, generation: Shares) -> Steps[_Rule]:
+def _pro_rata(
+    community: _Community, demand: Shares, generation: Shares
+) -> MpcCoroutine[_AllocationRule]:
     shared = yield from _minimum(community.mpc, demand, generation)
     ratio, supplied = yield from community.ratios([shared, shared], [demand, generation])
-    return _Rule(supplied, ratio)
+    return _AllocationRule(supplied, ratio)
 
 
-def _static_or_hybrid(community: _Community, demand: Shares, generation: Shares) -> Steps[_Rule]:
+def _static_or_hybrid(
+    community: _Community, demand: Shares, generation: Shares
+) -> MpcCoroutine[_AllocationRule]:
     mpc, weight_sums, bits = community.mpc, community.weight_sums, community.fraction_bits
-    coverage = yield from community.satisfied(generation)
+    coverage = yield from community.find_covered(generation)
     # These three amounts are multiplied by the sum of the weights, which keeps them integers.
     available, required = _scale(generation, weight_sums), _scale(demand, weight_sums)
-    allocated = yield from mpc.multiply(coverage.open_weight, generation)
-    allocated = (allocated + _scale(coverage.drawn, weight_sums)).claim(available.bound)
+    allocated = yield from mpc.multiply(coverage.uncovered_weight, generation)
+    allocated = (allocated + _scale(coverage.covered_import, weight_sums)).with_bound(
+        available.bound
+    )
     if community.terms.key == "static":
         (supplied,) = yield from community.ratios([allocated], [available])
         ratio, offered, offer_bits = None, generation, 0
     else:
         shared = yield from _minimum(mpc, available, required)
-        unmet = (required - allocated).claim(required.bound)
+        unmet = (required - allocated).with_bound(required.bound)
         ratio, supplied = yield from community.ratios(
             [shared - allocated, shared], [unmet, available]
         )
         # A ratio is at most one, except that 0 / 0 is almost two; it is then of no consequence.
         ratio = yield from _minimum(mpc, ratio, community.zeros + 2**bits)
-        offered = yield from mpc.multiply(generation, (2**bits - ratio).claim(2**bits))
+        offered = yield from mpc.multiply(generation, (2**bits - ratio).with_bound(2**bits))
         offer_bits = min(12, bits - 1)
         offered = yield from mpc.truncate(offered, bits - offer_bits)
     per_weight_max = offered.bound // int(weight_sums.min()) + 1
     per_weight = yield from _divide(
         mpc, offered, mpc.constant(weight_sums), per_weight_max, bits - offer_bits
     )
-    return _Rule(supplied, ratio, per_weight, coverage.bits)
+    return _AllocationRule(supplied, ratio, per_weight, coverage.bits)
 
 
-def _repeated(community: _Community, generation: Shares) -> Steps[_Rule]:
+def _repeated(community: _Community, generation: Shares) -> MpcCoroutine[_AllocationRule]:
     mpc, weights = community.mpc, community.weights
     coverage = yield from community.repeat_until_stable(generation)
-    has_uncovered = yield from mpc.is_negative(-coverage.open_weight)
+    has_uncovered = yield from mpc.is_negative(-coverage.uncovered_weight)
     remaining = yield from mpc.multiply(
-        has_uncovered, (generation - coverage.drawn).claim(generation.bound)
+        has_uncovered, (generation - coverage.covered_import).with_bound(generation.bound)
     )
-    (supplied,) = yield from community.ratios([coverage.drawn + remaining], [generation])
+    (supplied,) = yield from community.ratios([coverage.covered_import + remaining], [generation])
     # A member that is not covered is offered no more than it imports, which bounds the quotient.
     per_weight_max = community.bound // int(weights[weights > 0].min(initial=WEIGHT_SUM_MAX)) + 1
     per_weight = yield from _divide(
-        mpc, remaining, coverage.open_weight, per_weight_max, community.fraction_bits
+        mpc, remaining, coverage.uncovered_weight, per_weight_max, community.fraction_bits
     )
-    return _Rule(supplied, None, per_weight, coverage.bits)
+    return _AllocationRule(supplied, None, per_weight, coverage.bits)
 
 
-def shared_totals(
+def compute_shared_totals(
     mpc: Mpc, terms: BillingTerms, readings: Mapping[str, Shares]
-) -> Steps[SharedTotals]:
+) -> MpcCoroutine[SharedTotals]:
     """Compute all members' totals without revealing them.
 
     ``readings`` holds the net demand by interval of each member that submitted it. The readings
@@ -326,20 +348,20 @@ def shared_totals(
     community = _Community(mpc, terms)
     rows = {member.name: row for row, member in enumerate(terms.members)}
     valid = yield from community.split({rows[name]: series for name, series in readings.items()})
-    yield from community.estimate_others(valid)
-    demand, generation = community.total(community.drawn), community.total(community.fed_in)
+    yield from community.estimate_missing(valid)
+    demand, generation = community.total(community.imported), community.total(community.fed_in)
     if terms.key == "pro-rata":
         rule = yield from _pro_rata(community, demand, generation)
     elif terms.key == "repeated":
         rule = yield from _repeated(community, generation)
     else:
         rule = yield from _static_or_hybrid(community, demand, generation)
-    totals = yield from community.add_up(rule)
+    totals = yield from community.member_totals(rule)
     rejected = sorted(readings.keys() - {terms.members[row].name for row in valid})
     return SharedTotals(totals, demand - generation, rejected)
 
 
-def blur(mpc: Mpc, totals: Shares, scale: int) -> Steps[Shares]:
+def add_masking_noise(mpc: Mpc, totals: Shares, scale: int) -> MpcCoroutine[Shares]:
     """Add secret noise of less than a quarter of ``scale`` in either direction.
 
     The totals are too wide to be truncated on shares. The noise masks the digits below the
@@ -348,4 +370,4 @@ def blur(mpc: Mpc, totals: Shares, scale: int) -> Steps[Shares]:
     width = scale.bit_length() - 2
     bits = yield from mpc.random_bits(width * len(totals))
     noise = (bits * ([2**position for position in range(width)] * len(totals))).sum(width)
-    return totals + noise.claim(2**width) - (1 << (width - 1))
+    return totals + noise.with_bound(2**width) - (1 << (width - 1))

@@ -25,35 +25,44 @@ from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries, PeriodTotals, Reconciliation, Totals, to_micro
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Shares, Steps, Submission, concatenate
-from veilgrid.mpc.field.fields import Words, octets_of, words_of
+from veilgrid.mpc import (
+    Engine,
+    EnrolledClient,
+    Mailbox,
+    MpcCoroutine,
+    Program,
+    Shares,
+    Submission,
+    concatenate,
+)
+from veilgrid.mpc.field.fields import UInt64Array, bytes_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.inputs.client import Seeds, submit_with_seeds
-from veilgrid.mpc.inputs.private_output import padded
+from veilgrid.mpc.inputs.private_output import add_pads
 from veilgrid.mpc.inputs.range_proofs import GROUP_MAX, BoundedVector, out_of_range
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 DOMAIN: Final = "billing/1/entry"
 OUT_OF_RANGE: Final = "out of range"
 GROUP_SIZE_MIN: Final = 3
 """A bill needs valid readings of this many members, or of all members if there are fewer."""
-_PADS: Final = b"billing totals"
+_PAD_LABEL: Final = b"billing totals"
 _READINGS, _TOTALS, _SUBSTATION = "readings", "totals", "substation"
 _SEED_BYTES: Final = 16
 
 
-class Round(msgspec.Struct, frozen=True):
+class RoundParameters(msgspec.Struct, frozen=True):
     """One attempt of the parties: its session, threshold, and their encryption keys in order."""
 
     session: bytes
     degree: int
-    box_keys: tuple[bytes, ...]
+    encryption_keys: tuple[bytes, ...] = msgspec.field(name="box_keys")
 
 
-class Entry(msgspec.Struct, frozen=True):
+class PaddedOutput(msgspec.Struct, frozen=True):
     """A member's totals, or the substation's reconciliation, encrypted with a one-time pad.
 
     ``missing`` says why the member's readings were estimated; it is empty if they were used.
@@ -72,14 +81,14 @@ class SignedResult(msgspec.Struct, frozen=True, tag=True):
     """A party's message to the operator: all entries, each with the party's signature."""
 
     verify_key: bytes
-    entries: list[Entry]
+    entries: list[PaddedOutput]
     signatures: list[bytes]
 
 
 class Proof(msgspec.Struct, frozen=True):
     """An entry, the parties' signatures by hexadecimal key, and the seeds that open it."""
 
-    entry: Entry
+    entry: PaddedOutput
     signatures: dict[str, bytes]
     seeds: bytes
 
@@ -101,28 +110,32 @@ def readings_client(terms: BillingTerms, member: str) -> str:
     return client_name(terms.digest(), _READINGS, member)
 
 
-def enrol(
+def enrol_clients(
     terms: BillingTerms, member_keys: Mapping[str, bytes], operator_key: bytes
-) -> dict[str, Enrolled]:
+) -> dict[str, EnrolledClient]:
     """Return the key and the length of each permitted submission, by client name."""
     digest, size = terms.digest(), terms.horizon.interval_count + 1
-    clients = {client_name(digest, _SUBSTATION): Enrolled(operator_key, size)}
+    clients = {client_name(digest, _SUBSTATION): EnrolledClient(operator_key, size)}
     for member in terms.members:
         key = member_keys[member.name]
-        clients[client_name(digest, _READINGS, member.name)] = Enrolled(key, size)
-        clients[client_name(digest, _TOTALS, member.name)] = Enrolled(operator_key, 1)
+        clients[client_name(digest, _READINGS, member.name)] = EnrolledClient(key, size)
+        clients[client_name(digest, _TOTALS, member.name)] = EnrolledClient(operator_key, 1)
     return clients
 
 
 def _submit(
-    round_: Round, client: str, values: Integers, signer: Signs, randomness: Randomness
+    round_: RoundParameters,
+    client: str,
+    values: Integers,
+    signer: SupportsSigning,
+    randomness: Randomness,
 ) -> tuple[Submission, Seeds]:
     return submit_with_seeds(
         round_.session,
         client,
         values,
         degree=round_.degree,
-        box_keys=round_.box_keys,
+        encryption_keys=round_.encryption_keys,
         signer=signer,
         randomness=randomness,
     )
@@ -132,8 +145,8 @@ def submit_readings(
     terms: BillingTerms,
     member: str,
     series: MeterSeries,
-    round_: Round,
-    signer: Signs,
+    round_: RoundParameters,
+    signer: SupportsSigning,
     randomness: Randomness,
 ) -> Submission:
     """Turn a member's readings into the one message that it sends to every party."""
@@ -144,8 +157,8 @@ def submit_readings(
 def submit_operator(
     terms: BillingTerms,
     substation_kwh: Floats | None,
-    round_: Round,
-    signer: Signs,
+    round_: RoundParameters,
+    signer: SupportsSigning,
     randomness: Randomness,
 ) -> tuple[list[Submission], dict[str, Seeds]]:
     """Return the operator's messages, and by client the seeds that it keeps for `open_result`."""
@@ -169,17 +182,17 @@ def billing_program(terms: BillingTerms, mailbox: Mailbox) -> Program:
     return partial(_compute, terms, mailbox)
 
 
-def _input_shares(mailbox: Mailbox, client: str) -> Words:
+def _input_shares(mailbox: Mailbox, client: str) -> UInt64Array:
     correction = words_of(mailbox.received[client].submission.correction)
-    return mailbox.with_seeds(correction, {client: correction.size // 2})
+    return mailbox.add_expanded_seeds(correction, {client: correction.size // 2})
 
 
 def _accept_inputs(
-    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, flags: dict[str, str]
-) -> Steps[dict[str, Shares]]:
+    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, rejected: dict[str, str]
+) -> MpcCoroutine[dict[str, Shares]]:
     """Return the agreed series that pass the coarse range proof; add the rest to ``rejected``."""
     digest, intervals = terms.digest(), terms.horizon.interval_count
-    agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), flags)
+    agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), rejected)
     limit = max(program.reading_limit(terms), intervals)
     limits = {client_name(digest, _READINGS, member.name): limit for member in terms.members}
     limits[client_name(digest, _SUBSTATION)] = limit * len(terms.members)
@@ -188,17 +201,19 @@ def _accept_inputs(
         for name, bound in limits.items()
         if name in agreed
     }
-    flags |= dict.fromkeys((yield from out_of_range(mpc, vectors)), OUT_OF_RANGE)
+    rejected |= dict.fromkeys((yield from out_of_range(mpc, vectors)), OUT_OF_RANGE)
     return {
         name: mpc.wrap(vector.data, 4 * GROUP_MAX * limits[name])
         for name, vector in vectors.items()
-        if name not in flags
+        if name not in rejected
     }
 
 
-def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[Entry]]:
+def _compute(
+    terms: BillingTerms, mailbox: Mailbox, mpc: Engine
+) -> MpcCoroutine[list[PaddedOutput]]:
     digest, rejected = terms.digest(), dict[str, str]()
-    yield from mpc.same(digest.encode())
+    yield from mpc.check_same_public(digest.encode())
     inputs = yield from _accept_inputs(mpc, terms, mailbox, rejected)
     substation = client_name(digest, _SUBSTATION)
     outputs = [*(client_name(digest, _TOTALS, member.name) for member in terms.members), substation]
@@ -206,14 +221,14 @@ def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[E
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
     clients = {m.name: client_name(digest, _READINGS, m.name) for m in terms.members}
     readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
-    shared = yield from program.shared_totals(mpc, terms, readings)
+    shared = yield from program.compute_shared_totals(mpc, terms, readings)
     rejected |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
     valid_count = sum(client not in rejected for client in clients.values())
     if valid_count < (needed := min(GROUP_SIZE_MIN, len(clients))):
         raise RunAborted(
             f"{valid_count} members have submitted valid readings; {needed} are needed"
         )
-    totals = yield from program.blur(mpc, shared.totals, program.total_scale(terms))
+    totals = yield from program.add_masking_noise(mpc, shared.totals, program.total_scale(terms))
     values = []
     for row, member in enumerate(terms.members):
         client, first = clients[member.name], row * program.TOTAL_COUNT
@@ -227,24 +242,24 @@ def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[E
     has_meter = 1 - (yield from mpc.is_zero(inputs[substation][-1]))
     difference = yield from mpc.multiply(difference, has_meter)
     values.append(concatenate([difference, has_meter]).data)
-    opened = yield from mpc.open_words(padded(mpc, mailbox, outputs, values, _PADS))
+    opened = yield from mpc.open_words(add_pads(mpc, mailbox, outputs, values, _PAD_LABEL))
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
     reasons = [*(rejected.get(client, "") for client in clients.values()), ""]
     return [
-        Entry(
+        PaddedOutput(
             client=client,
             session=mailbox.session,
             party_count=mpc.n,
             degree=mpc.degree,
             commitments=list(mailbox.received[client].submission.commitments),
-            padded=bytes(octets_of(part)),
+            padded=bytes(bytes_of(part)),
             missing=reason,
         )
         for client, part, reason in zip(outputs, parts, reasons, strict=True)
     ]
 
 
-def sign_result(entries: list[Entry], signer: Signs) -> SignedResult:
+def sign_result(entries: list[PaddedOutput], signer: SupportsSigning) -> SignedResult:
     """Sign each entry separately, so that a statement needs only its member's entry."""
     signatures = [signer.sign(DOMAIN, msgspec.msgpack.encode(entry)) for entry in entries]
     return SignedResult(signer.verify_key, entries, signatures)
@@ -276,11 +291,11 @@ def open_result(
         Proof(
             entry,
             {result.verify_key.hex(): result.signatures[row] for result in results},
-            seeds[entry.client].octets.reveal_to("the member's statement"),
+            seeds[entry.client].data.reveal_to("the member's statement"),
         )
         for row, entry in enumerate(entries)
     ]
-    difference, has_meter = seeds[last.client].unpadded(last.padded, _PADS)
+    difference, has_meter = seeds[last.client].remove_pads(last.padded, _PAD_LABEL)
     totals = PeriodTotals(
         tuple(_unpad(terms, entry, seeds[entry.client]) for entry in entries),
         {m.name: e.missing for m, e in zip(terms.members, entries, strict=True) if e.missing},
@@ -289,9 +304,9 @@ def open_result(
     return OpenedResult(totals, proofs)
 
 
-def _unpad(terms: BillingTerms, entry: Entry, seeds: Seeds) -> Totals:
+def _unpad(terms: BillingTerms, entry: PaddedOutput, seeds: Seeds) -> Totals:
     scale = program.total_scale(terms)
-    *values, count = seeds.unpadded(entry.padded, _PADS)
+    *values, count = seeds.remove_pads(entry.padded, _PAD_LABEL)
     estimated = min(max(count, 0), terms.horizon.interval_count)
     return Totals(*[*((2 * value + scale) // (2 * scale) for value in values), estimated])
 

@@ -12,21 +12,21 @@ from veilgrid.billing.totals import MeterSeries
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import File
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.tables.reader import (
-    TOTALS,
-    Notes,
+    TOTALS_LABEL,
+    Diagnostics,
     Table,
     format_more_rows,
     merge_repeated_findings,
-    number,
+    parse_number,
 )
-from veilgrid.tables.units import stem_and_unit, unit_of, written
+from veilgrid.tables.units import stem_and_unit, unit_of, unit_symbol
 
-_GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
-_REGISTER_ROWS_MIN: Final = 20
+_MISSING_VALUE: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
+_CUMULATIVE_ROWS_MIN: Final = 20
 _HOUSEHOLD_KW: Final = (0.005, 50.0)
 """A member whose average power lies outside this range gets a warning."""
 _UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
@@ -40,29 +40,31 @@ class Readings:
     net_kwh: dict[str, Floats]
     lines: Sequence[int]
 
-    def at(self, interval: int, column: str) -> str:
+    def cell_location(self, interval: int, column: str) -> str:
         """Name a cell for an error message."""
         return f"{self.file} row {self.lines[interval]}, column {column}"
 
 
-def raise_errors(notes: Notes) -> None:
+def raise_errors(diagnostics: Diagnostics) -> None:
     """Raise an `InputError` with all errors collected so far, if there are any."""
-    if notes.findings:
-        raise InputError(merge_repeated_findings(notes.findings))
+    if diagnostics.errors:
+        raise InputError(merge_repeated_findings(diagnostics.errors))
 
 
-def readings_file(name: str, data: bytes, unit: str = "", notes: Notes | None = None) -> File:
+def readings_file(
+    name: str, data: bytes, unit: str = "", diagnostics: Diagnostics | None = None
+) -> InputFile:
     """Return a file with the unit that its name contains, or else with the given unit."""
     parts = re.split(r"[\W_]+", name)[1:]
-    units = {written(stem_and_unit(f"readings_{part}")[1]) for part in parts} - {""}
+    units = {unit_symbol(stem_and_unit(f"readings_{part}")[1]) for part in parts} - {""}
     stated_unit = units.pop() if len(units) == 1 else ""
-    if stated_unit and unit and unit_of(stated_unit) != unit_of(unit) and notes is not None:
+    if stated_unit and unit and unit_of(stated_unit) != unit_of(unit) and diagnostics is not None:
         problem = f"is {unit}, but is not used because the name of {name} states {stated_unit}"
-        notes.remark("--unit", problem, "rename the file if its name is wrong")
-    return File(name, data, stated_unit or unit)
+        diagnostics.add_warning("--unit", problem, "rename the file if its name is wrong")
+    return InputFile(name, data, stated_unit or unit)
 
 
-def read_header(file: File) -> Table:
+def read_header(file: InputFile) -> Table:
     """Read the table without knowing its members or its period.
 
     Raises
@@ -71,38 +73,38 @@ def read_header(file: File) -> Table:
         If the file is not a table.
     """
     scenario = PartialScenario({file.name: file})
-    table = scenario.by_interval(file.name, ())
+    table = scenario.read_time_series(file.name, ())
     if table is None:
-        raise InputError(merge_repeated_findings(scenario.notes.findings))
+        raise InputError(merge_repeated_findings(scenario.diagnostics.errors))
     has_units_row = any(
-        written(unit_of(cell)) for row in table.rows[:1] for cell in row.cells.values()
+        unit_symbol(unit_of(cell)) for row in table.rows[:1] for cell in row.cells.values()
     )
     return replace(table, rows=table.rows[1:]) if has_units_row else table
 
 
-def meter_columns(table: Table, notes: Notes) -> list[str]:
+def meter_columns(table: Table, diagnostics: Diagnostics) -> list[str]:
     """Return the names of the columns of readings without their units, and report the others."""
     names = []
-    for column in [column for column in table.header if column not in ROW_COLUMNS]:
+    for column in [column for column in table.header if column not in TIME_COLUMNS]:
         cells = {row.cells[column] for row in table.rows}
-        filled = [cell for cell in cells if not _GAP.fullmatch(cell)]
-        where = f"{table.file} row {table.head}, column {column}"
+        filled = [cell for cell in cells if not _MISSING_VALUE.fullmatch(cell)]
+        where = f"{table.file} row {table.header_line}, column {column}"
         stem, unit = stem_and_unit(column)
-        name = re.sub(r"[\s_,]*[\[(]?\w+[\])]?$", "", column) if written(unit) else column
-        if TOTALS.fullmatch(name):
-            notes.remark(where, "is not read because it holds totals")
+        name = re.sub(r"[\s_,]*[\[(]?\w+[\])]?$", "", column) if unit_symbol(unit) else column
+        if TOTALS_LABEL.fullmatch(name):
+            diagnostics.add_warning(where, "is not read because it holds totals")
         elif filled and not any(re.match(r"\W*\d", cell) for cell in filled):
-            notes.remark(where, "is not read because it holds no numbers")
+            diagnostics.add_warning(where, "is not read because it holds no numbers")
         else:
             names.append(name or stem)
     return names
 
 
 def read_readings(
-    file: File,
+    file: InputFile,
     names: Sequence[str],
     horizon: Horizon,
-    notes: Notes,
+    diagnostics: Diagnostics,
     *,
     required: Sequence[str] = (),
     default_unit: str = "",
@@ -117,18 +119,26 @@ def read_readings(
         If the unit is unknown, a row is missing or repeated, or a cell holds no number.
     """
     readings = _read(
-        replace(file, unit=file.unit or default_unit or "kWh"), names, horizon, notes, required
+        replace(file, unit=file.unit or default_unit or "kWh"),
+        names,
+        horizon,
+        diagnostics,
+        required,
     )
     if not file.unit:
         # The assumed unit makes no difference if the header or the cells state their own.
-        other = _read(replace(file, unit="Wh"), names, horizon, Notes())
+        other = _read(replace(file, unit="Wh"), names, horizon, Diagnostics())
         values = [np.array(list(variant.net_kwh.values())) for variant in (readings, other)]
         is_assumed = not np.array_equal(values[0], values[1], equal_nan=True)
         if is_assumed and default_unit:
-            notes.remark(file.name, f"states no unit and is read in {default_unit}", _UNIT_ADVICE)
+            diagnostics.add_warning(
+                file.name, f"states no unit and is read in {default_unit}", _UNIT_ADVICE
+            )
         elif is_assumed:
-            notes.fault(file.name, "does not state its unit", f"{_UNIT_ADVICE}, or pass --unit")
-    raise_errors(notes)
+            diagnostics.add_error(
+                file.name, "does not state its unit", f"{_UNIT_ADVICE}, or pass --unit"
+            )
+    raise_errors(diagnostics)
     return readings
 
 
@@ -148,17 +158,21 @@ def explain_for_billing(findings: Sequence[Finding], horizon: Horizon) -> list[F
 
 
 def _read(
-    file: File, names: Sequence[str], horizon: Horizon, notes: Notes, required: Sequence[str] = ()
+    file: InputFile,
+    names: Sequence[str],
+    horizon: Horizon,
+    diagnostics: Diagnostics,
+    required: Sequence[str] = (),
 ) -> Readings:
     scenario = PartialScenario({file.name: file}, horizon=horizon)
-    table = scenario.by_interval(file.name, names, "kW")
-    notes.findings += explain_for_billing(scenario.notes.findings, horizon)
-    notes.remarks += scenario.notes.remarks
+    table = scenario.read_time_series(file.name, names, "kW")
+    diagnostics.errors += explain_for_billing(scenario.diagnostics.errors, horizon)
+    diagnostics.warnings += scenario.diagnostics.warnings
     for name in [name for name in required if table is not None and name not in table.header]:
-        notes.fault(file.name, f"has no column {name}", "add its net demand")
-    row_mapping = scenario.places.get(file.name)
+        diagnostics.add_error(file.name, f"has no column {name}", "add its net demand")
+    row_mapping = scenario.alignments.get(file.name)
     if table is None or row_mapping is None:
-        raise InputError(merge_repeated_findings(notes.findings))
+        raise InputError(merge_repeated_findings(diagnostics.errors))
     columns = {}
     for name in [name for name in names if name in table.header]:
         power_kw = table.numbers(name)
@@ -166,26 +180,30 @@ def _read(
             table.rows[row]
             for row in np.intersect1d(row_mapping.rows, np.isnan(power_kw).nonzero())
         ]
-        if invalid := [row for row in unparsed if not _GAP.fullmatch(row.cells[name])]:
-            problem = number(invalid[0].cells[name])[1] + format_more_rows(len(invalid) - 1)
+        if invalid := [row for row in unparsed if not _MISSING_VALUE.fullmatch(row.cells[name])]:
+            problem = parse_number(invalid[0].cells[name])[1] + format_more_rows(len(invalid) - 1)
             where = f"{file.name} row {invalid[0].line}, column {name}"
-            notes.fault(where, problem, "leave the cell empty if the reading is missing")
+            diagnostics.add_error(where, problem, "leave the cell empty if the reading is missing")
         columns[name] = power_kw[row_mapping.rows].mean(axis=1) * horizon.hours
     return Readings(file.name, columns, row_mapping.lines)
 
 
 def check_plausible(
-    readings: Readings, names: Sequence[str], hours: float, power_max_kw: float, notes: Notes
+    readings: Readings,
+    names: Sequence[str],
+    hours: float,
+    power_max_kw: float,
+    diagnostics: Diagnostics,
 ) -> None:
     """Report cumulative meter readings, and readings too large to be in the stated unit."""
     for name in names:
         net_kwh = readings.net_kwh[name]
         known = np.flatnonzero(~np.isnan(net_kwh))
         too_large = np.flatnonzero(np.abs(net_kwh) > power_max_kw * hours)
-        if _is_register(np.abs(net_kwh[known]), hours):
+        if _is_cumulative(np.abs(net_kwh[known]), hours):
             problem = "never falls, so it looks like cumulative meter readings"
             advice = "enter the energy of each interval: the difference from row to row"
-            notes.fault(readings.at(known[0], name), problem, advice)
+            diagnostics.add_error(readings.cell_location(known[0], name), problem, advice)
         elif len(too_large):
             energy = net_kwh[too_large[0]]
             problem = (
@@ -193,10 +211,10 @@ def check_plausible(
                 f"{power_max_kw:g} kW is plausible{format_more_rows(len(too_large) - 1)}"
             )
             advice = f"if the unit is wrong, {_UNIT_ADVICE}"
-            notes.fault(readings.at(too_large[0], name), problem, advice)
+            diagnostics.add_error(readings.cell_location(too_large[0], name), problem, advice)
 
 
-def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None:
+def warn_of_unusual_size(readings: Readings, hours: float, diagnostics: Diagnostics) -> None:
     """Warn of members that are far larger or smaller than a household; once if most of them are."""
     means_kw = {
         name: float(np.nanmean(np.abs(net_kwh))) / hours
@@ -207,7 +225,7 @@ def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None
     typical_kw = float(np.median(list(means_kw.values()) or [low]))
     if not low <= typical_kw <= high:
         problem = f"gives the median member an average power of {typical_kw:.3g} kW"
-        notes.remark(readings.file, problem, "check that the unit is right")
+        diagnostics.add_warning(readings.file, problem, "check that the unit is right")
         return
     for name, mean_kw in means_kw.items():
         if not low <= mean_kw <= high:
@@ -216,12 +234,12 @@ def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None
                 f"{typical_kw:.3g} kW"
             )
             advice = f"if this column has another unit, state it in the header, as in {name} [Wh]"
-            notes.remark(f"{readings.file} column {name}", problem, advice)
+            diagnostics.add_warning(f"{readings.file} column {name}", problem, advice)
 
 
-def _is_register(values: Floats, hours: float) -> bool:
+def _is_cumulative(values: Floats, hours: float) -> bool:
     increments = np.diff(values)
-    if len(values) < _REGISTER_ROWS_MIN or (increments < 0).any():
+    if len(values) < _CUMULATIVE_ROWS_MIN or (increments < 0).any():
         return False
     is_rising = np.count_nonzero(increments) > 0.2 * len(increments)
     return bool(is_rising and (values[0] > 5 * increments.sum() or len(values) * hours > 36))

@@ -22,7 +22,7 @@ from veilgrid.billing.readings import (
     readings_file,
     warn_of_unusual_size,
 )
-from veilgrid.billing.sharing import KEYS, Key
+from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
 from veilgrid.billing.statements import Bill, make_bill
 from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
 from veilgrid.billing.time_axis import has_offsets, infer_horizon
@@ -30,26 +30,26 @@ from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import File
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.price_formula import warn_of_high_price
-from veilgrid.tables.reader import Notes, merge_repeated_findings, suggest_name
+from veilgrid.tables.reader import Diagnostics, merge_repeated_findings, suggest_name
 from veilgrid.tables.units import unit_of
 
 if TYPE_CHECKING:
     import pandas as pd
 
-Source: TypeAlias = "str | PathLike[str] | pd.DataFrame"
+TableSource: TypeAlias = "str | PathLike[str] | pd.DataFrame"
 SUBSTATION: Final = "substation"
 _POWER_LIMIT_KW: Final = 100_000.0
 
 
 def bill(
-    readings: Source,
-    tariff: Source,
+    readings: TableSource,
+    tariff: TableSource,
     *,
     community_price: str,
-    key: Key = "pro-rata",
-    members: "Source | None" = None,
+    key: SharingKey = "pro-rata",
+    members: "TableSource | None" = None,
     network_fee: str = "",
     membership_fee: str = "",
     vat_percent: float = 0.0,
@@ -61,7 +61,7 @@ def bill(
     substation: str = "",
     power_max_kw: float = POWER_MAX_KW,
     community: str = "Energy community",
-    addresses: "Source | None" = None,
+    addresses: "TableSource | None" = None,
     parties: int = 0,
     seed: int | None = None,
 ) -> Bill:
@@ -101,20 +101,24 @@ def bill(
     RunAborted
         If the parties end without a result.
     """
-    notes = Notes()
+    diagnostics = Diagnostics()
     _check_options(key, vat_percent, power_max_kw, parties, unit)
     currency = terms_input.currency_of(community_price, currency)
-    file = readings_file(*_content(readings, "readings"), unit, notes)
+    file = readings_file(*_read_source(readings, "readings"), unit, diagnostics)
     header = read_header(file)
-    days = _day(first_day, "--from"), _day(last_day, "--to")
-    horizon = infer_horizon(header, zone, *days, notes)
-    columns = meter_columns(header, notes)
-    table = read_readings(file, columns, horizon, notes)
-    substation_kwh = _substation_readings(table, substation, notes)
-    period_members = _members(members, table, horizon, key, notes)
+    days = _parse_day(first_day, "--from"), _parse_day(last_day, "--to")
+    horizon = infer_horizon(header, zone, *days, diagnostics)
+    columns = meter_columns(header, diagnostics)
+    table = read_readings(file, columns, horizon, diagnostics)
+    substation_kwh = _substation_readings(table, substation, diagnostics)
+    period_members = _read_period_members(members, table, horizon, key, diagnostics)
     is_zone_known = bool(zone) or has_offsets(header)
     buy, sell = terms_input.read_prices(
-        File(*_content(tariff, "tariff")), horizon, currency, notes, is_zone_known=is_zone_known
+        InputFile(*_read_source(tariff, "tariff")),
+        horizon,
+        currency,
+        diagnostics,
+        is_zone_known=is_zone_known,
     )
     parse = terms_input.parse_amount
     terms = BillingTerms(
@@ -131,33 +135,41 @@ def bill(
         vat_percent=float(vat_percent),
         power_max_kw=float(power_max_kw),
     )
-    warn_of_high_price("--community-price", terms.community_price, currency, notes)
-    warn_of_high_price("--network-fee", terms.network_fee, currency, notes)
-    warn_of_unusual_size(table, horizon.hours, notes)
+    warn_of_high_price("--community-price", terms.community_price, currency, diagnostics)
+    warn_of_high_price("--network-fee", terms.network_fee, currency, diagnostics)
+    warn_of_unusual_size(table, horizon.hours, diagnostics)
     if substation_kwh is not None and np.abs(
         substation_kwh
     ).max() > power_max_kw * horizon.hours * len(period_members):
-        notes.fault(table.file, "has substation readings above the limit of all members together")
-    series = _member_series(table, terms, notes)
+        diagnostics.add_error(
+            table.file, "has substation readings above the limit of all members together"
+        )
+    series = _member_series(table, terms, diagnostics)
     if not series:
         raise InputError([Finding(table.file, "has no readings of any member in the period")])
     address_by_member = {}
     if addresses is not None:
         names = [member.name for member in period_members]
-        address_by_member = read_addresses(File(*_content(addresses, "addresses")), names, notes)
-    warnings = list(dict.fromkeys(merge_repeated_findings(notes.remarks)))
+        address_by_member = read_addresses(
+            InputFile(*_read_source(addresses, "addresses")), names, diagnostics
+        )
+    warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
     if not parties:
         totals = compute_totals(terms, series, substation_kwh)
-        return with_addresses(make_bill(terms, totals, remarks=warnings), address_by_member)
-    from veilgrid.billing.run_local import run_on_shares
+        return with_addresses(make_bill(terms, totals, warnings=warnings), address_by_member)
+    from veilgrid.billing.run_local import run_under_mpc
 
-    run = run_on_shares(terms, series, substation_kwh, parties, seed)
+    run = run_under_mpc(terms, series, substation_kwh, parties, seed)
     result = make_bill(run.terms, run.result.totals, run.result.proofs, warnings)
     return with_addresses(result, address_by_member)
 
 
 def read_own_readings(
-    source: Source, terms: BillingTerms, members: Sequence[str], notes: Notes, unit: str = ""
+    source: TableSource,
+    terms: BillingTerms,
+    members: Sequence[str],
+    diagnostics: Diagnostics,
+    unit: str = "",
 ) -> dict[str, MeterSeries]:
     """Read, check and complete the readings of some members for the period of the terms.
 
@@ -169,33 +181,39 @@ def read_own_readings(
     InputError
         With every error in the table.
     """
-    file = readings_file(*_content(source, "readings"), unit, notes)
-    columns = meter_columns(read_header(file), notes)
+    file = readings_file(*_read_source(source, "readings"), unit, diagnostics)
+    columns = meter_columns(read_header(file), diagnostics)
     names = {name: name for name in members}
     others = {member.name for member in terms.members} | {SUBSTATION}
     if len(members) == len(columns) == 1 and columns[0] not in others:
         names = {columns[0]: members[0]}
-    table = read_readings(file, list(names), terms.horizon, notes)
+    table = read_readings(file, list(names), terms.horizon, diagnostics)
     by_member = {names[column]: values for column, values in table.net_kwh.items()}
-    return _member_series(Readings(table.file, by_member, table.lines), terms, notes)
+    return _member_series(Readings(table.file, by_member, table.lines), terms, diagnostics)
 
 
 def _check_options(key: str, vat: float, power_max_kw: float, parties: int, unit: str) -> None:
-    notes = Notes()
-    if key not in KEYS:
-        notes.fault("--key", f"is {key!r}", f"choose one of {', '.join(KEYS)}")
+    diagnostics = Diagnostics()
+    if key not in SHARING_KEYS:
+        diagnostics.add_error("--key", f"is {key!r}", f"choose one of {', '.join(SHARING_KEYS)}")
     if math.isnan(vat) or not (vat == 0 or 1 <= vat <= 100):
-        notes.fault("--vat", f"is {vat:g}", "give a percentage from 1 to 100, such as 20, or 0")
+        diagnostics.add_error(
+            "--vat", f"is {vat:g}", "give a percentage from 1 to 100, such as 20, or 0"
+        )
     if not 1 <= power_max_kw <= _POWER_LIMIT_KW:
-        notes.fault("--max-power", f"is {power_max_kw:g}", f"give 1 to {_POWER_LIMIT_KW:g} kW")
+        diagnostics.add_error(
+            "--max-power", f"is {power_max_kw:g}", f"give 1 to {_POWER_LIMIT_KW:g} kW"
+        )
     if parties and not 3 <= parties <= 7:
-        notes.fault("--parties", f"is {parties}", "give 3 to 7")
+        diagnostics.add_error("--parties", f"is {parties}", "give 3 to 7")
     if unit and getattr(unit_of(unit), "kind", "") not in ("energy", "power"):
-        notes.fault("--unit", f"is {unit!r}", "give a unit of energy or power, such as kWh")
-    raise_errors(notes)
+        diagnostics.add_error(
+            "--unit", f"is {unit!r}", "give a unit of energy or power, such as kWh"
+        )
+    raise_errors(diagnostics)
 
 
-def _content(source: Source, label: str) -> tuple[str, bytes]:
+def _read_source(source: TableSource, label: str) -> tuple[str, bytes]:
     """Return the name and the bytes of a file, or of a DataFrame written as CSV."""
     if not isinstance(source, str | PathLike):
         import pandas as pd
@@ -210,63 +228,73 @@ def _content(source: Source, label: str) -> tuple[str, bytes]:
         raise InputError([Finding(str(source), f"cannot be read: {error.strerror}")]) from None
 
 
-def _day(value: date | str | None, option: str) -> date | None:
+def _parse_day(value: date | str | None, option: str) -> date | None:
     try:
         return None if value is None else date.fromisoformat(str(value)[:10])
     except ValueError:
         raise InputError([Finding(option, f"is {value!r}", "write it as 2026-06-01")]) from None
 
 
-def _substation_readings(table: Readings, column: str, notes: Notes) -> Floats | None:
+def _substation_readings(table: Readings, column: str, diagnostics: Diagnostics) -> Floats | None:
     """Take the substation's column out of the table."""
     default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
     substation_kwh = table.net_kwh.pop(column or default, None)
     if substation_kwh is None and column:
-        notes.fault(table.file, f"has no column {column}", suggest_name(column, table.net_kwh))
+        diagnostics.add_error(
+            table.file, f"has no column {column}", suggest_name(column, table.net_kwh)
+        )
     if substation_kwh is not None and np.isnan(substation_kwh).any():
-        where = table.at(int(np.isnan(substation_kwh).argmax()), column or default)
-        notes.remark(where, "is empty, so the bill is not reconciled with the substation")
+        where = table.cell_location(int(np.isnan(substation_kwh).argmax()), column or default)
+        diagnostics.add_warning(
+            where, "is empty, so the bill is not reconciled with the substation"
+        )
         return None
     return substation_kwh
 
 
-def _members(
-    source: "Source | None", table: Readings, horizon: Horizon, key: Key, notes: Notes
+def _read_period_members(
+    source: "TableSource | None",
+    table: Readings,
+    horizon: Horizon,
+    key: SharingKey,
+    diagnostics: Diagnostics,
 ) -> list[Member]:
     """Return the members of the period, and check that every column belongs to a member."""
     if source is None:
         members = [Member(name, 1.0, 0, horizon.interval_count) for name in table.net_kwh]
     else:
-        file = File(*_content(source, "members"))
-        members = terms_input.read_members(file, horizon, notes)
+        file = InputFile(*_read_source(source, "members"))
+        members = terms_input.read_members(file, horizon, diagnostics)
         names = [member.name for member in members]
         for column in [column for column in table.net_kwh if column not in names]:
             advice = (
                 suggest_name(column, set(names) - table.net_kwh.keys()) or f"add it to {file.name}"
             )
-            notes.fault(f"{table.file} column {column}", "is not a member", advice)
+            diagnostics.add_error(f"{table.file} column {column}", "is not a member", advice)
         for member in [member for member in members if member.first == member.end]:
-            notes.remark(file.name, f"{member.name} is not a member in this period")
+            diagnostics.add_warning(file.name, f"{member.name} is not a member in this period")
         members = [member for member in members if member.first < member.end]
         if members and key != "pro-rata":
-            terms_input.check_shares(members, file.name, notes)
+            terms_input.check_shares(members, file.name, diagnostics)
     if not members:
-        notes.fault(table.file, "has no column for any member of this period")
-    raise_errors(notes)
+        diagnostics.add_error(table.file, "has no column for any member of this period")
+    raise_errors(diagnostics)
     return members
 
 
-def _member_series(table: Readings, terms: BillingTerms, notes: Notes) -> dict[str, MeterSeries]:
+def _member_series(
+    table: Readings, terms: BillingTerms, diagnostics: Diagnostics
+) -> dict[str, MeterSeries]:
     """Check the members' columns and fill their gaps."""
-    presence = dict(zip([m.name for m in terms.members], terms.presence(), strict=True))
+    presence = dict(zip([m.name for m in terms.members], terms.membership_mask(), strict=True))
     names = [name for name in presence if name in table.net_kwh]
-    check_plausible(table, names, terms.horizon.hours, terms.power_max_kw, notes)
-    raise_errors(notes)
+    check_plausible(table, names, terms.horizon.hours, terms.power_max_kw, diagnostics)
+    raise_errors(diagnostics)
     series = {}
     for name in names:
         if np.nan_to_num(table.net_kwh[name][~presence[name]]).any():
             problem = "has readings outside the membership, which are not billed"
-            notes.remark(f"{table.file} column {name}", problem)
+            diagnostics.add_warning(f"{table.file} column {name}", problem)
         if filled := fill_gaps(table.net_kwh[name], presence[name], terms.horizon):
             series[name] = filled
     return series

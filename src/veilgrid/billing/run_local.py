@@ -36,7 +36,7 @@ from veilgrid.signature import Signer
 OPERATOR: Final = NodeId("operator")
 MEMBERS: Final = NodeId("members")
 OUTCOMES: Final = OpenedResult | CommitteeReport | Outcome | str
-_RUN_S: Final = 3600
+_RUN_TIMEOUT_S: Final = 3600
 
 
 class RoleArguments(msgspec.Struct, frozen=True):
@@ -45,7 +45,7 @@ class RoleArguments(msgspec.Struct, frozen=True):
     terms: BillingTerms
     roster: Roster
     signing_key: bytes
-    box_key: bytes = b""
+    decryption_key: bytes = msgspec.field(default=b"", name="box_key")
     readings: dict[str, tuple[bytes, int]] = {}
     substation: bytes | None = None
 
@@ -81,12 +81,12 @@ def build_role(
     common["records"] = records
     if me == OPERATOR:
         substation = None if arguments.substation is None else np.frombuffer(arguments.substation)
-        return OperatorMachine(terms, roster, substation, run_s=_RUN_S, **common)
+        return OperatorMachine(terms, roster, substation, run_timeout_s=_RUN_TIMEOUT_S, **common)
     if not randomness.is_deterministic:
         warm_up()  # Compiling kernels must not count against the timeout of a message.
-    decryption_key = Secret(arguments.box_key)
+    decryption_key = Secret(arguments.decryption_key)
     return PartyMachine(
-        me, terms, roster, box_key=decryption_key, trusted_nodes=[MEMBERS], **common
+        me, terms, roster, decryption_key=decryption_key, trusted_nodes=[MEMBERS], **common
     )
 
 
@@ -99,21 +99,23 @@ def assign_roles(
 ) -> dict[NodeId, RoleArguments]:
     """Make fresh keys and return the arguments of every role."""
     parties = tuple(NodeId(f"party-{index}") for index in range(1, party_count + 1))
-    signing_keys = {node: randomness.octets(32) for node in (*parties, OPERATOR, MEMBERS)}
+    signing_keys = {node: randomness.random_bytes(32) for node in (*parties, OPERATOR, MEMBERS)}
     verify_keys = {node: Signer(Secret(key)).verify_key for node, key in signing_keys.items()}
-    decryption_keys = {party: randomness.octets(32) for party in parties}
+    decryption_keys = {party: randomness.random_bytes(32) for party in parties}
     terms = msgspec.structs.replace(
         terms, party_keys=tuple(verify_keys[party] for party in parties)
     )
     roster = Roster(
-        run=randomness.octets(16),
+        run=randomness.random_bytes(16),
         operator=OPERATOR,
         operator_key=verify_keys[OPERATOR],
         parties=parties,
-        box_keys=tuple(bytes(PrivateKey(key).public_key) for key in decryption_keys.values()),
+        encryption_keys=tuple(
+            bytes(PrivateKey(key).public_key) for key in decryption_keys.values()
+        ),
         member_nodes=(MEMBERS,),
         member_keys={member.name: verify_keys[MEMBERS] for member in terms.members},
-        intake_s=600,
+        input_timeout_s=600,
     )
     series = {
         member: (np.asarray(values.net_kwh, np.float64).tobytes(), values.estimated_intervals)
@@ -158,11 +160,11 @@ def run_to_end(deployment: Deployment, parties: Sequence[NodeId]) -> list[Proces
         return not is_alive or any(isinstance(outcome, CommitteeReport) for outcome in outcomes)
 
     deployment.start()
-    deployment.wait_until(is_over, _RUN_S)
+    deployment.wait_until(is_over, _RUN_TIMEOUT_S)
     return deployment.stop(OUTCOMES)
 
 
-def run_on_shares(
+def run_under_mpc(
     terms: BillingTerms,
     readings: Mapping[str, MeterSeries],
     substation_kwh: Floats | None,
@@ -189,10 +191,10 @@ def run_on_shares(
             node: build_role(node, arguments, (), randomness) for node, arguments in roles.items()
         }
         processes = run_machines(machines, codecs={node: Codec(Message) for node in machines})
-    return LocalRun(roles[OPERATOR].terms, opened_result(processes), processes)
+    return LocalRun(roles[OPERATOR].terms, operator_result(processes), processes)
 
 
-def opened_result(processes: Sequence[ProcessResult]) -> OpenedResult:
+def operator_result(processes: Sequence[ProcessResult]) -> OpenedResult:
     """Return the operator's result.
 
     Raises

@@ -22,8 +22,8 @@ from numpy.typing import ArrayLike
 
 from veilgrid.grid.network import Floats
 
-Key = Literal["pro-rata", "static", "hybrid", "repeated"]
-KEYS: Final[tuple[Key, ...]] = ("pro-rata", "static", "hybrid", "repeated")
+SharingKey = Literal["pro-rata", "static", "hybrid", "repeated"]
+SHARING_KEYS: Final[tuple[SharingKey, ...]] = ("pro-rata", "static", "hybrid", "repeated")
 
 
 class Allocation(NamedTuple):
@@ -43,7 +43,7 @@ class Charges:
         The energy that is not shared, at the tariff's buying and selling price.
     received, supplied
         The shared energy at the community price.
-    alone
+    stand_alone
         The cost of the same readings at the tariff, without any sharing.
     """
 
@@ -51,7 +51,7 @@ class Charges:
     grid_export: Floats
     received: Floats
     supplied: Floats
-    alone: Floats
+    stand_alone: Floats
 
     @property
     def total(self) -> Floats:
@@ -69,7 +69,7 @@ def allocate(
     net_kwh : (members, intervals)
         Net demand; feed-in is negative.
     key
-        One of ``KEYS``.
+        One of ``SHARING_KEYS``.
     shares : (members,) or (members, intervals)
         Non-negative weights, which are scaled to sum to one in each interval. The default is
         equal shares. The pro-rata key does not use them.
@@ -80,8 +80,8 @@ def allocate(
         If the key is unknown, or an array has the wrong shape or an invalid value.
     """
     net = np.asarray(net_kwh, dtype=np.float64)
-    if key not in KEYS:
-        raise ValueError(f"unknown sharing key {key!r}; choose one of {', '.join(KEYS)}")
+    if key not in SHARING_KEYS:
+        raise ValueError(f"unknown sharing key {key!r}; choose one of {', '.join(SHARING_KEYS)}")
     if net.ndim != 2 or not np.isfinite(net).all():
         raise ValueError("net_kwh must be a finite array with shape (members, intervals)")
     imported, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
@@ -121,7 +121,7 @@ def price_allocation(
         grid_export=-(fed_in - allocation.supplied_kwh) * sell,
         received=allocation.received_kwh * community,
         supplied=-allocation.supplied_kwh * community,
-        alone=imported * buy - fed_in * sell,
+        stand_alone=imported * buy - fed_in * sell,
     )
 
 
@@ -142,24 +142,24 @@ def _divide(numerator: Floats, denominator: Floats) -> Floats:
     return np.divide(numerator, denominator, out=result, where=denominator > 0)
 
 
-def _share_pro_rata(claims: Floats, available: Floats) -> Floats:
+def _share_pro_rata(demands: Floats, available: Floats) -> Floats:
     """Meet the same fraction of every demand, as far as the available energy goes."""
-    total = claims.sum(axis=0)
-    return claims * _divide(np.minimum(available, total), total)
+    total = demands.sum(axis=0)
+    return demands * _divide(np.minimum(available, total), total)
 
 
-def _share_repeatedly(drawn: Floats, generation: Floats, fractions: Floats) -> Floats:
+def _share_repeatedly(imported: Floats, generation: Floats, fractions: Floats) -> Floats:
     """Return the limit of repeating the static key among the members with unmet demand.
 
     Each pass meets the whole demand of at least one more member in an interval or leaves it
     unchanged, so the loop ends after at most one pass for each member.
     """
-    is_covered = np.zeros(drawn.shape, dtype=bool)
+    is_covered = np.zeros(imported.shape, dtype=bool)
     while True:
-        remaining = np.maximum(generation - (drawn * is_covered).sum(axis=0), 0.0)
+        remaining = np.maximum(generation - (imported * is_covered).sum(axis=0), 0.0)
         uncovered_shares = fractions * ~is_covered
         offered = _divide(uncovered_shares, uncovered_shares.sum(axis=0)) * remaining
-        newly_covered = (uncovered_shares > 0) & (drawn <= offered)
+        newly_covered = (uncovered_shares > 0) & (imported <= offered)
         if not newly_covered.any():
-            return np.where(is_covered, drawn, offered)
+            return np.where(is_covered, imported, offered)
         is_covered |= newly_covered

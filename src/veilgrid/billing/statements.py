@@ -181,14 +181,14 @@ def to_cents(millionths: Fraction | int) -> int:
     return cents if millionths >= 0 else -cents
 
 
-def _exact(number: float) -> Fraction:
+def _decimal_value(number: float) -> Fraction:
     """Return the exact value of a float's shortest decimal representation."""
     return Fraction(repr(float(number)))
 
 
 def _energy_items(terms: BillingTerms, totals: Totals) -> list[tuple[int, Fraction | int]]:
     """Return the energy and the unrounded amount of each of `ENERGY_ITEMS`, in millionths."""
-    price = _exact(terms.community_price)
+    price = _decimal_value(terms.community_price)
     return [
         (totals.drawn - totals.received, totals.drawn_value - totals.received_value),
         (totals.received, price * totals.received),
@@ -203,7 +203,7 @@ def energy_cost(terms: BillingTerms, totals: Totals) -> Fraction:
 
 
 def make_statement(
-    terms: BillingTerms, totals: Totals, months: float, energy_cents: int, /, **identity: Any
+    terms: BillingTerms, totals: Totals, months: float, energy_cents: int, /, **other_fields: Any
 ) -> Statement:
     """Return the statement of a member whose energy lines must add up to ``energy_cents``.
 
@@ -218,14 +218,14 @@ def make_statement(
         lines.append(Line(item, max(energy, 0) / MICRO, round(price, 6) + 0.0, to_cents(amount)))
     rounding = energy_cents - sum(line.cents for line in lines)
     if terms.network_fee:
-        cents = to_cents(_exact(terms.network_fee) * totals.received)
+        cents = to_cents(_decimal_value(terms.network_fee) * totals.received)
         lines.append(Line("network_fee", totals.received / MICRO, terms.network_fee, cents))
     if terms.membership_fee:
-        cents = to_cents(_exact(terms.membership_fee) * _exact(months) * MICRO)
+        cents = to_cents(_decimal_value(terms.membership_fee) * _decimal_value(months) * MICRO)
         lines.append(Line("membership_fee", months, terms.membership_fee, cents))
     if rounding:
         lines.append(Line("rounding", 0.0, 0.0, rounding))
-    rate = _exact(terms.vat_percent) / 100
+    rate = _decimal_value(terms.vat_percent) / 100
     vat = to_cents(rate * _CENT * sum(line.cents for line in lines if line.item in TAXED_ITEMS))
     stand_alone_vat = to_cents(rate * _CENT * to_cents(totals.drawn_value))
     return Statement(
@@ -234,7 +234,7 @@ def make_statement(
         vat_cents=vat,
         total_cents=sum(line.cents for line in lines) + vat,
         alone_cents=to_cents(totals.drawn_value - totals.fed_in_value) + stand_alone_vat,
-        **identity,
+        **other_fields,
     )
 
 
@@ -251,7 +251,7 @@ def make_bill(
     terms: BillingTerms,
     totals: PeriodTotals,
     proofs: Sequence[Proof] = (),
-    remarks: Sequence[Finding] = (),
+    warnings: Sequence[Finding] = (),
 ) -> Bill:
     """Return the statements for the totals of a period, however those were computed."""
     costs = [energy_cost(terms, member) for member in totals.members]
@@ -276,7 +276,7 @@ def make_bill(
         statements=statements,
         reconciliation=totals.reconciliation,
         remarks=(
-            *remarks,
+            *warnings,
             *_estimate_warnings(statements),
             *substation_warnings(totals.reconciliation),
         ),
@@ -296,13 +296,16 @@ def _estimate_warnings(statements: Sequence[Statement]) -> list[Finding]:
     return warnings
 
 
-def substation_warnings(meter: Reconciliation | None) -> list[Finding]:
+def substation_warnings(reconciliation: Reconciliation | None) -> list[Finding]:
     """Return a warning if the substation's meter differs from the members by a Wh or more."""
-    if meter is None or (meter.absolute or abs(meter.difference)) < MICRO // 1000:
+    if (
+        reconciliation is None
+        or (reconciliation.absolute or abs(reconciliation.difference)) < MICRO // 1000
+    ):
         return []
-    problem = f"differs from the sum of the members by {meter.difference / MICRO:+.3f} kWh"
-    if meter.absolute is not None:
-        magnitude = f"{meter.absolute / MICRO:.3f} kWh in magnitude"
+    problem = f"differs from the sum of the members by {reconciliation.difference / MICRO:+.3f} kWh"
+    if reconciliation.absolute is not None:
+        magnitude = f"{reconciliation.absolute / MICRO:.3f} kWh in magnitude"
         problem += f"; the differences by interval add up to {magnitude}"
     advice = "causes are network losses, unmetered loads, estimates and wrong readings"
     return [Finding("substation meter", problem, advice)]

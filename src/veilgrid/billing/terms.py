@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.billing.sharing import Key
+from veilgrid.billing.sharing import SharingKey
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 
@@ -56,7 +56,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
     community: str
     currency: str
     horizon: Horizon
-    key: Key
+    key: SharingKey
     members: tuple[Member, ...]
     buy: tuple[float, ...]
     sell: tuple[float, ...]
@@ -71,7 +71,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
         """Return the SHA-256 digest that submissions, results and statements refer to."""
         return hashlib.sha256(msgspec.msgpack.encode(self)).hexdigest()
 
-    def presence(self) -> NDArray[np.bool_]:
+    def membership_mask(self) -> NDArray[np.bool_]:
         """Return which members belong to the community, with shape (members, intervals)."""
         intervals = np.arange(self.horizon.interval_count)
         return np.array([(m.first <= intervals) & (intervals < m.end) for m in self.members])

@@ -8,12 +8,12 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.time_axis import CHANGING_ZONES
-from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.reader import Notes, Table, quote_text
+from veilgrid.scenario.time_axis import DST_ZONES
+from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.reader import Diagnostics, Table, quote_text
 
 _DAY = timedelta(days=1)
-_SINGLE_ROW = timedelta(minutes=15)
+_DEFAULT_INTERVAL = timedelta(minutes=15)
 _INTERVALS_MAX = 600_000
 
 
@@ -32,7 +32,9 @@ def has_offsets(table: Table) -> bool:
     """Return whether the table's first time states its offset from UTC."""
     if not table.rows or not {"date", "time", "end"} & set(table.header):
         return False
-    return any(moment and moment.tzinfo for moment in times_of(time_labels(table)[1][0], date.max))
+    return any(
+        moment and moment.tzinfo for moment in parse_time(time_labels(table)[1][0], date.max)
+    )
 
 
 def infer_horizon(
@@ -40,7 +42,7 @@ def infer_horizon(
     zone: str,
     first_day: date | None,
     last_day: date | None,
-    notes: Notes,
+    diagnostics: Diagnostics,
     *,
     minutes_max: int = 60,
 ) -> Horizon:
@@ -60,9 +62,11 @@ def infer_horizon(
         {(t if t.tzinfo else t.replace(tzinfo=time_zone)).astimezone(UTC) for t in times}
     )
     step_counts = Counter(later - earlier for earlier, later in pairwise(moments))
-    step = min(step_counts, key=lambda step: (-step_counts[step], step), default=_SINGLE_ROW)
+    step = min(step_counts, key=lambda step: (-step_counts[step], step), default=_DEFAULT_INTERVAL)
     if not step_counts:
-        notes.remark(table.file, "has a single time; its interval is taken to last 15 minutes")
+        diagnostics.add_warning(
+            table.file, "has a single time; its interval is taken to last 15 minutes"
+        )
     if step % timedelta(minutes=1) or step > timedelta(minutes=minutes_max):
         problem = f"has a row every {step / timedelta(minutes=1):g} minutes"
         advice = f"billing needs intervals of 1 to {minutes_max} whole minutes"
@@ -94,13 +98,13 @@ def infer_horizon(
 
 def _parse(table: Table, column: str, labels: Sequence[str], day: date | None) -> list[datetime]:
     """Read all times, with the day or the month first, whichever gives consecutive days."""
-    pairs = [times_of(label, day or date.min + _DAY) for label in labels]
+    pairs = [parse_time(label, day or date.min + _DAY) for label in labels]
     for row, label, pair in zip(table.rows, labels, pairs, strict=True):
         known = pair[0] or pair[1]
         if known is None or known.year == date.min.year:
             advice = "write it as 2026-06-01T00:15+02:00, or date a single day with --from"
             problem = f"is {quote_text(label)}, but a date and a time are needed"
-            raise InputError([Finding(table.at(row.line, column), problem, advice)])
+            raise InputError([Finding(table.cell_location(row.line, column), problem, advice)])
     orders = [[t for t in order if t] for order in zip(*pairs, strict=True) if all(order)]
     if len(orders) == 2 and orders[0] != orders[1]:
         spans = [max(t.date() for t in order) - min(t.date() for t in order) for order in orders]
@@ -111,7 +115,7 @@ def _parse(table: Table, column: str, labels: Sequence[str], day: date | None) -
         problem = (
             f"is {quote_text(labels[0])}; it is not clear whether the day or the month is first"
         )
-        where = table.at(table.rows[0].line, column)
+        where = table.cell_location(table.rows[0].line, column)
         raise InputError([Finding(where, problem, "write dates as 2026-06-01")])
     return orders[0]
 
@@ -127,7 +131,7 @@ def _named_zone(name: str) -> ZoneInfo:
 def _zone_of_offsets(times: Sequence[datetime]) -> tzinfo:
     """Return the offset that the times state, or a zone that explains how it changes."""
     if len({moment.utcoffset() for moment in times}) > 1 and all(moment.tzinfo for moment in times):
-        for zone in map(ZoneInfo, CHANGING_ZONES):
+        for zone in map(ZoneInfo, DST_ZONES):
             if all(moment.astimezone(zone).utcoffset() == moment.utcoffset() for moment in times):
                 return zone
     return times[0].tzinfo or UTC

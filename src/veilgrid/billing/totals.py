@@ -85,7 +85,7 @@ def compute_totals(
     A member without readings is estimated to import the average of the members with readings in
     each interval, and to feed in nothing.
     """
-    presence = terms.presence()
+    presence = terms.membership_mask()
     has_readings = np.array([member.name in readings for member in terms.members])
     net = np.zeros(presence.shape, np.int64)
     for row in np.flatnonzero(has_readings):

@@ -53,7 +53,7 @@ def verify_statement(
     if series is None:
         result.unchecked.append("the energy drawn and fed in: pass your readings with --readings")
     else:
-        problems = _check_readings(statement, terms, series.net_kwh * terms.presence()[row])
+        problems = _check_readings(statement, terms, series.net_kwh * terms.membership_mask()[row])
         result.record(problems, "the energy drawn and fed in matches your readings")
     if statement.corrects or statement.previous_cents:
         result.unchecked.append(f"the amount billed before: compare it with {statement.corrects}")

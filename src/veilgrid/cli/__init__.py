@@ -14,7 +14,7 @@ from veilgrid.errors import InputError, InvariantError, SetupError, VeilgridErro
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.posix import require_posix
 
-_VERBS = {
+_COMMANDS = {
     "run": "veilgrid.cli.run:run",
     "compare": "veilgrid.cli.planning.compare:compare",
     "backtest": "veilgrid.cli.backtest:backtest",
@@ -45,7 +45,7 @@ _VERBS = {
 }
 """Import path of each command. A command is imported on use, so that startup stays fast."""
 
-_ABOUT = {
+_SUMMARIES = {
     "run": "Plan the dispatch of one or more days.",
     "compare": "Compare coordination schemes (planning methods) on one day.",
     "backtest": "Replay recorded days with forecasts, real-time control and bills.",
@@ -76,7 +76,7 @@ _ABOUT = {
 }
 """One-line summary of each command, so that ``--help`` need not import it."""
 
-_PORTABLE = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
+_PORTABLE_COMMANDS = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
 """Commands that start no other process and therefore also run on Windows."""
 
 
@@ -84,14 +84,14 @@ class _LazyGroup(click.Group):
     """A group that imports a command only when it is needed."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
-        return list(_VERBS)
+        return list(_COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
-        if cmd_name not in _VERBS:
+        if cmd_name not in _COMMANDS:
             return None
-        if cmd_name not in _PORTABLE:
+        if cmd_name not in _PORTABLE_COMMANDS:
             require_posix(f"`veilgrid {cmd_name}`")
-        module, _, attribute = _VERBS[cmd_name].partition(":")
+        module, _, attribute = _COMMANDS[cmd_name].partition(":")
         with block_interrupts():  # Threads that libraries start on import must leave Ctrl-C to us.
             command: click.Command = getattr(importlib.import_module(module), attribute)
         return command
@@ -102,7 +102,7 @@ class _LazyGroup(click.Group):
         formatter: click.HelpFormatter,
     ) -> None:
         with formatter.section("Commands"):
-            formatter.write_dl(list(_ABOUT.items()))
+            formatter.write_dl(list(_SUMMARIES.items()))
 
 
 @click.group(cls=_LazyGroup)
@@ -144,7 +144,7 @@ def main(arguments: list[str] | None = None) -> None:
         click.echo("error: there is not enough memory for this input", err=True)
         fail("there is not enough memory for this input", SetupError.exit_code, as_json=as_json)
     except BrokenPipeError:
-        _drop_output()
+        _silence_stdout()
         sys.exit(1)
     except OSError as error:
         message = f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
@@ -152,11 +152,11 @@ def main(arguments: list[str] | None = None) -> None:
         try:
             fail(message, SetupError.exit_code, as_json=as_json)
         finally:
-            _drop_output()
+            _silence_stdout()
     sys.exit(result if isinstance(result, int) else 0)
 
 
-def _drop_output() -> None:
+def _silence_stdout() -> None:
     """Redirect a broken stdout to the null device, so that the final flush cannot fail."""
     with suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -6,33 +6,33 @@ from contextlib import suppress
 from pathlib import Path
 
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.report.results import MARKER, SUMMARY, RunRecord, read_run
+from veilgrid.report.results import MANIFEST_FILE, SUMMARY_FILE, RunRecord, read_run
 from veilgrid.scenario.scenario import Scenario
 
 
-def begun_with(targets: Iterable[Path]) -> str | None:
+def earlier_scheme(targets: Iterable[Path]) -> str | None:
     """Return the scheme of the earlier run at ``targets``, or ``None`` if there was none.
 
     ``--resume`` continues under that scheme, even if the default has changed since.
     """
-    from veilgrid.deploy.local.resume import folder_of
+    from veilgrid.deploy.local.resume import journal_folder
 
     schemes = []
     for target in targets:
-        if folder_of(target).is_dir():
+        if journal_folder(target).is_dir():
             # Only the scheme that runs under MPC keeps journals of an unfinished day.
             return next(scheme.name for scheme in SCHEMES.values() if scheme.uses_mpc)
         with suppress(OSError, ValueError, AttributeError):  # Damage is reported later.
-            summary = json.loads((target / SUMMARY).read_text(encoding="utf-8"))
+            summary = json.loads((target / SUMMARY_FILE).read_text(encoding="utf-8"))
             schemes.append(str(summary.get("scheme")))
     return schemes[0] if schemes and schemes[0] in SCHEMES else None
 
 
-def finished(
+def read_finished_run(
     target: Path, scenario: Scenario, scheme: str, coordination: str | None
 ) -> RunRecord | None:
     """Return the complete run in ``target`` if it is of the same day and scheme."""
-    if not (target / MARKER).is_file():
+    if not (target / MANIFEST_FILE).is_file():
         return None
     record = read_run(target)
     summary = record.summary

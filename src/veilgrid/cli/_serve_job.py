@@ -19,9 +19,9 @@ from veilgrid.coordination.outcome import Progress
 from veilgrid.deploy.local.sealed import ProcessSolver
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.plan.schemes import scheme_named
+from veilgrid.plan.schemes import get_scheme
 from veilgrid.report.results import write_run
-from veilgrid.report.summary import is_wanted, record_of, summary_of
+from veilgrid.report.summary import is_successful, record_of, summary_of
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.events import Event
 
@@ -35,7 +35,7 @@ def emit(event: Event) -> None:
     sys.stdout.flush()
 
 
-def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
+def plan_and_write(scenario_folder: Path, scheme: str, target: Path) -> int:
     """Plan a day and write its run; return the exit code of ``veilgrid run``."""
     last_event_s = 0.0
 
@@ -52,8 +52,8 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
         for warning in scenario.remarks:
             emit(Event(kind="note", text=str(warning)))
         start_s = time.perf_counter()
-        solver = ProcessSolver(tell=lambda line: emit(Event(kind="note", text=line)))
-        solver_options: dict[str, Any] = {"drive": solver} if scheme_named(scheme).uses_mpc else {}
+        solver = ProcessSolver(log=lambda line: emit(Event(kind="note", text=line)))
+        solver_options: dict[str, Any] = {"drive": solver} if get_scheme(scheme).uses_mpc else {}
         day_plan = plan_day(scenario.day(), scheme, None, on_progress, **solver_options)
         summary = summary_of(day_plan, scenario, time.perf_counter() - start_s)
         write_run(target, record_of(day_plan, scenario, summary))
@@ -65,7 +65,7 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
         return error.exit_code
     totals = {"cost": summary["cost"], "currency": scenario.currency}
     emit(Event(kind="note", status=summary["status"], iteration=summary["iterations"], **totals))
-    return 0 if is_wanted(day_plan) else 1
+    return 0 if is_successful(day_plan) else 1
 
 
 def _exit_with_server() -> None:
@@ -80,4 +80,4 @@ def _exit_with_server() -> None:
 
 if __name__ == "__main__":
     _exit_with_server()
-    sys.exit(plan(Path(sys.argv[1]), sys.argv[2], Path(sys.argv[3])))
+    sys.exit(plan_and_write(Path(sys.argv[1]), sys.argv[2], Path(sys.argv[3])))

@@ -9,9 +9,9 @@ from rich.console import Console
 from rich.table import Table
 
 from veilgrid.cli.console import plain_console
-from veilgrid.cli.progress import shown
-from veilgrid.cli.warnings import tell
-from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink, RunStatus
+from veilgrid.cli.progress import show_progress
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.coordination.outcome import Interrupted, Progress, ProgressCallback, RunStatus
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
@@ -23,10 +23,10 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.secret import randomness_of
 from veilgrid.study.attacks.cases import (
-    ATTACKED,
+    ATTACKABLE_SCHEMES,
     CASES,
     FURTHER_CASES,
-    PUBLISHED,
+    PAPER_OUTCOMES,
     attack_plan,
     check_case,
 )
@@ -35,7 +35,7 @@ from veilgrid.study.attacks.setting import PARTY_COUNT, AttackResult
 DEFAULT_SCHEME = "masked"
 
 
-def site_of(day: Day, name: str | None) -> int | None:
+def find_site_index(day: Day, name: str | None) -> int | None:
     """Return the index of a site named by its bus; ``None`` stays ``None``."""
     if name is None:
         return None
@@ -48,7 +48,7 @@ def site_of(day: Day, name: str | None) -> int | None:
     return names.index(name)
 
 
-def all_or_nothing(progress: ProgressSink) -> ProgressSink:
+def abort_on_interrupt(progress: ProgressCallback) -> ProgressCallback:
     """Let Ctrl-C abort an attack, because an interrupted run would look like a stalled one."""
 
     def sink(entry: Progress) -> None:
@@ -70,24 +70,24 @@ def attack_summary(result: AttackResult) -> dict[str, Any]:
         "attacker_gain": result.attacker_gain,
         "cost_change_percent": result.cost_change_percent,
         "culprit": result.culprit,
-        "why": result.why,
-        "infeasible": [obstacle_summary(obstacle) for obstacle in result.obstacles],
-        "published": PUBLISHED[result.case],
+        "why": result.explanation,
+        "infeasible": [obstacle_summary(obstacle) for obstacle in result.infeasible_limits],
+        "published": PAPER_OUTCOMES[result.case],
     }
 
 
-def attacks_on(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
+def run_standard_attacks(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
     """Run the attacks of [Sun 2024] against a plan's scheme.
 
     The list is empty if there is no plan, or no site with flexible devices that could attack.
     """
     has_attacker = any(index != plan.day.network.tree.root for index in plan.day.flexible)
-    if plan.settlement is None or plan.scheme not in ATTACKED or not has_attacker:
+    if plan.settlement is None or plan.scheme not in ATTACKABLE_SCHEMES or not has_attacker:
         return []
     summaries = []
     for case in CASES:
-        with shown(f"{plan.day.name}, {plan.scheme}, {case}") as progress:
-            sink = all_or_nothing(progress)
+        with show_progress(f"{plan.day.name}, {plan.scheme}, {case}") as progress:
+            sink = abort_on_interrupt(progress)
             result = attack_plan(plan, case, randomness_of(seed), progress=sink)
             summaries.append(attack_summary(result))
     return summaries
@@ -107,13 +107,15 @@ def show_attacks(comparison: dict[str, Any], console: Console) -> None:
         table.add_column(case)
     for row in rows:
         by_case = {summary["case"]: summary for summary in row["attacks"]}
-        table.add_row(row["scheme"], *(_cell(by_case[case], row["cost"]) for case in CASES))
+        table.add_row(
+            row["scheme"], *(_format_outcome(by_case[case], row["cost"]) for case in CASES)
+        )
     table.add_section()
-    table.add_row("published", *(PUBLISHED[case] for case in CASES))
+    table.add_row("published", *(PAPER_OUTCOMES[case] for case in CASES))
     console.print(table)
 
 
-def _cell(summary: dict[str, Any], honest_cost: float) -> str:
+def _format_outcome(summary: dict[str, Any], honest_cost: float) -> str:
     gain = round(summary["attacker_gain"], 2) + 0.0
     change = round(_extra_cost(summary["cost_change_percent"], honest_cost), 2) + 0.0
     if not gain and not change:
@@ -138,7 +140,7 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
 )
 @click.option(
     "--scheme",
-    type=click.Choice(ATTACKED),
+    type=click.Choice(ATTACKABLE_SCHEMES),
     default=DEFAULT_SCHEME,
     help=f"Scheme to attack. Default: {DEFAULT_SCHEME}, but sealed with --parties "
     f"and for {' and '.join(FURTHER_CASES)}.",
@@ -173,11 +175,11 @@ def attack(
     check_case(case, scheme)
     loaded = open_scenario(scenario)
     day = loaded.day()
-    site_index = site_of(day, site)
-    warnings = tell(loaded.remarks)
-    with shown(f"{loaded.name}, {scheme}, {case}") as progress:
+    site_index = find_site_index(day, site)
+    warnings = print_warnings(loaded.remarks)
+    with show_progress(f"{loaded.name}, {scheme}, {case}") as progress:
         randomness = randomness_of(seed)
-        sink = all_or_nothing(progress)
+        sink = abort_on_interrupt(progress)
         honest_plan = plan_day(day, scheme, None, sink, randomness)
         result = attack_plan(
             honest_plan, case, randomness, site_index, sink, parties or PARTY_COUNT
@@ -185,7 +187,7 @@ def attack(
     if as_json:
         click.echo(json.dumps({**attack_summary(result), "remarks": warnings}))
     else:
-        _show(result, loaded, honest_plan.cost)
+        _print_result(result, loaded, honest_plan.cost)
     return 1 if honest_plan.outcome.status is RunStatus.INFEASIBLE else 0
 
 
@@ -198,8 +200,8 @@ _OUTCOMES = {
 """The meaning of each outcome for the community."""
 
 
-def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> None:
-    name, currency = opened.name, opened.currency
+def _print_result(result: AttackResult, scenario: Scenario, honest_cost: float | None) -> None:
+    name, currency = scenario.name, scenario.currency
     table = Table(title=f"{name}: {result.case} under {result.scheme}", show_header=False)
     table.add_column(style="bold")
     table.add_column(overflow="fold")
@@ -216,9 +218,9 @@ def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> 
         side = "more" if extra >= 0.0 else "less"
         table.add_row("costs the community", f"{abs(extra):,.2f} {currency} {side} than without it")
     table.add_row("identified as faulty", result.culprit or "nobody")
-    table.add_row("why", result.why)
-    table.add_row("in the paper (Sun 2024)", PUBLISHED[result.case])
-    if result.obstacles:
-        entries = [obstacle_summary(obstacle) for obstacle in result.obstacles]
-        table.add_row("why no plan", "\n".join(explain_infeasibility(entries, opened.horizon)))
+    table.add_row("why", result.explanation)
+    table.add_row("in the paper (Sun 2024)", PAPER_OUTCOMES[result.case])
+    if result.infeasible_limits:
+        entries = [obstacle_summary(obstacle) for obstacle in result.infeasible_limits]
+        table.add_row("why no plan", "\n".join(explain_infeasibility(entries, scenario.horizon)))
     plain_console().print(table)

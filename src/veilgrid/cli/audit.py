@@ -8,27 +8,27 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from veilgrid.cli.attack import DEFAULT_SCHEME, site_of
+from veilgrid.cli.attack import DEFAULT_SCHEME, find_site_index
 from veilgrid.cli.console import plain_console
-from veilgrid.cli.progress import shown
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import counted, with_workers
+from veilgrid.cli.progress import show_progress
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import add_worker_options, show_progress_bar
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.report.summary import finite
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.report.summary import finite_or_none
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 from veilgrid.secret import randomness_of
-from veilgrid.study.leakage.audit import AUDITED, Audit
+from veilgrid.study.leakage.audit import AUDITABLE_SCHEMES, Audit
 from veilgrid.study.leakage.audit import audit as run_audit
-from veilgrid.study.leakage.score import Recovered
+from veilgrid.study.leakage.score import RecoveryResult
 
-_LABELS = {
+_DISPLAY_LABELS = {
     "who got the exact amounts, which stay shut": "an observer of the exact, secret violations",
     "who got the exact extremes, which stay shut": "an observer of the exact, secret extremes",
     "who got the voltages, which stay shut": "an observer of the secret voltages",
@@ -49,7 +49,7 @@ The keys are released JSON values and cannot change; each value says what its ke
 """
 
 
-def largest(day: Day) -> int:
+def largest_site(day: Day) -> int:
     """Return the index of the site with the most variables, which has the most data to leak."""
     return max(range(len(day.sites)), key=lambda i: len(day.sites[i].linear))
 
@@ -59,8 +59,8 @@ def audit_summary(result: Audit) -> dict[str, Any]:
     return {
         "scheme": result.scheme,
         "site": result.site,
-        "recovered": [_row(row) for row in result.recovered],
-        **_tests(result),
+        "recovered": [_recovery_summary(row) for row in result.recovered],
+        **_test_summaries(result),
         "verdict": _verdict(result),
     }
 
@@ -70,52 +70,57 @@ def _verdict(result: Audit) -> str:
     default_verdict = SCHEMES[result.scheme].audit_verdict
     if not SCHEMES[result.scheme].uses_mpc:
         return default_verdict
-    leaked = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
+    leaked = [
+        row for row in result.recovered if row.share_recovered > 0.0 and not row.is_public_by_design
+    ]
     failed = [test for test in result.tests if not test.is_passed]
     leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in leaked]
-    leaks += [f"test failed for {test.role}: {test.what}" for test in failed]
+    leaks += [f"test failed for {test.role}: {test.hypothesis}" for test in failed]
     return f"LEAK: {'; '.join(leaks)}." if leaks else default_verdict
 
 
-def _row(row: Recovered) -> dict[str, Any]:
+def _recovery_summary(row: RecoveryResult) -> dict[str, Any]:
     fields = {
         "quantity": row.quantity,
         "role": row.role,
-        "max_error": finite(row.max_error),
+        "max_error": finite_or_none(row.max_error),
         "share_recovered": row.share_recovered,
         "unit": row.unit,
-        "how": row.how,
-        "options": row.options,
+        "how": row.method,
+        "options": row.has_mask_options,
     }
     if row.baseline_error is None:
         return fields
-    baseline_fields = {"baseline_error": finite(row.baseline_error), "in_table": row.is_in_table}
+    baseline_fields = {
+        "baseline_error": finite_or_none(row.baseline_error),
+        "in_table": row.is_public_by_design,
+    }
     return {**fields, **baseline_fields}
 
 
-def _tests(result: Audit) -> dict[str, Any]:
+def _test_summaries(result: Audit) -> dict[str, Any]:
     """Return the statistical tests and the positive controls of an audit, if it has any."""
     if not result.tests:
         return {}
     tests = [
         {
-            "what": test.what,
+            "what": test.hypothesis,
             "role": test.role,
-            "tests": test.tests,
-            "samples": test.samples,
-            "p_least": test.p_least,
+            "tests": test.test_count,
+            "samples": test.sample_count,
+            "p_least": test.corrected_p_value,
             "passed": test.is_passed,
         }
         for test in result.tests
     ]
-    return {"tests": tests, "controls": [_row(row) for row in result.controls]}
+    return {"tests": tests, "controls": [_recovery_summary(row) for row in result.controls]}
 
 
 @click.command("audit")
 @click.argument("scenario", default=BUNDLED_DAY)
 @click.option(
     "--scheme",
-    type=click.Choice(AUDITED),
+    type=click.Choice(AUDITABLE_SCHEMES),
     default=DEFAULT_SCHEME,
     show_default=True,
     help="Coordination scheme to audit.",
@@ -126,7 +131,7 @@ def _tests(result: Audit) -> dict[str, Any]:
 @click.option(
     "--other", help="Scenario of another day on the same network, for a re-identification attack."
 )
-@with_workers
+@add_worker_options
 @click.option("--seed", type=click.IntRange(min=0), help="Random seed for masks and keys.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def audit(
@@ -149,11 +154,13 @@ def audit(
     loaded = open_scenario(scenario)
     day = loaded.day()
     is_all_sites = site == "all" and "all" not in [str(candidate.name) for candidate in day.sites]
-    site_index_option = None if is_all_sites else site_of(day, site)
+    site_index_option = None if is_all_sites else find_site_index(day, site)
     other_scenario = None if other is None else open_scenario(other)
     other_day = None if other_scenario is None else other_scenario.day()
-    warnings = tell((*loaded.remarks, *(other_scenario.remarks if other_scenario else ())))
-    with shown(f"{loaded.name}, audit of {scheme}") as progress:
+    warnings = print_warnings(
+        (*loaded.remarks, *(other_scenario.remarks if other_scenario else ()))
+    )
+    with show_progress(f"{loaded.name}, audit of {scheme}") as progress:
         # The audits of masked and sealed run the protocol themselves, so a fast plan is enough.
         scheme_record = SCHEMES[scheme]
         planning_scheme = (
@@ -165,14 +172,16 @@ def audit(
         )
         if not plan.outcome.setpoints and not is_auditable_without_plan:
             raise RunAborted(f"the day is {plan.outcome.status}: there is nothing to audit")
-        index = largest(day) if site_index_option is None else site_index_option
+        index = largest_site(day) if site_index_option is None else site_index_option
         trials = [
-            _Trial(plan, site_index, seed, scheme, other_day)
+            _AuditTask(plan, site_index, seed, scheme, other_day)
             for site_index in day.flexible
             if is_all_sites
         ]
         result = (
-            None if is_all_sites else _audit_trial(_Trial(plan, index, seed, scheme, other_day))
+            None
+            if is_all_sites
+            else _run_audit_task(_AuditTask(plan, index, seed, scheme, other_day))
         )
     if result is None:
         return _audit_all(trials, workers, warnings, loaded.name, as_json=as_json)
@@ -180,55 +189,57 @@ def audit(
     if as_json:
         click.echo(json.dumps(summary))
     else:
-        _show(summary, loaded.name)
+        _print_audit(summary, loaded.name)
     return 0
 
 
 @dataclass(frozen=True)
-class _Trial:
+class _AuditTask:
     """The audit of one site; ``other_day`` serves the re-identification attack."""
 
     plan: DayPlan
     site: int
     seed: int | None
     scheme: str
-    later: Day | None
+    other_day: Day | None
 
 
-def _audit_trial(trial: _Trial) -> Audit:
-    randomness = randomness_of(trial.seed)
-    return run_audit(trial.plan, trial.site, randomness, trial.scheme, trial.later)
+def _run_audit_task(task: _AuditTask) -> Audit:
+    randomness = randomness_of(task.seed)
+    return run_audit(task.plan, task.site, randomness, task.scheme, task.other_day)
 
 
 def _audit_all(
-    trials: list[_Trial], workers: Workers, remarks: list[str], name: str, *, as_json: bool
+    trials: list[_AuditTask], workers: Workers, warnings: list[str], name: str, *, as_json: bool
 ) -> int:
     """Audit every site with flexible devices in parallel, printing each result as it arrives."""
     summaries: dict[str, dict[str, Any]] = {}
     failed: dict[str, str] = {}
-    with counted(len(trials), "sites") as advance:
-        for job in each(_audit_trial, [(str(trial.site), trial) for trial in trials], workers):
+    with show_progress_bar(len(trials), "sites") as advance:
+        for job in map_unordered(
+            _run_audit_task, [(str(trial.site), trial) for trial in trials], workers
+        ):
             site = str(trials[0].plan.day.sites[int(job.name)].name)
             if job.result is None:
-                failed[site] = job.fault
-                click.echo(f"{site} failed: {job.fault}", err=True)
+                failed[site] = job.error
+                click.echo(f"{site} failed: {job.error}", err=True)
             else:
                 summaries[site] = audit_summary(job.result)
                 if not as_json:
-                    _show(summaries[site], name)
+                    _print_audit(summaries[site], name)
             advance()
     if as_json:
         names = [str(trial.plan.day.sites[trial.site].name) for trial in trials]
         output = {
             "sites": [summaries[site_name] for site_name in names if site_name in summaries],
             "failed": failed,
-            "remarks": remarks,
+            "remarks": warnings,
         }
         click.echo(json.dumps(output))
     return 1 if failed else 0
 
 
-def _show(summary: dict[str, Any], name: str) -> None:
+def _print_audit(summary: dict[str, Any], name: str) -> None:
     table = Table(title=f"{name}: site {summary['site']} under {summary['scheme']}")
     has_baseline = any("baseline_error" in row for row in summary["recovered"])
     baseline_column = ("error of a blind guess",) if has_baseline else ()
@@ -236,30 +247,32 @@ def _show(summary: dict[str, Any], name: str) -> None:
         is_text = title in ("quantity", "role", "how")
         table.add_column(title, justify="left" if is_text else "right")
     for row in summary["recovered"]:
-        baseline_cell = [_amount(row.get("baseline_error"), row["unit"])] if has_baseline else []
+        baseline_cell = (
+            [_format_error(row.get("baseline_error"), row["unit"])] if has_baseline else []
+        )
         table.add_row(
-            _label(row["quantity"]) + (" (all options on)" if row["options"] else ""),
-            _label(row["role"]),
+            _display_label(row["quantity"]) + (" (all options on)" if row["options"] else ""),
+            _display_label(row["role"]),
             f"{100.0 * row['share_recovered']:.0f} %",
-            _amount(row["max_error"], row["unit"]),
+            _format_error(row["max_error"], row["unit"]),
             *baseline_cell,
             row["how"] + (" (public by design)" if row.get("in_table") else ""),
         )
     console = plain_console()
     console.print(table)
     if "tests" in summary:
-        _show_tests(summary, console)
+        _print_tests(summary, console)
     console.print(summary["verdict"])
 
 
-def _label(text: str) -> str:
+def _display_label(text: str) -> str:
     """Return a role, a quantity or a test in its display wording."""
-    for stable, display in _LABELS.items():
+    for stable, display in _DISPLAY_LABELS.items():
         text = text.replace(stable, display)
     return text
 
 
-def _amount(value: float | None, unit: str) -> str:
+def _format_error(value: float | None, unit: str) -> str:
     """Format an error for display, with power in kW and energy in kWh."""
     if value is None:
         return "-"
@@ -268,16 +281,18 @@ def _amount(value: float | None, unit: str) -> str:
     return f"{float(f'{value:.2g}'):,g} {unit}"
 
 
-def _show_tests(summary: dict[str, Any], console: Console) -> None:
+def _print_tests(summary: dict[str, Any], console: Console) -> None:
     table = Table(title="indistinguishability of two days with different private data")
     for title in ("test", "view of", "samples", "smallest p-value", ""):
         table.add_column(title)
     for row in summary["tests"]:
         verdict = "indistinguishable" if row["passed"] else "DISTINGUISHABLE"
         samples, p_value = f"{row['samples']:,}", f"{row['p_least']:.3f}"
-        table.add_row(_label(row["what"]), _label(row["role"]), samples, p_value, verdict)
+        table.add_row(
+            _display_label(row["what"]), _display_label(row["role"]), samples, p_value, verdict
+        )
     console.print(table)
     for row in summary["controls"]:
         share = 100.0 * row["share_recovered"]
-        subject = _label(f"{row['role']}: {row['quantity']}")
+        subject = _display_label(f"{row['role']}: {row['quantity']}")
         console.print(f"control: {subject} {share:.0f} % ({row['how']})")

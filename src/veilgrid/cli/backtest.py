@@ -15,14 +15,14 @@ from rich.text import Text
 from veilgrid.backtesting import replay
 from veilgrid.backtesting.planning import DEFAULT_SCHEME
 from veilgrid.backtesting.result import Backtest
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.backtest_page import check_folder, facts, headline, write_backtest
-from veilgrid.report.plots.style import fixed
+from veilgrid.report.plots.style import format_fixed
 
 BUNDLED_STREET = "street"
-MEMBERS_SHOWN = 20
+PRINTED_MEMBERS_MAX = 20
 
 
 @click.command()
@@ -88,12 +88,12 @@ def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> 
         check_folder(out)
     with _progress_bars() as progress:
         result = replay.backtest(scenario, progress=progress, **options)
-    tell(result.warnings)
+    print_warnings(result.warnings)
     report = None if out is None else write_backtest(out, result)
     if as_json:
         click.echo(json.dumps(result.summary() | {"report": report and str(report)}))
         return
-    _show(result)
+    _print_result(result)
     click.echo(f"report: {report}" if report else "Add --out DIR for the report and the tables.")
 
 
@@ -116,7 +116,7 @@ def _progress_bars() -> Iterator[replay.Progress]:
         yield update
 
 
-def _show(result: Backtest) -> None:
+def _print_result(result: Backtest) -> None:
     console = Console(highlight=False, markup=False)
     console.print(f"{result.period.name}, {result.first_day} to {result.last_day}: {result.scheme}")
     console.print(f"{headline(result)}.", style="bold")
@@ -126,8 +126,10 @@ def _show(result: Backtest) -> None:
     members = Table("member", box=None)
     for title in ("cost", "alone", "saving"):
         members.add_column(title, justify="right")
-    for site in result.sites[:MEMBERS_SHOWN]:
-        members.add_row(Text(site.site), *map(fixed, (site.cost, site.cost_alone, site.saving)))
+    for site in result.sites[:PRINTED_MEMBERS_MAX]:
+        members.add_row(
+            Text(site.site), *map(format_fixed, (site.cost, site.cost_alone, site.saving))
+        )
     console.print(key_results, "", members)
-    if len(result.sites) > MEMBERS_SHOWN:
-        console.print(f"and {len(result.sites) - MEMBERS_SHOWN} more members")
+    if len(result.sites) > PRINTED_MEMBERS_MAX:
+        console.print(f"and {len(result.sites) - PRINTED_MEMBERS_MAX} more members")

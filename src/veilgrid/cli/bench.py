@@ -46,7 +46,7 @@ def bench() -> None:
     """Benchmark veilgrid against reference implementations (peers) in the same run."""
 
 
-def _print(name: str, rows: list[Row], as_json: bool, columns: tuple[str, ...]) -> int:
+def _print_rows(name: str, rows: list[Row], as_json: bool, columns: tuple[str, ...]) -> int:
     if as_json:
         click.echo(json.dumps({"name": name, "rows": rows}))
         return 0
@@ -96,7 +96,7 @@ def dispatch(
     """Benchmark coordination schemes on copies of a feeder against central optimisation."""
     rows = bench_dispatch(scenario, *_parse_sizes_and_schemes(sites, schemes), timeout_s, _log)
     columns = ("what", "ours", "peer", "ratio", "unit", "memory_mib", "iterations", "gap", "status")
-    return _print("dispatch", rows, as_json, columns)
+    return _print_rows("dispatch", rows, as_json, columns)
 
 
 @bench.command()
@@ -124,19 +124,19 @@ def mpc(
     if growth or update:
         from veilgrid.bench import scaling
 
-        return _growth("mpc-growth", scaling, update, as_json)
+        return _run_scaling_benchmark("mpc-growth", scaling, update, as_json)
     measure: Callable[[], list[Row]] = bench_mpc
     columns = ("what", "ours", "ours_continued", "peer", "ratio", "unit")
-    return _print("mpc", measure(), as_json, columns)
+    return _print_rows("mpc", measure(), as_json, columns)
 
 
-def _growth(name: str, measure: Any, page: Path | None, as_json: bool) -> int:
+def _run_scaling_benchmark(name: str, module: Any, page: Path | None, as_json: bool) -> int:
     """Run the scaling benchmark of a module that has ``bench_growth`` and ``update``."""
-    rows = measure.bench_growth(progress=_log)
-    for path in measure.update(page, rows) if page else []:
+    rows = module.bench_growth(progress=_log)
+    for path in module.update(page, rows) if page else []:
         click.echo(f"wrote {path}", err=True)
     columns = ("what", "parties", "count", "seconds", "megabytes", "rounds", "peak_megabytes")
-    return _print(name, rows, as_json, columns)
+    return _print_rows(name, rows, as_json, columns)
 
 
 @bench.command("growth")
@@ -154,7 +154,7 @@ def _growth(name: str, measure: Any, page: Path | None, as_json: bool) -> int:
 )
 @click.option("--seed", type=int, help="Ignored: the inputs are always the same.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
+def command_growth(kinds: str, factors: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Measure how the CPU time and memory of whole commands scale with their input."""
     from veilgrid.bench.commands import DEFAULT_SIZES, bench_growth
 
@@ -174,7 +174,7 @@ def growth_of_verbs(kinds: str, factors: str, seed: int | None, as_json: bool) -
         raise InputError(findings)
     rows = bench_growth(workloads, [int(size) for size in sizes], _log)
     columns = ("what", "processor_seconds", "memory_mb", "exponent", "memory_exponent")
-    return _print("growth", rows, as_json, columns)
+    return _print_rows("growth", rows, as_json, columns)
 
 
 @bench.command()
@@ -220,7 +220,7 @@ def ledger(
         raise click.BadParameter("must be 3f + 1: 4, 7, 10, ...", param_hint="--validators")
     columns = ("what", "ours", "peer", "ratio", "unit", "percentile_95", "megabytes", "memory_mib")
     rows = bench_ledger(requests, operations, validators, engine, _log)
-    return _print("ledger", rows, as_json, columns)
+    return _print_rows("ledger", rows, as_json, columns)
 
 
 @bench.command()
@@ -235,10 +235,10 @@ def ledger(
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def capacity(devices: int, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Benchmark a fleet's firm capacity and its incremental update between processes over TLS."""
-    from veilgrid.bench.rounds import bench_capacity
+    from veilgrid.bench.market_and_capacity import bench_capacity
 
     columns = ("what", "ours", "peer", "ratio", "unit", "ours_megabytes", "rounds")
-    return _print("capacity", bench_capacity(devices), as_json, columns)
+    return _print_rows("capacity", bench_capacity(devices), as_json, columns)
 
 
 @bench.command()
@@ -272,14 +272,14 @@ def aggregate(
     from veilgrid.bench.aggregate import bench_aggregate
 
     if growth or update:
-        return _growth("rounds-growth", scaling_rounds, update, as_json)
+        return _run_scaling_benchmark("rounds-growth", scaling_rounds, update, as_json)
     sizes = [size.strip() for size in sources.split(",")]
     invalid = [size for size in sizes if not size.isdecimal() or int(size) < 10]
     if invalid:
         problem = f"{', '.join(map(repr, invalid))} is not a number of sources of at least 10"
         raise InputError([Finding("--sources", problem, "use 1000,100000")])
     columns = ("what", "ours", "peer", "ratio", "unit", "ours_megabytes", "rounds")
-    return _print("aggregate", bench_aggregate(tuple(map(int, sizes))), as_json, columns)
+    return _print_rows("aggregate", bench_aggregate(tuple(map(int, sizes))), as_json, columns)
 
 
 @bench.command()
@@ -290,7 +290,7 @@ def aggregate(
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def market(orders: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Benchmark market clearing between processes over TLS."""
-    from veilgrid.bench.rounds import bench_market
+    from veilgrid.bench.market_and_capacity import bench_market
 
     sizes = [size.strip() for size in orders.split(",")]
     invalid = [size for size in sizes if not size.isdecimal() or int(size) < 2]
@@ -298,7 +298,7 @@ def market(orders: str, seed: int | None, as_json: bool) -> int:  # noqa: ARG001
         problem = f"{', '.join(map(repr, invalid))} is not a number of orders of at least 2"
         raise InputError([Finding("--orders", problem, "use 5000,100000")])
     columns = ("what", "ours", "peer", "ratio", "unit", "ours_megabytes", "rounds")
-    return _print("market", bench_market(tuple(map(int, sizes))), as_json, columns)
+    return _print_rows("market", bench_market(tuple(map(int, sizes))), as_json, columns)
 
 
 @bench.command()
@@ -350,11 +350,11 @@ def sealed(
     as_json: bool,
 ) -> int:
     """Benchmark the sealed (MPC) scheme over TLS against schemes that compute on cleartext."""
-    from veilgrid.bench.latency import round_trips
+    from veilgrid.bench.latency import parse_round_trips
     from veilgrid.bench.sealed import bench_sealed
 
     sizes, names = _parse_sizes_and_schemes(sites, peers)
-    delays = round_trips(delay_ms)
+    delays = parse_round_trips(delay_ms)
     rows = bench_sealed(scenario, sizes, names, parties, timeout_s, _log, delays, delay_by)
     columns = ("what", "ours", "peer", "ratio", "unit", "iterations", "gap", "rounds", "megabytes")
-    return _print("sealed", rows, as_json, (*columns, "wan_seconds", "status"))
+    return _print_rows("sealed", rows, as_json, (*columns, "wan_seconds", "status"))

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.forecast.export import QUANTILE_FILE, forecast_day
 from veilgrid.scenario.folders import save_files
 
@@ -40,13 +40,13 @@ def forecast(scenario: str, out: Path | None, as_json: bool, **options: Any) -> 
     """
     del options["seed"]
     result = forecast_day(scenario, **options)
-    forecast_scenario = result.outlook.scenario
+    forecast_scenario = result.scenario_forecast.scenario
     files = result.files()
     quantiles = files.pop(QUANTILE_FILE)
     folder = save_files(files, out or Path(Path(forecast_scenario.name).name))
     (folder / QUANTILE_FILE).parent.mkdir()
     (folder / QUANTILE_FILE).write_bytes(quantiles)
-    warnings, horizon = tell(result.warnings), forecast_scenario.horizon
+    warnings, horizon = print_warnings(result.warnings), forecast_scenario.horizon
     if as_json:
         output = {
             "scenario": str(folder),

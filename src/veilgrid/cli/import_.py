@@ -9,10 +9,10 @@ from typing import Any
 
 import click
 
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.scenario.folders import save_scenario
-from veilgrid.scenario.importers.pandapower import ImportChoices, all_from_pandapower, read_net
+from veilgrid.scenario.importers.pandapower import ImportOptions, all_from_pandapower, read_net
 from veilgrid.scenario.importers.profiles import read_profiles
 from veilgrid.scenario.importers.simbench import days_in_range, from_simbench, open_simbench
 from veilgrid.scenario.scenario import Scenario
@@ -65,13 +65,13 @@ def simbench(
     """
 
     def build() -> list[Scenario]:
-        settings = _choices(options["name"] or f"{code}-{day}", options)
+        settings = _import_settings(options["name"] or f"{code}-{day}", options)
         if last_day is not None and days is not None:
             raise InputError([Finding("option --to", "is given with --days", "use one of them")])
         count = days or (1 if last_day is None else days_in_range(day, last_day))
-        return [from_simbench(open_simbench(code), day, day_count=count, choices=settings)]
+        return [from_simbench(open_simbench(code), day, day_count=count, options=settings)]
 
-    _run(build, options["out"], as_json)
+    _import_and_save(build, options["out"], as_json)
 
 
 @import_.command()
@@ -102,22 +102,23 @@ def pandapower(
     """
 
     def build() -> list[Scenario]:
-        network = read_net(_contents(net).decode("utf-8", errors="replace"))
-        choices = _choices(options["name"] or net.stem, options)
+        network = read_net(_read_bytes(net).decode("utf-8", errors="replace"))
+        choices = _import_settings(options["name"] or net.stem, options)
         if profiles is None:
             return all_from_pandapower(network, choices)
         files = sorted(profiles.iterdir()) if profiles.is_dir() else [profiles]
-        contents = {file.name: _contents(file) for file in files if not file.is_dir()}
-        series, horizon, notes = read_profiles(network, contents, time_zone)
+        contents = {file.name: _read_bytes(file) for file in files if not file.is_dir()}
+        series, horizon, diagnostics = read_profiles(network, contents, time_zone)
         scenarios = all_from_pandapower(network, replace(choices, profiles=series, horizon=horizon))
         return [
-            replace(scenario, remarks=(*notes.remarks, *scenario.remarks)) for scenario in scenarios
+            replace(scenario, remarks=(*diagnostics.warnings, *scenario.remarks))
+            for scenario in scenarios
         ]
 
-    _run(build, options["out"], as_json)
+    _import_and_save(build, options["out"], as_json)
 
 
-def _contents(file: Path) -> bytes:
+def _read_bytes(file: Path) -> bytes:
     try:
         return file.read_bytes()
     except OSError as error:
@@ -125,17 +126,17 @@ def _contents(file: Path) -> bytes:
         raise InputError([Finding(str(file), f"cannot be read: {reason}")]) from error
 
 
-def _choices(name: str, options: dict[str, Any]) -> ImportChoices:
+def _import_settings(name: str, options: dict[str, Any]) -> ImportOptions:
     """Return the import settings for the price options."""
     buy, sell = options["buy"], options["sell"]
     if buy is None and sell is not None:
         raise InputError([Finding("option --sell", "is given without --buy")])
     if buy is not None and sell is None:
         sell = buy / 2.0
-    return ImportChoices(name=name, currency=options["currency"], buy=buy, sell=sell)
+    return ImportOptions(name=name, currency=options["currency"], buy=buy, sell=sell)
 
 
-def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -> None:
+def _import_and_save(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -> None:
     """Import the scenarios, write a folder for each, and warn about simplifications.
 
     Several scenarios go into sibling folders: ``out-1``, ``out-2`` and so on. An error ends the
@@ -144,23 +145,29 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
     try:
         scenarios = build()
         folders = [
-            save_scenario(scenario, _folder(scenario, out, number if len(scenarios) > 1 else 0))
+            save_scenario(
+                scenario, _output_folder(scenario, out, number if len(scenarios) > 1 else 0)
+            )
             for number, scenario in enumerate(scenarios, start=1)
         ]
     except VeilgridError as error:
         findings = error.findings if isinstance(error, InputError) else ()
         if as_json:
             errors = findings or (Finding("import", str(error)),)
-            click.echo(json.dumps({"scenario": None, "scenarios": [], "findings": _listed(errors)}))
+            click.echo(
+                json.dumps(
+                    {"scenario": None, "scenarios": [], "findings": _findings_to_json(errors)}
+                )
+            )
         click.echo(f"error: {error}", err=True)
         sys.exit(error.exit_code)
     warnings = tuple(
         dict.fromkeys(finding for scenario in scenarios for finding in scenario.remarks)
     )
-    tell(warnings)
+    print_warnings(warnings)
     if as_json:
         paths = [str(folder) for folder in folders]
-        output = {"scenario": paths[0], "scenarios": paths, "findings": _listed(warnings)}
+        output = {"scenario": paths[0], "scenarios": paths, "findings": _findings_to_json(warnings)}
         click.echo(json.dumps(output))
         return
     for scenario, folder in zip(scenarios, folders, strict=True):
@@ -174,14 +181,14 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
         click.echo(f"next: veilgrid {command} {folder}", err=True)
 
 
-def _folder(scenario: Scenario, out: Path | None, number: int) -> Path:
+def _output_folder(scenario: Scenario, out: Path | None, number: int) -> Path:
     """Return a scenario's folder; ``number`` > 0 if it is one of several."""
     if out is None:
         return Path(scenario.name)
     return out.with_name(f"{out.name}-{number}") if number else out
 
 
-def _listed(findings: tuple[Finding, ...]) -> list[dict[str, str]]:
+def _findings_to_json(findings: tuple[Finding, ...]) -> list[dict[str, str]]:
     return [
         {"where": finding.where, "problem": finding.problem, "advice": finding.advice}
         for finding in findings

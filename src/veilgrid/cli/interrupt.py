@@ -72,7 +72,7 @@ def _waiting_thread(handle: Callable[[], None]) -> Iterator[None]:
 
 
 @contextmanager
-def asked_to_end() -> Iterator[Callable[[], bool]]:
+def graceful_shutdown() -> Iterator[Callable[[], bool]]:
     """Yield a function that reports whether Ctrl-C or SIGTERM has requested a shutdown.
 
     Only a second signal raises ``KeyboardInterrupt``, because an exception in the middle of a

@@ -10,7 +10,7 @@ import click
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import save_files
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.scenario.templates import TEMPLATES, files_of
+from veilgrid.scenario.templates import TEMPLATES, render_template
 from veilgrid.tables.diagnostics import suggest_name
 
 _EXAMPLES = """\b
@@ -43,9 +43,9 @@ def new(
     cables are unknown. A street has six homes behind a low-voltage transformer, and a feeder has
     five sites at 20 kV. All tables are in kW and local times.
     """
-    planned_day = _day(day, time_zone)
+    planned_day = _parse_day(day, time_zone)
     name = folder.absolute().name
-    texts = files_of(
+    texts = render_template(
         TEMPLATES[kind],
         name=json.dumps(name, ensure_ascii=False)[1:-1],
         folder=str(folder),
@@ -64,7 +64,7 @@ def new(
     click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
 
 
-def _day(text: str | None, time_zone: str) -> date:
+def _parse_day(text: str | None, time_zone: str) -> date:
     """Parse the date; the default is tomorrow in the given time zone."""
     try:
         zone = ZoneInfo(time_zone)

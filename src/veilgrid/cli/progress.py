@@ -10,14 +10,14 @@ from rich.text import Text
 
 from veilgrid.cli.console import plain_console
 from veilgrid.cli.interrupt import on_first_interrupt
-from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink
+from veilgrid.coordination.outcome import Interrupted, Progress, ProgressCallback
 
 LINE_INTERVAL_S = 5.0
 """The minimum time between two progress lines if stderr is not a terminal."""
 
 
 @contextmanager
-def shown(title: str) -> Iterator[ProgressSink]:
+def show_progress(title: str) -> Iterator[ProgressCallback]:
     """Yield a callback that shows each iteration and raises :class:`Interrupted` after Ctrl-C."""
     console = plain_console(stderr=True)
     is_stop_requested = False

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from veilgrid.cli._resume import begun_with, finished
+from veilgrid.cli._resume import earlier_scheme, read_finished_run
 from veilgrid.cli.planning.single_day import (
     BEST_EFFORT_HELP,
     SEED_HELP,
@@ -24,10 +24,10 @@ from veilgrid.cli.planning.single_day import (
     write_ledger,
 )
 from veilgrid.cli.planning.terminal import show_day, show_totals
-from veilgrid.cli.warnings import print_warnings_of_days, tell
-from veilgrid.cli.workers import with_workers
+from veilgrid.cli.warnings import print_warnings, print_warnings_of_days
+from veilgrid.cli.workers import add_worker_options
 from veilgrid.errors import Finding, InputError
-from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
+from veilgrid.plan.carry_over import ENERGY_FROM_FILES_OPTION, EndOfDayState
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
 from veilgrid.plan.schemes import SCHEMES, is_joint
@@ -43,7 +43,7 @@ from veilgrid.report.text import saving_percent
 from veilgrid.runtime.pool import Workers
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
-from veilgrid.sealed.size_limits import shortcomings
+from veilgrid.sealed.size_limits import suboptimality_reasons
 from veilgrid.secret import randomness_of
 
 _DEFAULT_SCHEME = "exchange"
@@ -67,7 +67,7 @@ Examples:
   veilgrid run my-feeder/2026-06-0? --out runs/june
   veilgrid run --each feeders/* --jobs 4 --out runs/all
 """
-_KEEP_HELP = (
+_ENERGY_FROM_FILES_HELP = (
     "Start each day with the stored energy of its own files, not the previous day's final energy."
 )
 _REPORTED_HELP = (
@@ -100,11 +100,13 @@ _EACH_HELP = (
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and report.")
 @click.option("--resume", "is_resumed", is_flag=True, help=_RESUME_HELP)
-@click.option(KEEP_OPTION, "is_energy_kept", is_flag=True, help=_KEEP_HELP)
+@click.option(
+    ENERGY_FROM_FILES_OPTION, "is_energy_kept", is_flag=True, help=_ENERGY_FROM_FILES_HELP
+)
 @click.option("--reported", type=click.Path(exists=True, path_type=Path), help=_REPORTED_HELP)
 @click.option("--best-effort", "is_best_effort", is_flag=True, help=BEST_EFFORT_HELP)
 @click.option("--each", "is_each", is_flag=True, help=_EACH_HELP)
-@with_workers
+@add_worker_options
 @click.option("--alone", type=click.Choice(["tariff", "network"]), help=_ALONE_HELP)
 @click.option("--seed", type=click.IntRange(min=0), help=SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -150,18 +152,18 @@ def run(
             names, out, workers, options, reported=reported, is_resumed=is_resumed, as_json=as_json
         )
     _check_sequential(jobs, cluster)
-    days = _open_all(names, is_best_effort=is_best_effort)
+    days = _open_scenarios(names, is_best_effort=is_best_effort)
     if reported is not None:
         from veilgrid.deploy.telemetry import report_files, with_reports
 
         days[0] = with_reports(days[0], report_files(reported))
     targets = _result_folders(out, days)
-    options = options_for(begun_with(targets) if is_resumed and scheme is None else scheme)
+    options = options_for(earlier_scheme(targets) if is_resumed and scheme is None else scheme)
     return _run_days(days, targets, options, is_resumed=is_resumed, as_json=as_json)
 
 
 def _run_days(
-    opened: list[Scenario],
+    scenarios: list[Scenario],
     targets: list[Path],
     options: RunOptions,
     *,
@@ -170,26 +172,26 @@ def _run_days(
 ) -> int:
     """Plan consecutive days, write and print their results, and return the exit code."""
     scheme = options.scheme
-    for scenario in opened:
+    for scenario in scenarios:
         options.check_size(scenario)
     check_result_folders(targets)
     _check_resumable(targets, scheme, is_resumed=is_resumed)
-    print_warnings_of_days(opened)
+    print_warnings_of_days(scenarios)
     summaries: list[Summary] = []
     warm_start: object = None
-    previous_end: DayEnd | None = None
-    for index, from_files in enumerate(opened):
+    previous_end: EndOfDayState | None = None
+    for index, from_files in enumerate(scenarios):
         target = targets[index] if targets else None
         scenario = (
-            previous_end.continued_by(from_files, is_energy_kept=options.is_energy_kept)
+            previous_end.apply_to(from_files, is_energy_kept=options.is_energy_kept)
             if previous_end
             else from_files
         )
-        tell(scenario.remarks[len(from_files.remarks) :])
+        print_warnings(scenario.remarks[len(from_files.remarks) :])
         record = None
         if is_resumed and target is not None:
             rerun_statuses = {"aborted", "infeasible"} if options.is_best_effort else {"aborted"}
-            record = _finished_earlier(
+            record = _reuse_finished_run(
                 target, scenario, scheme, options.coordination, rerun_statuses
             )
         if record is None:
@@ -198,13 +200,13 @@ def _run_days(
             plan, record = _plan_and_write(task, warm_start, as_json=as_json)
             warm_start = plan.outcome.warm
         summaries.append(record.summary)
-        previous_end = DayEnd.of(scenario, record.tables.devices, record.tables.buses)
+        previous_end = EndOfDayState.of(scenario, record.tables.devices, record.tables.buses)
         if record.summary["status"] == "aborted":
             break
     if as_json:
-        click.echo(json.dumps(summaries[0] if len(opened) == 1 else _totals(scheme, summaries)))
-    elif len(opened) > 1:
-        show_totals(_totals(scheme, summaries), opened[0].currency)
+        click.echo(json.dumps(summaries[0] if len(scenarios) == 1 else _totals(scheme, summaries)))
+    elif len(scenarios) > 1:
+        show_totals(_totals(scheme, summaries), scenarios[0].currency)
     return 0 if all(_is_successful(summary) for summary in summaries) else 1
 
 
@@ -227,24 +229,26 @@ class _DayTask:
     is_resumed: bool
 
 
-def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[DayPlan, RunRecord]:
+def _plan_and_write(
+    task: _DayTask, warm_start: object, *, as_json: bool
+) -> tuple[DayPlan, RunRecord]:
     """Plan a day, then write and print it. A sealed day stays resumable until it is written."""
     scenario, target, options = task.scenario, task.target, task.options
     randomness, report_path, is_resumable = randomness_of(options.seed), None, False
     with ExitStack() as stack:
         # Keywords of plan_day: "drive" runs the MPC participants as separate processes, and
         # "life" holds the journals from which they resume in this process.
-        solver_options: dict[str, Any] = {"start": warm}
+        solver_options: dict[str, Any] = {"start": warm_start}
         is_sealed = SCHEMES[options.scheme].uses_mpc
-        for line in shortcomings(scenario.day()) if is_sealed else ():
+        for line in suboptimality_reasons(scenario.day()) if is_sealed else ():
             notify(line)
         if is_sealed and options.is_alone_in_network:
             notify("the stand-alone baseline within the network's limits is computed from all data")
         if is_sealed:
-            from veilgrid.deploy.local.resume import drop, kept, resume_hint
+            from veilgrid.deploy.local.resume import open_journals, remove_journals, resume_hint
             from veilgrid.deploy.local.sealed import ProcessSolver
         if is_sealed and target is not None:
-            journals = kept(
+            journals = open_journals(
                 target,
                 scenario,
                 randomness,
@@ -254,12 +258,12 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
                 is_alone_in_network=options.is_alone_in_network,
             )
             unfinished = stack.enter_context(journals)
-            if unfinished.is_by_processes:
-                solver_options["drive"] = unfinished.drive()
+            if unfinished.uses_processes:
+                solver_options["drive"] = unfinished.process_solver()
             else:
-                solver_options["life"] = unfinished.incarnation()
+                solver_options["life"] = unfinished.resume_state()
         elif is_sealed and options.seed is None:
-            solver_options["drive"] = ProcessSolver(tell=notify)
+            solver_options["drive"] = ProcessSolver(log=notify)
         plan, summary = plan_with_progress(scenario, options, randomness, **solver_options)
         record = record_of(plan, scenario, summary)
         if target is not None:
@@ -267,7 +271,7 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
             write_ledger(plan.ledger, target)
             is_resumable = is_sealed and summary["status"] == "aborted"
     if target is not None and is_sealed and not is_resumable:
-        drop(target)
+        remove_journals(target)
     if not as_json:
         show_day(scenario, summary, report_path)
     if is_resumable and target is not None:
@@ -275,17 +279,21 @@ def _plan_and_write(task: _DayTask, warm: object, *, as_json: bool) -> tuple[Day
     return plan, record
 
 
-def _finished_earlier(
-    target: Path, scenario: Scenario, scheme: str, coordination: str | None, dropped: set[str]
+def _reuse_finished_run(
+    target: Path,
+    scenario: Scenario,
+    scheme: str,
+    coordination: str | None,
+    rerun_statuses: set[str],
 ) -> RunRecord | None:
     """Return the result of an earlier run of the same day, unless its status calls for a rerun."""
-    record = finished(target, scenario, scheme, coordination)
-    if record is not None and record.summary.get("status") in dropped:
+    record = read_finished_run(target, scenario, scheme, coordination)
+    if record is not None and record.summary.get("status") in rerun_statuses:
         return None
     if record is not None:
-        from veilgrid.deploy.local.resume import drop
+        from veilgrid.deploy.local.resume import remove_journals
 
-        drop(target)
+        remove_journals(target)
         click.echo(f"{scenario.name} was finished before and is kept: {target}", err=True)
     return record
 
@@ -308,15 +316,17 @@ def _check_resumable(targets: list[Path], scheme: str, *, is_resumed: bool) -> N
         check_journal_folder(target)
 
 
-def _explain_cold_start(scenario: Scenario, scheme: str, warm: object, *, is_first: bool) -> None:
+def _explain_cold_start(
+    scenario: Scenario, scheme: str, warm_start: object, *, is_first: bool
+) -> None:
     """Explain on stderr why a later sealed day cannot be warm-started."""
     if is_first or not SCHEMES[scheme].uses_mpc:
         return
-    from veilgrid.sealed.warm_start import Start
+    from veilgrid.sealed.warm_start import WarmStart
 
     reason = "the previous day ended without a plan"
-    if isinstance(warm, Start):
-        reason = warm.misfit(scenario.day()) or ""
+    if isinstance(warm_start, WarmStart):
+        reason = warm_start.mismatch(scenario.day()) or ""
     if reason:
         click.echo(f"{scenario.name} is not warm-started: {reason}", err=True)
 
@@ -359,7 +369,7 @@ def _resolve_scheme(scheme: str | None, coordination: str | None) -> tuple[str, 
     return scheme_name, coordination
 
 
-def _open_all(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]:
+def _open_scenarios(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]:
     """Open all scenarios, or raise the errors of all of them at once."""
     scenarios, findings = [], []
     for name in names:

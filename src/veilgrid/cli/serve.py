@@ -14,13 +14,13 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FILE, write_file
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Secret
-from veilgrid.web.app import LOOPBACK, Planning, create_app
+from veilgrid.web.app import LOOPBACK, PlanningSettings, create_app
 from veilgrid.web.events import EventFeed
 from veilgrid.web.middleware import TOKEN_LENGTH_MIN, Token, is_loopback
-from veilgrid.web.processes import ProcessWatch
+from veilgrid.web.processes import ProcessMonitor
 
 CONNECTION_COUNT_MAX = 200
-EVENTS = "events.jsonl"
+EVENTS_FILE = "events.jsonl"
 
 
 @click.command()
@@ -90,7 +90,7 @@ def serve(
     if not folder.is_dir():
         advice = "create it, or give the folder that you passed to --out"
         raise InputError([Finding(str(folder), "is not a folder", advice)])
-    monitor = None if deployment is None else ProcessWatch(deployment)
+    monitor = None if deployment is None else ProcessMonitor(deployment)
     token_text = (
         secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
     )
@@ -99,13 +99,13 @@ def serve(
         url_host = f"[{host}]" if ":" in host else host
         url = f"http://{url_host}:{listener.getsockname()[1]}/"
         is_exposed = not is_loopback(host)
-        planning = Planning(token=token, schemes=tuple(SCHEMES), command=job_command)
+        planning = PlanningSettings(token=token, schemes=tuple(SCHEMES), command=job_command)
         feed = EventFeed()
         app = create_app(
             folder,
             feed,
             planning=None if read_only else planning,
-            events=events or folder / EVENTS,
+            events=events or folder / EVENTS_FILE,
             hosts=(*LOOPBACK, host.lower(), *(name.lower() for name in names)),
             read_token=token if is_exposed else None,
             watch=monitor,
@@ -126,7 +126,7 @@ def serve(
                 )
             click.echo("Press Ctrl-C to stop.")
         sys.stdout.flush()
-        _run(app, listener, feed)
+        _run_server(app, listener, feed)
     return 0
 
 
@@ -136,7 +136,7 @@ def job_command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:
     return (sys.executable, "-m", module, str(scenario), scheme, str(target))
 
 
-def _run(app: object, listener: socket.socket, feed: EventFeed) -> None:
+def _run_server(app: object, listener: socket.socket, feed: EventFeed) -> None:
     """Serve until a signal arrives, then close the event streams so that shutdown is prompt."""
     import uvicorn
 

@@ -14,12 +14,12 @@ from typing import Any
 import click
 import msgspec
 
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import counted, with_workers
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import add_worker_options, show_progress_bar
 from veilgrid.config import load
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.study.simulation.day import SimulatedDay, agreement_for, simulate_day
 from veilgrid.study.simulation.evidence import simulate_attestation
@@ -45,7 +45,7 @@ from veilgrid.study.simulation.faults import Faults, check_faults
     default=1,
     help="Number of days to simulate, with consecutive seeds. Default: 1.",
 )
-@with_workers
+@add_worker_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
     scenario: str,
@@ -66,7 +66,7 @@ def simulate(
     check_workers(workers)
     loaded = open_scenario(scenario)
     day = loaded.day()
-    faults = _faults(faults_path)
+    faults = _read_faults(faults_path)
     agreement = agreement_for(day, faults)
     nodes = (*agreement.validators, *agreement.followers)
     check_faults(faults, nodes, agreement.buses, str(faults_path))
@@ -74,7 +74,7 @@ def simulate(
         raise InputError(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
-    warnings = tell(loaded.remarks)
+    warnings = print_warnings(loaded.remarks)
     first_seed = secrets.randbits(31) if seed is None else seed
     if not as_json:
         click.echo(f"seed {first_seed}: simulating {len(nodes)} processes", err=True)
@@ -85,7 +85,7 @@ def simulate(
     if as_json:
         click.echo(json.dumps({**_summary(result, faults), "remarks": warnings}))
     else:
-        _show(result, loaded.currency)
+        _print_result(result, loaded.currency)
     return 0 if _is_successful(result) else 1
 
 
@@ -112,15 +112,17 @@ def _is_successful(simulated: SimulatedDay) -> bool:
 
 
 def _simulate_all(
-    trials: list[_Trial], workers: Workers, remarks: list[str], *, as_json: bool
+    trials: list[_Trial], workers: Workers, warnings: list[str], *, as_json: bool
 ) -> int:
     """Simulate days in parallel and list the seeds of those that failed."""
     summaries: dict[str, dict[str, Any]] = {}
     failures: dict[str, str] = {}
-    with counted(len(trials), "simulated days") as advance:
-        for job in each(_simulate_trial, [(str(trial.seed), trial) for trial in trials], workers):
+    with show_progress_bar(len(trials), "simulated days") as advance:
+        for job in map_unordered(
+            _simulate_trial, [(str(trial.seed), trial) for trial in trials], workers
+        ):
             if job.result is None:
-                failures[job.name] = job.fault
+                failures[job.name] = job.error
             else:
                 summaries[job.name] = _summary(job.result, trials[0].faults)
                 if not _is_successful(job.result):
@@ -128,7 +130,7 @@ def _simulate_all(
             advance()
     ordered = [summaries[str(trial.seed)] for trial in trials if str(trial.seed) in summaries]
     if as_json:
-        click.echo(json.dumps({"runs": ordered, "unwanted": failures, "remarks": remarks}))
+        click.echo(json.dumps({"runs": ordered, "unwanted": failures, "remarks": warnings}))
     else:
         click.echo(
             f"{len(trials) - len(failures)} of {len(trials)} days converged without a violation"
@@ -138,7 +140,7 @@ def _simulate_all(
     return 1 if failures else 0
 
 
-def _faults(path: Path | None) -> Faults:
+def _read_faults(path: Path | None) -> Faults:
     if path is None:
         return Faults()
     try:
@@ -163,12 +165,12 @@ def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
         "steps": result.steps if result is not None else None,
         "iterations": result.iterations if result is not None else None,
         "excluded": list(result.excluded) if result is not None else [],
-        "refused_evidence": simulated.refused,
+        "refused_evidence": simulated.rejected,
         "replaced_workers": list(result.dropped_workers) if result is not None else [],
     }
 
 
-def _show(simulated: SimulatedDay, currency: str) -> None:
+def _print_result(simulated: SimulatedDay, currency: str) -> None:
     result = simulated.result
     click.echo(f"outcome     {simulated.outcome}")
     if result is not None and result.cost is not None:
@@ -177,7 +179,7 @@ def _show(simulated: SimulatedDay, currency: str) -> None:
         click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
         click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
         click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
-    for node, reason in simulated.refused.items():
+    for node, reason in simulated.rejected.items():
         click.echo(f"refused     {node}: {reason}")
     click.echo(f"events      {simulated.step_count}, {simulated.crash_count} crashes")
     click.echo(f"digest      {simulated.digest}")

@@ -17,7 +17,7 @@ from veilgrid.ledger.pbft.export import (
 from veilgrid.ledger.pbft.messages import DIGEST_LENGTH
 
 
-def _digest(text: str | None) -> bytes | None:
+def _parse_digest(text: str | None) -> bytes | None:
     if text is None:
         return None
     try:
@@ -141,9 +141,9 @@ def verify(
         if as_json:
             click.echo(json.dumps({"accepted": accepted, "attestations": attestations}))
         else:
-            verify_attestation.show(attestations)
+            verify_attestation.print_verdicts(attestations)
         return 0 if accepted else 1
-    checked = check_export(export.read_bytes(), str(export), _digest(ledger))
+    checked = check_export(export.read_bytes(), str(export), _parse_digest(ledger))
     if out is not None and not checked.problems:
         _write_proof(export, prove_record, prove_prefix, out)
         proofs = (*proofs, out)
@@ -169,8 +169,8 @@ def verify(
     if as_json:
         click.echo(json.dumps(report))
     else:
-        _print(report, ledger is None)
-        verify_attestation.show(attestations)
+        _print_report(report, ledger is None)
+        verify_attestation.print_verdicts(attestations)
     return 0 if accepted else 1
 
 
@@ -202,7 +202,7 @@ def _write_proof(export: Path, index: int | None, count: int | None, out: Path) 
     out.write_bytes(proof)
 
 
-def _print(report: dict[str, object], is_name_unknown: bool) -> None:
+def _print_report(report: dict[str, object], is_ledger_unconfirmed: bool) -> None:
     verdict = "accepted" if report["accepted"] else "NOT accepted"
     click.echo(f"{verdict}: {report['records']} records up to sequence {report['sequence']}")
     click.echo(f"ledger  {report['ledger']}")
@@ -212,7 +212,7 @@ def _print(report: dict[str, object], is_name_unknown: bool) -> None:
         click.echo(f"  - {problem}")
     for proof in report["proofs"]:  # type: ignore[attr-defined]
         click.echo(f"proof {proof['path']}: {'; '.join(proof['problems']) or 'holds'}")
-    if is_name_unknown:
+    if is_ledger_unconfirmed:
         click.echo(
             "compare the ledger's identifier with one that you trust, or pass it with --ledger"
         )

@@ -9,12 +9,12 @@ from veilgrid.errors import Finding
 from veilgrid.scenario.scenario import Scenario
 
 
-def tell(remarks: Iterable[Finding]) -> list[str]:
-    """Print each warning once, and return the lines for the JSON key ``remarks``.
+def print_warnings(warnings: Iterable[Finding]) -> list[str]:
+    """Print each warning once, and return the lines for the JSON key ``warnings``.
 
     Standard output is reserved for the result, so this works with and without ``--json``.
     """
-    lines = list(dict.fromkeys(str(warning) for warning in remarks))
+    lines = list(dict.fromkeys(str(warning) for warning in warnings))
     for line in lines:
         click.echo(escape_controls(f"warning: {line}"), err=True)
     return lines

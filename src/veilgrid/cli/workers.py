@@ -13,14 +13,14 @@ LINE_INTERVAL_S: Final = 10.0
 """The minimum time between two progress lines if stderr is not a terminal."""
 
 
-def with_workers(command: Callable[..., Any]) -> Callable[..., Any]:
+def add_worker_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--jobs`` and ``--cluster`` to a command."""
     cluster = click.option("--cluster", metavar="ADDRESS", help=CLUSTER_HELP)
     return click.option("--jobs", type=int, default=1, help=JOBS_HELP)(cluster(command))
 
 
 @contextmanager
-def counted(total: int, noun: str) -> Iterator[Callable[[], None]]:
+def show_progress_bar(total: int, noun: str) -> Iterator[Callable[[], None]]:
     """Show a progress bar of ``total`` tasks; yield the function that marks one as done."""
     from rich.console import Console
     from rich.progress import (
@@ -49,14 +49,15 @@ def counted(total: int, noun: str) -> Iterator[Callable[[], None]]:
                 last_line_s = now
                 remaining_s = (now - start_s) / done * (total - done)
                 click.echo(
-                    f"{done} of {total} {noun}, about {_duration(remaining_s)} left", err=True
+                    f"{done} of {total} {noun}, about {_format_duration(remaining_s)} left",
+                    err=True,
                 )
 
         yield advance
 
 
 @contextmanager
-def stages(title: str) -> Iterator[Callable[[str], None]]:
+def show_stages(title: str) -> Iterator[Callable[[str], None]]:
     """Show the stage of a long computation; yield the function that sets it."""
     from rich.console import Console
     from rich.text import Text
@@ -76,5 +77,5 @@ def stages(title: str) -> Iterator[Callable[[str], None]]:
         yield set_stage
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"

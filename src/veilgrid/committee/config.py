@@ -16,20 +16,20 @@ from typing import Any, Final, Literal
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.confidence import LEVEL, Side
+from veilgrid.analytics.aggregate.confidence import DEFAULT_CONFIDENCE, Side
 from veilgrid.analytics.aggregate.program import AggregateQuery
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.market.query import MarketQuery, Prices
+from veilgrid.analytics.market.query import MarketQuery, PriceGrid
 from veilgrid.analytics.query import Query
 from veilgrid.committee.daily_releases import releases_per_day
 from veilgrid.config import load
 from veilgrid.errors import invariant
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs.layout import Number
-from veilgrid.mpc.session.messages import Terms
-from veilgrid.source.messages import OrderForm, ReadingForm, scoped
+from veilgrid.mpc.session.messages import CommitteeTerms
+from veilgrid.source.messages import OrderEncoding, ReadingEncoding, signing_name
 
 FORMAT: Final = 1
 CAPACITY: Final = "capacity"
@@ -57,7 +57,7 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
     invitation: str
 
 
-class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
+class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     """The definition of a query in ``committee.toml``.
 
     Attributes
@@ -97,7 +97,7 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
     level: float | None = None
     trim: float | None = None
     side: Side = "upper"
-    confidence: float = LEVEL
+    confidence: float = DEFAULT_CONFIDENCE
     minimum: int = 2
     rating: float | None = None
     epsilon: float | None = None
@@ -112,7 +112,7 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
     price_step: float | None = None
     rule: Literal["", "uniform-price", "trade-reduction"] = ""
 
-    def question(self) -> AggregateSpec:
+    def aggregate_spec(self) -> AggregateSpec:
         """Return the aggregate to compute, if the function is one of ``veilgrid aggregate``.
 
         Raises
@@ -127,18 +127,18 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
             side=self.side,
             confidence=self.confidence,
             count_min=self.minimum,
-            is_watched=self.learns,
+            tracks_reputation=self.learns,
         )
 
 
-class CommitteeFile(QuestionTable, frozen=True, kw_only=True):
+class SingleQueryFile(QueryDefinition, frozen=True, kw_only=True):
     """One query and its sources, as in a ``committee.toml`` without ``[[question]]``."""
 
     format: int
     source: tuple[SourceEntry, ...]
 
 
-class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
+class NamedQuery(QueryDefinition, frozen=True, kw_only=True):
     """One of several named queries.
 
     Attributes
@@ -152,25 +152,25 @@ class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
     tiers: tuple[str, ...] = ()
     sources: tuple[str, ...] = ()
 
-    def takes(self, source: SourceEntry) -> bool:
+    def includes(self, source: SourceEntry) -> bool:
         """Return whether a source takes part."""
         is_unrestricted = not self.tiers and not self.sources
         return is_unrestricted or source.tier in self.tiers or source.name in self.sources
 
 
-class QuestionsFile(msgspec.Struct, frozen=True, kw_only=True):
+class MultiQueryFile(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of a ``committee.toml`` with several queries, one per ``[[question]]`` table."""
 
     format: int
-    question: tuple[NamedQuestion, ...]
+    question: tuple[NamedQuery, ...]
     source: tuple[SourceEntry, ...]
 
 
-Questions = Mapping[str, CommitteeFile]
+QueryFiles = Mapping[str, SingleQueryFile]
 """Each query with its sources, by name. A committee's only query has an empty name."""
 
 
-def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
+def parse_committee_file(text: str, where: str) -> SingleQueryFile | MultiQueryFile:
     """Read ``committee.toml``.
 
     Raises
@@ -183,27 +183,27 @@ def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
     except tomllib.TOMLDecodeError:
         has_several = False  # The error is reported below.
     if has_several:
-        return load(text, QuestionsFile, where)
-    return load(text, CommitteeFile, where)
+        return load(text, MultiQueryFile, where)
+    return load(text, SingleQueryFile, where)
 
 
-def questions_of(file: CommitteeFile | QuestionsFile) -> Questions:
+def split_queries(file: SingleQueryFile | MultiQueryFile) -> QueryFiles:
     """Return the queries by name, each with the sources that take part in it."""
-    if isinstance(file, CommitteeFile):
+    if isinstance(file, SingleQueryFile):
         return {"": file}
     return {query.name: _single_query_file(query, file) for query in file.question}
 
 
-def _single_query_file(query: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
+def _single_query_file(query: NamedQuery, file: MultiQueryFile) -> SingleQueryFile:
     """Return the configuration of a committee that has only this query."""
     common: dict[str, Any] = {
-        name: getattr(query, name) for name in QuestionTable.__struct_fields__
+        name: getattr(query, name) for name in QueryDefinition.__struct_fields__
     }
-    source = tuple(source for source in file.source if query.takes(source))
-    return CommitteeFile(format=file.format, source=source, **common)
+    source = tuple(source for source in file.source if query.includes(source))
+    return SingleQueryFile(format=file.format, source=source, **common)
 
 
-def _capacity_of(file: CommitteeFile) -> Query:
+def _build_capacity_query(file: SingleQueryFile) -> Query:
     # Imported here, because only a capacity query needs these slow statistics modules.
     from veilgrid.analytics.capacity.fleet_query import Fleet, FleetCapacity
     from veilgrid.analytics.capacity.program import FailureModel
@@ -221,9 +221,9 @@ def _capacity_of(file: CommitteeFile) -> Query:
     return FleetCapacity(fleet, file.confidence, file.minimum)
 
 
-def _market_of(file: CommitteeFile) -> MarketQuery:
+def _build_market_query(file: SingleQueryFile) -> MarketQuery:
     bounds = np.array([(source.lower, source.upper) for source in file.source], np.float64)
-    prices = Prices(
+    prices = PriceGrid(
         lower=Fraction(str(file.price_lower or 0.0)),
         upper=Fraction(str(file.price_upper)),
         step=Fraction(str(file.price_step)),
@@ -232,48 +232,48 @@ def _market_of(file: CommitteeFile) -> MarketQuery:
     return MarketQuery(names, bounds[:, 0], bounds[:, 1], prices, file.rule, file.minimum)
 
 
-def agreed_on(
+def build_query_configs(
     committee: str,
-    questions: Questions,
+    queries: QueryFiles,
     party_names: Sequence[NodeId],
     degree: int,
     degree_min: int | None = None,
-) -> dict[str, "Agreed"]:
+) -> dict[str, "QueryConfig"]:
     """Return the shared configuration of each query."""
     by_name = {}
-    for query_name, file in questions.items():
-        name = scoped(committee, query_name)
-        mpc_parameters = Terms(name.encode(), tuple(party_names), degree, degree_min)
-        by_name[query_name] = Agreed(name, file, mpc_parameters, query_name)
+    for query_name, file in queries.items():
+        name = signing_name(committee, query_name)
+        mpc_parameters = CommitteeTerms(name.encode(), tuple(party_names), degree, degree_min)
+        by_name[query_name] = QueryConfig(name, file, mpc_parameters, query_name)
     return by_name
 
 
 @dataclass(frozen=True)
-class Agreed:
+class QueryConfig:
     """The configuration of one query that all of a committee's state machines share.
 
     Attributes
     ----------
     name
         The name of committee and query. Rounds and keys under another name are rejected.
-    terms
+    mpc_parameters
         The parties in the agreed order, and the degrees of the sharing.
-    question
+    query_name
         The name of the query; empty if the committee has only one.
     """
 
     name: str
-    file: CommitteeFile
-    terms: Terms
-    question: str = ""
+    file: SingleQueryFile
+    mpc_parameters: CommitteeTerms
+    query_name: str = ""
 
     @property
     def committee(self) -> str:
         """Return the name of the committee alone."""
-        return self.name.removesuffix(f"/{self.question}")
+        return self.name.removesuffix(f"/{self.query_name}")
 
     @cached_property
-    def computation(self) -> Query:
+    def query(self) -> Query:
         """The query that is computed in every round.
 
         Raises
@@ -281,11 +281,11 @@ class Agreed:
         InputError
             The bounds are invalid, or the requested noise cannot be sampled.
         """
-        file, mpc_parameters = self.file, self.terms
+        file, mpc_parameters = self.file, self.mpc_parameters
         if file.function == CAPACITY:
-            return _capacity_of(file)
+            return _build_capacity_query(file)
         if file.function == MARKET:
-            return _market_of(file)
+            return _build_market_query(file)
         sources = tuple(
             Source(
                 source.name,
@@ -298,13 +298,13 @@ class Agreed:
             for source in file.source
         )
         if file.epsilon is None:
-            return AggregateQuery(file.question(), sources)
+            return AggregateQuery(file.aggregate_spec(), sources)
         committee = CommitteeConfig(
             parties=len(mpc_parameters.parties), degree=mpc_parameters.degree
         )
         releases = releases_per_day(file.every_s)
         return NoisyAggregateQuery(
-            file.question(), sources, committee, file.epsilon, file.delta, releases
+            file.aggregate_spec(), sources, committee, file.epsilon, file.delta, releases
         )
 
     @cached_property
@@ -312,30 +312,30 @@ class Agreed:
         """The row index of each source."""
         return {source.name: row for row, source in enumerate(self.file.source)}
 
-    def invitation(self, source: str) -> bytes:
+    def invitation_key(self, source: str) -> bytes:
         """Return the public key of a source's invitation."""
         return bytes.fromhex(self.file.source[self.rows[source]].invitation)
 
-    def form(self, source: str) -> ReadingForm | OrderForm:
+    def encoding(self, source: str) -> ReadingEncoding | OrderEncoding:
         """Return the encoding of a source's reading or order."""
-        if source not in self._forms:
-            self._forms[source] = self._form(self.rows[source])
-        return self._forms[source]
+        if source not in self._encodings:
+            self._encodings[source] = self._build_encoding(self.rows[source])
+        return self._encodings[source]
 
     @cached_property
-    def _forms(self) -> dict[str, ReadingForm | OrderForm]:
+    def _encodings(self) -> dict[str, ReadingEncoding | OrderEncoding]:
         return {}
 
-    def _form(self, row: int) -> ReadingForm | OrderForm:
-        query = self.computation
+    def _build_encoding(self, row: int) -> ReadingEncoding | OrderEncoding:
+        query = self.query
         if isinstance(query, MarketQuery):
-            return query.form(row)
-        parts = {part.name: part for part in query.layout.of_rows(np.array([row])).parts}
+            return query.order_encoding(row)
+        parts = {part.name: part for part in query.layout.for_rows(np.array([row])).parts}
         value, offset = parts["value"], parts.get("offset")
         invariant(isinstance(value, Number), "a reading is a number")
-        return ReadingForm(
+        return ReadingEncoding(
             query.scale,
-            query.usual(row),
+            query.typical_reading(row),
             int(np.atleast_1d(value.lower)[0]),  # type: ignore[union-attr]
             tuple(value.weights()[0].tolist()),  # type: ignore[union-attr]
             query.edges,

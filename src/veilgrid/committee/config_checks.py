@@ -17,11 +17,11 @@ from veilgrid.committee.config import (
     CAPACITY,
     FORMAT,
     MARKET,
-    CommitteeFile,
-    QuestionsFile,
-    QuestionTable,
+    MultiQueryFile,
+    QueryDefinition,
+    SingleQueryFile,
     SourceEntry,
-    questions_of,
+    split_queries,
 )
 from veilgrid.committee.daily_releases import DAY_S
 from veilgrid.errors import ConfigError, Finding, InputError
@@ -38,22 +38,22 @@ _HEX_KEY: Final = re.compile("([0-9a-f]{64})?")
 _NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 
 
-def check_committee(file: CommitteeFile | QuestionsFile, where: str) -> None:
+def check_committee(file: SingleQueryFile | MultiQueryFile, where: str) -> None:
     """Raise :class:`ConfigError` with a list of all invalid settings."""
     findings = []
     if file.format != FORMAT:
         problem = f"is {file.format}; this version of veilgrid reads {FORMAT}"
         findings.append(Finding(f"{where}, key format", problem, "create the folder again"))
-    if isinstance(file, QuestionsFile):
+    if isinstance(file, MultiQueryFile):
         findings += _check_query_names(file, where)
-    for name, query in questions_of(file).items():
+    for name, query in split_queries(file).items():
         findings += _check_query(query, f"{where}, question {name}" if name else where)
     findings += _check_sources(file.source, where)
     if findings:
         raise ConfigError(findings)
 
 
-def _check_query_names(file: QuestionsFile, where: str) -> Iterator[Finding]:
+def _check_query_names(file: MultiQueryFile, where: str) -> Iterator[Finding]:
     if not file.question:
         yield Finding(f"{where}, key question", "has no entry")
     names = [query.name for query in file.question]
@@ -71,7 +71,7 @@ def _check_query_names(file: QuestionsFile, where: str) -> Iterator[Finding]:
             yield Finding(f"{location}, key sources", f"has {name[:80]!r}, which is not a source")
 
 
-def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_query(file: SingleQueryFile, where: str) -> Iterator[Finding]:
     if not 1 <= file.every_s <= DAY_S or DAY_S % max(file.every_s, 1):
         problem = f"is {file.every_s}"
         yield Finding(
@@ -86,8 +86,8 @@ def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
     if len(file.source) < max(file.minimum, 2):
         problem = f"{len(file.source)} sources, at least {max(file.minimum, 2)} are needed"
         yield Finding(f"{where}, key source", problem)
-    for key in QuestionTable.__struct_fields__:
-        if getattr(file, key) and not is_for(key, file.function):
+    for key in QueryDefinition.__struct_fields__:
+        if getattr(file, key) and not applies_to(key, file.function):
             yield Finding(
                 f"{where}, key {key}", f"does not apply to {file.function}", "leave it out"
             )
@@ -99,7 +99,7 @@ def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
         yield from _check_aggregate(file, where)
 
 
-def is_for(key: str, function: str) -> bool:
+def applies_to(key: str, function: str) -> bool:
     """Return whether a key of a query applies to a function."""
     if key == "hold_s":
         return function != MARKET  # An order's one-time pad can hide only one allocation.
@@ -108,7 +108,7 @@ def is_for(key: str, function: str) -> bool:
     return all(key not in keys or function == owner for owner, keys in _FUNCTION_KEYS.items())
 
 
-def _check_aggregate(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_aggregate(file: SingleQueryFile, where: str) -> Iterator[Finding]:
     if file.rating is not None and not file.rating > 0:
         yield Finding(f"{where}, key rating", f"is {file.rating:g}, must be above 0")
     if file.on_request and file.epsilon is not None:
@@ -120,14 +120,14 @@ def _check_aggregate(file: CommitteeFile, where: str) -> Iterator[Finding]:
         problem = f"all sources weigh the same in a {file.function}"
         yield Finding(f"{where}, key learns", problem, "ask for weighted-mean or trimmed-mean")
     try:
-        file.question()
+        file.aggregate_spec()
     except InputError as error:
         for finding in error.findings:
             location = f"{where}, key {finding.where.removeprefix('--')}"
             yield Finding(location, finding.problem, finding.advice)
 
 
-def _check_capacity(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_capacity(file: SingleQueryFile, where: str) -> Iterator[Finding]:
     from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX
 
     if not 0.5 <= file.confidence <= 0.9999:
@@ -149,7 +149,7 @@ def _check_capacity(file: CommitteeFile, where: str) -> Iterator[Finding]:
             yield Finding(f"{where}, {source.name[:40]}, key failure", "is invalid", advice)
 
 
-def _check_market(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_market(file: SingleQueryFile, where: str) -> Iterator[Finding]:
     lower, upper, step = file.price_lower or 0.0, file.price_upper, file.price_step
     for key, value in (("price_upper", upper), ("price_step", step)):
         if value is None:

@@ -1,4 +1,4 @@
-"""The differential-privacy budget of the committee service [figures 7.5].
+"""The differential-privacy budget of the committee service [analytics 7.5].
 
 Noise is calibrated for a fixed number of releases a day. Each day has exactly that many round
 numbers, and a party enters a number at most once. Every number is therefore charged, whichever
@@ -21,7 +21,7 @@ NUMBERS_PER_DAY: Final = 1_000_000
 """Round ``k`` of day ``d``, counted from 1970, has the number ``d * NUMBERS_PER_DAY + k``."""
 
 
-class Charged(msgspec.Struct, frozen=True, tag=True):
+class RoundCharged(msgspec.Struct, frozen=True, tag="Charged"):
     """A journal record of earlier versions: a round that was charged to this day."""
 
     number: int
@@ -39,11 +39,9 @@ class DayBudget:
         The journal. Rounds that an earlier version charged still count on the day of the upgrade.
     """
 
-    def __init__(self, computation: Query, records: Iterable[object]) -> None:
-        self._releases = (
-            computation.releases if isinstance(computation, NoisyAggregateQuery) else None
-        )
-        self._charged = {record for record in records if isinstance(record, Charged)}
+    def __init__(self, query: Query, records: Iterable[object]) -> None:
+        self._releases = query.releases if isinstance(query, NoisyAggregateQuery) else None
+        self._charged = {record for record in records if isinstance(record, RoundCharged)}
 
     def first_number(self, time_s: int) -> int:
         """Return the lowest round number of the day that contains ``time_s``."""
@@ -64,8 +62,8 @@ class DayBudget:
         return self._releases is None or 2 * member_count > party_count + degree
 
 
-def present_days(records: Iterable[object]) -> list[Charged]:
+def recent_charges(records: Iterable[object]) -> list[RoundCharged]:
     """Return the records that still count: those of the last day and the one before."""
-    charged = [record for record in records if isinstance(record, Charged)]
+    charged = [record for record in records if isinstance(record, RoundCharged)]
     last = max((record.day for record in charged), default=0)
     return [record for record in charged if record.day >= last - 1]

@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from itertools import compress
 from typing import Any
 
-from veilgrid.mpc import Engine, Steps
-from veilgrid.mpc.field.fields import Words
+from veilgrid.mpc import Engine, MpcCoroutine
+from veilgrid.mpc.field.fields import UInt64Array
 from veilgrid.mpc.inputs.batch import Mask
 from veilgrid.mpc.inputs.registered_keys import KeyedMailbox, PartyKeys
 from veilgrid.mpc.messages import Submission
-from veilgrid.source.messages import mark_of
+from veilgrid.source.messages import message_hash
 
 
 class HeldMailbox(KeyedMailbox):
@@ -34,18 +34,18 @@ class HeldMailbox(KeyedMailbox):
     """
 
     def __init__(
-        self, *arguments: Any, former: "HeldMailbox | None", time_s: int, hold_s: int
+        self, *arguments: Any, previous: "HeldMailbox | None", time_s: int, hold_s: int
     ) -> None:
         super().__init__(*arguments)
-        previous_times = former.times_s if former is not None else {}
+        previous_times = previous.times_s if previous is not None else {}
         self.times_s: dict[bytes, int] = {
             session: session_time_s
             for session, session_time_s in previous_times.items()
             if session_time_s >= time_s - hold_s
         }
         self.times_s[self.session] = time_s
-        self._former = former.received if former is not None else None
-        self._marks: dict[str, str] = {}
+        self._previous_rows = previous.received if previous is not None else None
+        self._message_hashes: dict[str, str] = {}
         self._is_closed = False
 
     def accept(self, submission: Submission) -> str:
@@ -54,36 +54,40 @@ class HeldMailbox(KeyedMailbox):
             return "other session"
         return super().accept(submission)
 
-    def _take(self, submission: Submission, keys: PartyKeys) -> str:
-        self._marks[submission.client] = mark_of(submission.correction)
-        return super()._take(submission, keys)
+    def _store(self, submission: Submission, keys: PartyKeys) -> str:
+        self._message_hashes[submission.client] = message_hash(submission.correction)
+        return super()._store(submission, keys)
 
-    def _counts_here(self, session: bytes) -> bool:  # noqa: ARG002 - see accept
+    def _accepts_session(self, session: bytes) -> bool:  # noqa: ARG002 - see accept
         """Skip the age check of a message that enough parties hold, since one is honest."""
         return True
 
     def close(self, silent: Collection[str]) -> list[str]:
         """Reuse the last message of each source that is not excluded; return those without one."""
-        previous, rows = self._former, self.received
+        previous, rows = self._previous_rows, self.received
         if previous is not None:
             is_recent = [session in self.times_s for session in previous.sessions]
             is_included = [name not in silent for name in self.clients]
-            rows.take_over(
+            rows.copy_rows_from(
                 previous, previous.is_present & ~rows.is_present & is_recent & is_included
             )
-        self._former, self._is_closed = None, True
+        self._previous_rows, self._is_closed = None, True
         return list(compress(self.clients, (~rows.is_present).tolist()))
 
-    def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
+    def agree_on_inputs(
+        self, mpc: Engine, flags: dict[str, str]
+    ) -> MpcCoroutine[tuple[Mask, UInt64Array, UInt64Array]]:
         """Return the inputs that all parties hold, and accept no further messages."""
         self.close(())  # In case the coordinator's list of missing sources is late.
-        inputs = yield from super().taken(mpc, flags)
-        self._marks = {name: digest for name, digest in self._marks.items() if name not in flags}
+        inputs = yield from super().agree_on_inputs(mpc, flags)
+        self._message_hashes = {
+            name: digest for name, digest in self._message_hashes.items() if name not in flags
+        }
         return inputs
 
-    def marks(self) -> list[str]:
+    def message_hashes(self) -> list[str]:
         """Return the hashes by which sources recognise that their new message was used."""
-        return sorted(self._marks.values())
+        return sorted(self._message_hashes.values())
 
 
 @dataclass(slots=True)
@@ -98,7 +102,7 @@ class HeldReadings:
         The time of each recent session.
     sessions
         By source, the session in which its reading was sent.
-    waiting
+    pending
         By source, the message that has not been forwarded yet.
     tickets
         The pending requests that wait for the response to such a message.
@@ -108,10 +112,10 @@ class HeldReadings:
     members: tuple[int, ...] = ()
     times_s: dict[bytes, int] = field(default_factory=dict)
     sessions: dict[str, bytes] = field(default_factory=dict)
-    waiting: dict[str, Submission] = field(default_factory=dict)
+    pending: dict[str, Submission] = field(default_factory=dict)
     tickets: list[int] = field(default_factory=list)
 
-    def begin(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
+    def begin_round(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
         """Record a round, and forget the sessions whose messages have expired by then."""
         previous_times = self.times_s if members == self.members else {}
         self.times_s = {
@@ -129,7 +133,7 @@ class HeldReadings:
             if candidate == session
         }
 
-    def lapsed(self) -> tuple[str, ...]:
+    def drop_expired(self) -> tuple[str, ...]:
         """Drop the readings of forgotten sessions, and return their sources."""
         names = tuple(
             name for name, session in self.sessions.items() if session not in self.times_s
@@ -138,13 +142,13 @@ class HeldReadings:
             del self.sessions[name]
         return names
 
-    def handed_on(self) -> tuple[Mapping[str, Submission], list[int]]:
+    def take_pending(self) -> tuple[Mapping[str, Submission], list[int]]:
         """Mark the pending, unexpired messages as held; return them and all tickets."""
         unexpired = {
             name: submission
-            for name, submission in self.waiting.items()
+            for name, submission in self.pending.items()
             if submission.session in self.times_s
         }
         self.sessions |= {name: submission.session for name, submission in unexpired.items()}
-        tickets, self.waiting, self.tickets = self.tickets, {}, []
+        tickets, self.pending, self.tickets = self.tickets, {}, []
         return unexpired, tickets

@@ -10,12 +10,18 @@ later rounds until it is replaced or expires.
 
 import msgspec
 
-from veilgrid.committee.dp_budget import Charged
+from veilgrid.committee.dp_budget import RoundCharged
 from veilgrid.committee.reputation import ReputationsUpdated
 from veilgrid.mpc.inputs.registered_keys import Registration
 from veilgrid.mpc.session import messages
-from veilgrid.mpc.session.coordinator import Called, Concluded
-from veilgrid.source.messages import Answer, Enrolment, Joining, Opening, Reading
+from veilgrid.mpc.session.coordinator import RoundCalled, RoundConcluded
+from veilgrid.source.messages import (
+    CoordinatorResponse,
+    Enrolment,
+    JoinRequest,
+    Reading,
+    RoundAnnouncement,
+)
 
 
 class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
@@ -23,22 +29,22 @@ class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
 
     Attributes
     ----------
-    last
+    last_result
         If the committee tracks reputations: the last result, as it was published.
     """
 
     number: int
     time_s: int
-    last: bytes = b""
+    last_result: bytes = msgspec.field(default=b"", name="last")
 
 
-class RollCall(msgspec.Struct, frozen=True, tag="Asked"):
+class LivenessCheck(msgspec.Struct, frozen=True, tag="Asked"):
     """The coordinator's check whether a party that timed out in a round is back."""
 
     number: int
 
 
-class Joined(msgspec.Struct, frozen=True, tag=True):
+class SourceKeys(msgspec.Struct, frozen=True, tag="Joined"):
     """A source's keys for one group of computing parties; also their journal record."""
 
     members: tuple[int, ...]
@@ -47,7 +53,7 @@ class Joined(msgspec.Struct, frozen=True, tag=True):
     registration: Registration
 
 
-class Admitted(msgspec.Struct, frozen=True, tag=True):
+class RegistrationReply(msgspec.Struct, frozen=True, tag="Admitted"):
     """A party's confirmation of a source's keys, or its ``reason`` for rejecting them."""
 
     members: tuple[int, ...]
@@ -57,12 +63,12 @@ class Admitted(msgspec.Struct, frozen=True, tag=True):
     receipt: bytes = b""
 
 
-class Entry(msgspec.Struct, frozen=True, tag=True):
+class RoundParticipation(msgspec.Struct, frozen=True, tag="Entry"):
     """A party's signed statement to the sources that it takes part in a round.
 
     Attributes
     ----------
-    former
+    previous_session
         If readings are held: the session from which it has them; empty if it has none.
     """
 
@@ -71,19 +77,19 @@ class Entry(msgspec.Struct, frozen=True, tag=True):
     members: tuple[int, ...]
     degree: int
     signature: bytes
-    former: bytes = b""
+    previous_session: bytes = msgspec.field(default=b"", name="former")
 
 
-class PartyFigure(msgspec.Struct, frozen=True, tag="Found"):
+class PartyResult(msgspec.Struct, frozen=True, tag="Found"):
     """A party's signed result of a round."""
 
     number: int
-    figure: bytes
+    result: bytes = msgspec.field(name="figure")
     signature: bytes
     summary_signature: bytes = b""
 
 
-class Published(msgspec.Struct, frozen=True, tag=True):
+class PublishedResult(msgspec.Struct, frozen=True, tag="Published"):
     """A result signed by more than ``degree`` parties, as one line of the results log."""
 
     number: int
@@ -91,35 +97,42 @@ class Published(msgspec.Struct, frozen=True, tag=True):
 
 
 Message = (
-    messages.Message | RoundTime | RollCall | Joined | Admitted | Entry | PartyFigure | Published
+    messages.Message
+    | RoundTime
+    | LivenessCheck
+    | SourceKeys
+    | RegistrationReply
+    | RoundParticipation
+    | PartyResult
+    | PublishedResult
 )
-PartyRecord = messages.Record | Joined | Charged | ReputationsUpdated
-CoordinatorRecord = Called | Concluded | Joined | Charged | Published
+PartyRecord = messages.Record | SourceKeys | RoundCharged | ReputationsUpdated
+CoordinatorRecord = RoundCalled | RoundConcluded | SourceKeys | RoundCharged | PublishedResult
 
 
-class Due(msgspec.Struct, frozen=True):
+class IntervalEnded(msgspec.Struct, frozen=True):
     """Event that an interval has ended, posted by the process; a state machine has no clock."""
 
     time_s: int
 
 
-class Requested(msgspec.Struct, frozen=True):
+class ResultRequested(msgspec.Struct, frozen=True):
     """An organisation's request for a result between two intervals."""
 
     time_s: int
 
 
-class Handed(msgspec.Struct, frozen=True):
+class SourceRequest(msgspec.Struct, frozen=True):
     """A message received from a source; the reply carries the same ticket."""
 
     ticket: int
-    message: Joining | Reading
+    message: JoinRequest | Reading
 
 
 class RoundOpened(msgspec.Struct, frozen=True):
     """Outcome that a round now accepts readings."""
 
-    opening: Opening
+    opening: RoundAnnouncement
 
 
 class RoundClosed(msgspec.Struct, frozen=True):
@@ -128,29 +141,29 @@ class RoundClosed(msgspec.Struct, frozen=True):
     held: tuple[str, ...] = ()
 
 
-class Lapsed(msgspec.Struct, frozen=True):
+class HeldReadingsExpired(msgspec.Struct, frozen=True):
     """Outcome that the held readings of these sources have expired."""
 
     sources: tuple[str, ...]
 
 
-class SourceAnswer(msgspec.Struct, frozen=True):
+class SourceResponse(msgspec.Struct, frozen=True):
     """The reply to one source."""
 
     ticket: int
     source: str
-    answer: Answer
+    response: CoordinatorResponse = msgspec.field(name="answer")
 
 
-class RoundOver(msgspec.Struct, frozen=True):
+class RoundFinished(msgspec.Struct, frozen=True):
     """The reply to every source that submitted to a round, with their tickets."""
 
     session: bytes
-    answer: Answer
+    response: CoordinatorResponse = msgspec.field(name="answer")
     tickets: tuple[int, ...] = ()
 
 
-class Failed(msgspec.Struct, frozen=True):
+class IntervalFailed(msgspec.Struct, frozen=True):
     """Outcome that an interval has no result; unless it is final, another round is tried."""
 
     time_s: int

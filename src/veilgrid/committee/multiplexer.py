@@ -31,26 +31,26 @@ from veilgrid.machine import (
 )
 
 
-class QuestionMessage(msgspec.Struct, frozen=True, tag=True):
+class QueryMessage(msgspec.Struct, frozen=True, tag="QuestionMessage"):
     """A message that belongs to one named query."""
 
-    question: str
+    query_name: str = msgspec.field(name="question")
     message: Message
 
 
-class QuestionRecord(msgspec.Struct, frozen=True, tag=True):
+class QueryRecord(msgspec.Struct, frozen=True, tag="QuestionRecord"):
     """A journal record that belongs to one named query."""
 
-    question: str
+    query_name: str = msgspec.field(name="question")
     record: PartyRecord | CoordinatorRecord
 
 
 @dataclass(frozen=True, slots=True)
-class QuestionEvent:
+class QueryEvent:
     """An event or outcome of one query; it never leaves the process."""
 
-    question: str
-    what: Any
+    query_name: str
+    payload: Any
 
 
 class QueryMultiplexer:
@@ -63,62 +63,62 @@ class QueryMultiplexer:
         """Dispatch an event to the state machine of its query."""
         match event:
             case TimerFired(name) if name == START:
-                return [effect for name in self._machines for effect in self._step(name, event)]
+                return [effect for name in self._machines for effect in self._dispatch(name, event)]
             case TimerFired(name):
                 query_name, _, timer = name.partition("/")
-                return self._step(query_name, TimerFired(timer))
-            case Received(sender, QuestionMessage(name, payload) | QuestionEvent(name, payload)):
-                return self._step(name, Received(sender, payload))
+                return self._dispatch(query_name, TimerFired(timer))
+            case Received(sender, QueryMessage(name, payload) | QueryEvent(name, payload)):
+                return self._dispatch(name, Received(sender, payload))
             case Received():
-                return self._step("", event)
+                return self._dispatch("", event)
             case _:
                 return []
 
-    def _step(self, question: str, event: Event) -> list[Effect]:
-        machine = self._machines.get(question)
+    def _dispatch(self, query_name: str, event: Event) -> list[Effect]:
+        machine = self._machines.get(query_name)
         if machine is None:
             return []
-        return [_wrap_effect(question, effect) for effect in machine.handle(event)]
+        return [_wrap_effect(query_name, effect) for effect in machine.handle(event)]
 
 
-def _wrap_effect(question: str, effect: Effect) -> Effect:
+def _wrap_effect(query_name: str, effect: Effect) -> Effect:
     """Wrap an effect with the name of its query."""
     match effect:
         case SetTimer(name, delay_ns):
-            return SetTimer(f"{question}/{name}", delay_ns)
+            return SetTimer(f"{query_name}/{name}", delay_ns)
         case Decide(outcome):
-            return Decide(QuestionEvent(question, outcome))
-        case Send(to, message) if question:
-            return Send(to, QuestionMessage(question, message))
-        case Persist(record, replaced) if question:
+            return Decide(QueryEvent(query_name, outcome))
+        case Send(to, message) if query_name:
+            return Send(to, QueryMessage(query_name, message))
+        case Persist(record, replaced) if query_name:
             invariant(not replaced, "records of a committee replace none")
-            return Persist(QuestionRecord(question, record))
+            return Persist(QueryRecord(query_name, record))
         case Compute():
             invariant(False, "a committee computes in its own process")
     return effect
 
 
-def records_of(question: str, records: Iterable[Any]) -> list[Any]:
+def select_records(query_name: str, records: Iterable[Any]) -> list[Any]:
     """Return the records of one query from a journal."""
-    if not question:
-        return [record for record in records if not isinstance(record, QuestionRecord)]
+    if not query_name:
+        return [record for record in records if not isinstance(record, QueryRecord)]
     return [
         record.record
         for record in records
-        if isinstance(record, QuestionRecord) and record.question == question
+        if isinstance(record, QueryRecord) and record.query_name == query_name
     ]
 
 
-def retention_for(
-    questions: Iterable[str], retain_one: Callable[[Sequence[Any]], Sequence[Any]]
+def retain_per_query(
+    query_names: Iterable[str], retain_one: Callable[[Sequence[Any]], Sequence[Any]]
 ) -> Callable[[Sequence[Any]], list[Any]]:
     """Extend a single query's journal compaction function to all queries."""
 
     def retain(records: Sequence[Any]) -> list[Any]:
         return [
-            QuestionRecord(query_name, record) if query_name else record
-            for query_name in questions
-            for record in retain_one(records_of(query_name, records))
+            QueryRecord(query_name, record) if query_name else record
+            for query_name in query_names
+            for record in retain_one(select_records(query_name, records))
         ]
 
     return retain

@@ -15,7 +15,7 @@ import msgspec
 
 from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.weights import Reputation
-from veilgrid.source.messages import SignedFigure
+from veilgrid.source.messages import SignedResult
 
 
 class ReputationsUpdated(msgspec.Struct, frozen=True, tag="Learnt"):
@@ -24,11 +24,16 @@ class ReputationsUpdated(msgspec.Struct, frozen=True, tag="Learnt"):
     number: int
 
 
-def decode_reputations(figure: Mapping[str, Any]) -> dict[str, Reputation]:
+def decode_reputations(result: Mapping[str, Any]) -> dict[str, Reputation]:
     """Decode the reputations in a signed result."""
     return {
-        name: Reputation(good=positive, bad=negative, variance=variance, rounds=int(rounds))
-        for name, (positive, negative, variance, rounds) in figure.get("standings", {}).items()
+        name: Reputation(
+            positive_evidence=positive,
+            negative_evidence=negative,
+            variance=variance,
+            rounds=int(rounds),
+        )
+        for name, (positive, negative, variance, rounds) in result.get("standings", {}).items()
     }
 
 
@@ -48,17 +53,20 @@ class ReputationState:
         round_numbers = [
             record.number for record in records if isinstance(record, ReputationsUpdated)
         ]
-        self.number = max(round_numbers, default=0)
-        self.standings: Reputations = {}
+        self.round_number = max(round_numbers, default=0)
+        self.reputations: Reputations = {}
 
-    def take(self, line: bytes) -> str:
+    def adopt(self, line: bytes) -> str:
         """Adopt the reputations of a signed result; return the reason if it is rejected."""
         if not line:
-            return "the coordinator has lost the last result" if self.number else ""
+            return "the coordinator has lost the last result" if self.round_number else ""
         if not self._is_signed(line):
             return "the last result is not signed by enough parties"
-        result = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
-        if result["round"] < self.number:
-            return f"the coordinator's last result is of round {result['round']}, not {self.number}"
-        self.number, self.standings = result["round"], decode_reputations(result)
+        result = json.loads(bytes(msgspec.json.decode(line, type=SignedResult).result))
+        if result["round"] < self.round_number:
+            return (
+                "the coordinator's last result is of round "
+                f"{result['round']}, not {self.round_number}"
+            )
+        self.round_number, self.reputations = result["round"], decode_reputations(result)
         return ""

@@ -19,13 +19,13 @@ import numpy as np
 
 from veilgrid.control.model import SiteModel
 from veilgrid.control.sums import Aggregator, Contributions
-from veilgrid.grid.lindistflow import INNER_RADIUS, Correction, Limits
+from veilgrid.grid.lindistflow import INNER_RADIUS, Limits, LimitTightening
 from veilgrid.grid.network import Floats, Tree
 
 IMPORT, EXPORT = 0, 1
 """Indices of the two directions."""
 
-MARGIN_SHARE_MAX: Final = 0.1
+MARGIN_FRACTION_MAX: Final = 0.1
 """The fraction of a limit's headroom that a plan gives up at most for controllable errors."""
 
 LOSS_ALLOWANCE: Final = 1.5
@@ -34,7 +34,7 @@ LOSS_ALLOWANCE: Final = 1.5
 DROP_WITHOUT_LIMIT: Final = 0.1
 """The relative voltage drop that is assumed for losses where no lower voltage limit exists."""
 
-ABSENCE_SHARE_MAX: Final = 0.5
+ABSENCE_FRACTION_MAX: Final = 0.5
 """The fraction of a limit's headroom that is kept at most for sites whose demand is unknown."""
 
 _SIDE_COSINE_MIN: Final = 0.3
@@ -68,12 +68,12 @@ def safety_factor(risk: float, day_count: int) -> float:
     return float(stdtrit(day_count - 1, 1.0 - risk / 2.0) * widening)
 
 
-def error_contribution(active: Floats, reactive: Floats, block: int) -> Floats:
+def error_contribution(active: Floats, reactive: Floats, block_length: int) -> Floats:
     """Pool a site's error samples (sample, interval) into blocks: (2, block, pooled sample)."""
     count = active.shape[1]
-    index = np.minimum(np.arange(-(-count // block) * block), count - 1)
+    index = np.minimum(np.arange(-(-count // block_length) * block_length), count - 1)
     pooled = np.array([active, reactive])[:, :, index].transpose(0, 2, 1)
-    return np.asarray(pooled.reshape(2, len(index) // block, -1))
+    return np.asarray(pooled.reshape(2, len(index) // block_length, -1))
 
 
 def combine_errors(
@@ -81,14 +81,14 @@ def combine_errors(
     errors: Contributions,
     aggregator: Aggregator,
     factor: float,
-    block: int,
+    block_length: int,
     interval_count: int,
 ) -> Margins | None:
     """Combine each site's :func:`error_contribution` into margins; None if too few contribute."""
-    deviation = aggregator.deviation(errors, error_weights(limits))
+    deviation = aggregator.weighted_rms(errors, error_weights(limits))
     if deviation is None:
         return None
-    return error_margins(limits, factor * deviation, block, interval_count)
+    return error_margins(limits, factor * deviation, block_length, interval_count)
 
 
 def error_weights(limits: Limits) -> Floats:
@@ -98,9 +98,11 @@ def error_weights(limits: Limits) -> Floats:
     return np.concatenate([voltage, downstream * [1, 0], downstream * [0, 1]])
 
 
-def error_margins(limits: Limits, spread: Floats, block: int, interval_count: int) -> Margins:
+def error_margins(
+    limits: Limits, spread: Floats, block_length: int, interval_count: int
+) -> Margins:
     """Convert the spread of each row of :func:`error_weights`, (row, block), into margins."""
-    count, margin = len(limits.tree), np.repeat(spread, block, axis=1)[:, :interval_count]
+    count, margin = len(limits.tree), np.repeat(spread, block_length, axis=1)[:, :interval_count]
     rating = np.zeros((count, interval_count))
     rating[limits.rated] = np.hypot(*np.split(margin[count:], 2))
     return Margins(margin[:count], rating)
@@ -114,13 +116,13 @@ def uncontrollable_errors(model: SiteModel, load: Floats, generation: Floats) ->
     return np.asarray(load - share * generation)
 
 
-def planning_margins(limits: Limits, whole: Margins, uncontrollable: Margins) -> Margins:
-    """Return the margins of all errors, capped at :data:`MARGIN_SHARE_MAX` of each limit's room.
+def planning_margins(limits: Limits, total: Margins, uncontrollable: Margins) -> Margins:
+    """Return the margins of all errors, capped at :data:`MARGIN_FRACTION_MAX` of each limit's room.
 
     Controllers can absorb the remaining errors of generation by curtailment. The margin for the
     errors that they cannot absorb is never capped.
     """
-    capped = _cap(limits, whole, MARGIN_SHARE_MAX)
+    capped = _cap(limits, total, MARGIN_FRACTION_MAX)
     return Margins(
         np.maximum(capped.voltage, uncontrollable.voltage),
         np.maximum(capped.rating, uncontrollable.rating),
@@ -132,23 +134,23 @@ def absence_margins(limits: Limits, power: Floats) -> Margins:
     rating = np.zeros(len(power))
     rating[limits.rated] = (limits.tree.subtree @ power)[limits.rated]
     margins = Margins((limits.shared_resistance @ power)[:, np.newaxis], rating[:, np.newaxis])
-    return _cap(limits, margins, ABSENCE_SHARE_MAX)
+    return _cap(limits, margins, ABSENCE_FRACTION_MAX)
 
 
-def _cap(limits: Limits, margins: Margins, share: float) -> Margins:
+def _cap(limits: Limits, margins: Margins, fraction: float) -> Margins:
     """Cap margins at a fraction of the headroom that each limit leaves in an unloaded network."""
     slack = limits.tree.slack_voltage_pu**2
     sides = [side for side in (limits.squared_min, limits.squared_max) if side is not None]
-    voltage = share * min((abs(side - slack) for side in sides), default=0.0)
-    rating = share * limits.tree.rating_pu[:, np.newaxis]
+    voltage = fraction * min((abs(side - slack) for side in sides), default=0.0)
+    rating = fraction * limits.tree.rating_pu[:, np.newaxis]
     return Margins(np.minimum(margins.voltage, voltage), np.minimum(margins.rating, rating))
 
 
-def narrow(limits: Limits, margins: Margins) -> Limits:
+def apply_margins(limits: Limits, margins: Margins) -> Limits:
     """Return the limits with the margins taken off."""
     added = (margins.voltage, margins.voltage, margins.rating)
-    previous = limits.correction or Correction(*(0.0 * part for part in added))
-    correction = Correction(*(old + new for old, new in zip(previous, added, strict=True)))
+    previous = limits.correction or LimitTightening(*(0.0 * part for part in added))
+    correction = LimitTightening(*(old + new for old, new in zip(previous, added, strict=True)))
     return replace(limits, correction=correction)
 
 
@@ -216,7 +218,7 @@ def path_positions(
         inputs = {bus: path[direction] for bus, path in paths.items()}
         if not len(bounds):
             positions.append(np.full(interval_count, np.inf))
-        elif (position := aggregator.furthest(inputs, weights, bounds)) is None:
+        elif (position := aggregator.furthest_position(inputs, weights, bounds)) is None:
             return None
         else:
             positions.append(position)

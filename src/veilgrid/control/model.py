@@ -23,7 +23,7 @@ from veilgrid.grid.devices import Device
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.grid.site import Site, Span
 
-RENEWABLE: Final = ("pv", "wind")
+RENEWABLE_KINDS: Final = ("pv", "wind")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +51,7 @@ class Store:
     energy: int | None
     initial: float
     has_window: bool = False
-    keep: Floats = field(repr=False)
+    retention: Floats = field(repr=False)
     source: Floats = field(repr=False)
     charge_gain: Floats = field(repr=False)
     discharge_gain: Floats = field(repr=False)
@@ -64,7 +64,7 @@ class Store:
         return [self.charge] if self.discharge is None else [self.charge, self.discharge]
 
 
-class Gate(NamedTuple):
+class ConditionalRow(NamedTuple):
     """A row ``weights[t] @ x <= bound[t]`` that applies only while a group is above zero."""
 
     group: int
@@ -80,7 +80,7 @@ class SiteModel:
     ----------
     spans
         The device and the quantity of each group.
-    lower, upper, least, linear, quadratic : (group, interval)
+    lower, upper, min_when_on, linear, quadratic : (group, interval)
         As in :class:`~veilgrid.grid.site.Site`.
     demand_p, demand_q : (group, interval)
         Net demand caused by one unit of each variable.
@@ -97,7 +97,7 @@ class SiteModel:
     load_q: Floats = field(repr=False)
     lower: Floats = field(repr=False)
     upper: Floats = field(repr=False)
-    least: Floats = field(repr=False)
+    min_when_on: Floats = field(repr=False)
     linear: Floats = field(repr=False)
     quadratic: Floats = field(repr=False)
     demand_p: Floats = field(repr=False)
@@ -107,12 +107,12 @@ class SiteModel:
     bounds: Floats = field(repr=False)
     stores: tuple[Store, ...]
     stateless: tuple[int, ...]
-    gates: tuple[Gate, ...] = field(repr=False)
+    conditional_rows: tuple[ConditionalRow, ...] = field(repr=False)
 
     @cached_property
     def renewable(self) -> list[int]:
         """The groups whose upper bound is set by the weather."""
-        return [group for group in self.stateless if self.spans[group].kind in RENEWABLE]
+        return [group for group in self.stateless if self.spans[group].kind in RENEWABLE_KINDS]
 
     @cached_property
     def baseline(self) -> Floats:
@@ -165,7 +165,7 @@ class _Entries(NamedTuple):
         return _Entries(self.row[mask], self.group[mask], self.interval[mask], self.value[mask])
 
 
-def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteModel:
+def build_site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteModel:
     """Rearrange a site for control; the variables and rows of its contract are left out.
 
     ``devices`` include those that the site was built from.
@@ -173,7 +173,7 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
     by_name = {device.name: device for device in devices}
     count, spans = site.interval_count, site.spans
     index = np.array([span.start for span in spans], np.int64)[:, np.newaxis] + np.arange(count)
-    min_when_on = site.least[index] if len(site.least) else np.zeros(index.shape)
+    min_when_on = site.min_when_on[index] if len(site.min_when_on) else np.zeros(index.shape)
     demand_p, demand_q = (
         -np.bincount(matrix.indices, matrix.data, len(site.linear))[index].astype(np.float64)
         for matrix in (site.inject_p, site.inject_q)
@@ -214,7 +214,7 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
         load_q=site.load_q,
         lower=site.lower[index],
         upper=site.upper[index],
-        least=min_when_on,
+        min_when_on=min_when_on,
         linear=site.linear[index],
         quadratic=site.quadratic[index],
         demand_p=demand_p,
@@ -224,16 +224,16 @@ def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteMo
         bounds=bounds,
         stores=tuple(stores),
         stateless=tuple(stateless),
-        gates=_gates(site, index),
+        conditional_rows=_conditional_rows(site, index),
     )
 
 
-def _gates(site: Site, index: Integers) -> tuple[Gate, ...]:
+def _conditional_rows(site: Site, index: Integers) -> tuple[ConditionalRow, ...]:
     conditional_rows = []
-    for variable, row, bound in site.conditions:
+    for variable, row, bound in site.conditional_bounds:
         rows = site.matrix[row : row + site.interval_count]
         weights = np.asarray(rows.sum(axis=0)).ravel()[index].T
-        conditional_rows.append(Gate(variable // site.interval_count, weights, bound))
+        conditional_rows.append(ConditionalRow(variable // site.interval_count, weights, bound))
     return tuple(conditional_rows)
 
 
@@ -247,7 +247,7 @@ def _device_entries(site: Site, width: int) -> _Entries:
 
 
 def _chain_store(
-    site: Site, entries: _Entries, last: Integers, demand: Floats, initial: float
+    site: Site, entries: _Entries, last_interval: Integers, demand: Floats, initial: float
 ) -> Store | None:
     """Recognise one balance equation for each interval; return None for any other structure."""
     count, rows = site.interval_count, np.unique(entries.row)
@@ -255,9 +255,9 @@ def _chain_store(
     energies = [group for group in groups if site.spans[group].group == "energy"]
     charges = [group for group in groups if demand[group].max() > 0.0]
     discharges = [group for group in groups if demand[group].min() < 0.0]
-    lag = last[entries.row] - entries.interval
+    lag = last_interval[entries.row] - entries.interval
     is_chain = (
-        np.array_equal(last[rows], np.arange(count))
+        np.array_equal(last_interval[rows], np.arange(count))
         and np.array_equal(site.row_lower[rows], site.row_upper[rows])
         and len(energies) == len(charges) == len(groups) - len(discharges) - 1 == 1
         and len(discharges) <= 1
@@ -281,7 +281,7 @@ def _chain_store(
         discharge=discharges[0] if discharges else None,
         energy=energies[0],
         initial=initial,
-        keep=retention,
+        retention=retention,
         source=source,
         charge_gain=-coefficients(charges[0]) / scale,
         discharge_gain=coefficients(discharges[0]) / scale if discharges else np.ones(count),
@@ -309,7 +309,7 @@ def _window_store(site: Site, entries: _Entries, demand: Floats) -> Store | None
         discharge=None,
         energy=None,
         initial=0.0,
-        keep=np.ones(count),
+        retention=np.ones(count),
         source=np.zeros(count),
         charge_gain=gain,
         discharge_gain=np.ones(count),
@@ -318,14 +318,14 @@ def _window_store(site: Site, entries: _Entries, demand: Floats) -> Store | None
     )
 
 
-def _coupling_rows(site: Site, entries: _Entries, last: Integers) -> tuple[Floats, Floats]:
+def _coupling_rows(site: Site, entries: _Entries, last_interval: Integers) -> tuple[Floats, Floats]:
     """Arrange rows by interval, each finite side as a row ``a x <= b``."""
     count, groups = site.interval_count, len(site.spans)
     numbers, position = np.unique(entries.row, return_inverse=True)
     dense = np.zeros((len(numbers), groups))
     dense[position, entries.group] = entries.value
     limit = np.concatenate([site.row_upper[numbers], -site.row_lower[numbers]])
-    interval, dense = np.tile(last[numbers], 2), np.concatenate([dense, -dense])
+    interval, dense = np.tile(last_interval[numbers], 2), np.concatenate([dense, -dense])
     finite = np.flatnonzero(np.isfinite(limit))
     finite = finite[np.argsort(interval[finite], kind="stable")]
     interval = interval[finite]

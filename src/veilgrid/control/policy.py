@@ -24,13 +24,13 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
-LEVELS: Final = 21
+ENERGY_LEVEL_COUNT: Final = 21
 """Number of energy levels at which the value of a store is computed."""
 
-SHARE_HOURS: Final = 2.0
+CAPACITY_HOURS_MAX: Final = 2.0
 """A store's share of the community's deviation counts its energy for at most this many hours."""
 
-HEAT_RESERVE: Final = 1.25
+HEAT_RESERVE_FACTOR: Final = 1.25
 """A store keeps enough energy for a demand that is this multiple of the forecast."""
 
 LIMIT_PENALTY: Final = 10.0
@@ -80,7 +80,7 @@ class SiteTerms:
             peak_reached=charges.peak_reached_mw / base_mva,
         )
 
-    def within(self, lower: Floats, upper: Floats) -> "SiteTerms":
+    def with_limits(self, lower: Floats, upper: Floats) -> "SiteTerms":
         """Add limits on the net demand; those of the site's connection take precedence."""
         lower, upper = (np.clip(limit, self.lower, self.upper) for limit in (lower, upper))
         return replace(self, lower=lower, upper=upper)
@@ -133,7 +133,7 @@ class Policy:
         The planned set-points.
     values
         One entry for each store of the site's model.
-    opening_costs
+    initial_energy_costs
         For each stationary store, how the cost of the horizon depends on its initial energy.
     planned_peak : per-unit
         The import up to which the plan accepts the peak charge.
@@ -145,7 +145,7 @@ class Policy:
     terms: SiteTerms
     plan: Floats = field(repr=False)
     values: tuple[StoreValue, ...] = field(repr=False)
-    opening_costs: Mapping[str, EnergyCost] = field(default_factory=dict, repr=False)
+    initial_energy_costs: Mapping[str, EnergyCost] = field(default_factory=dict, repr=False)
     planned_peak: float = math.inf
     is_damped: bool = False
 
@@ -201,7 +201,7 @@ def make_policy(
         balancing = planned - np.minimum(share, 1.0) * sums[:-1]
         cost = _StageCost(model, store, terms, balancing, planned - net_samples, peak)
         final = None if store.has_window else (final_costs or {}).get(store.device)
-        value, initial_energy_cost = _value_store(model, store, plan, cost, final)
+        value, initial_energy_cost = _compute_store_value(model, store, plan, cost, final)
         values.append(value)
         if not store.has_window:
             initial_energy_costs[store.device] = initial_energy_cost
@@ -209,7 +209,7 @@ def make_policy(
         terms=terms,
         plan=plan,
         values=tuple(values),
-        opening_costs=initial_energy_costs,
+        initial_energy_costs=initial_energy_costs,
         planned_peak=peak,
         is_damped=hours < 0.25,
     )
@@ -223,7 +223,9 @@ def _capacity(model: SiteModel, store: Store, hours: float) -> Floats:
     """Return the electrical energy with which a store can balance deviations, (interval,)."""
     power = (model.upper - model.lower)[store.groups].sum(axis=0)
     usable_energy = float(store.upper.max() - store.lower.min())
-    return np.asarray(np.minimum(usable_energy * hours / store.charge_gain, SHARE_HOURS * power))
+    return np.asarray(
+        np.minimum(usable_energy * hours / store.charge_gain, CAPACITY_HOURS_MAX * power)
+    )
 
 
 class _StageCost:
@@ -239,11 +241,11 @@ class _StageCost:
         store: Store,
         terms: SiteTerms,
         balancing: Floats,
-        own_balancing: Floats,
+        site_balancing: Floats,
         peak: float,
     ) -> None:
         self.model, self.store, self.terms = model, store, terms
-        self.balancing, self.own_balancing = balancing, own_balancing
+        self.balancing, self.site_balancing = balancing, site_balancing
         self.sell = terms.surplus_price
         self.spread = terms.buy - self.sell
         self.upper = np.minimum(terms.upper, peak)
@@ -252,25 +254,25 @@ class _StageCost:
         self.has_fees = bool(terms.import_price.any() or terms.export_price.any())
         self.is_limited = bool(np.isfinite([terms.lower, self.upper]).any())
         groups = store.groups
-        self.has_wear = bool(model.linear[groups].any() or model.quadratic[groups].any())
+        self.has_cycling_cost = bool(model.linear[groups].any() or model.quadratic[groups].any())
         kinks = [0.0 * balancing, balancing]
         if self.has_fees:
-            kinks.append(own_balancing)
+            kinks.append(site_balancing)
         if self.is_limited:
-            kinks += [own_balancing + terms.lower, own_balancing + self.upper]
+            kinks += [site_balancing + terms.lower, site_balancing + self.upper]
         self.kinks = np.transpose(kinks, (2, 1, 0))
 
     def __call__(self, t: int, power: Floats) -> Floats:
         """Price powers whose axes are (level, sample, candidate)."""
         exchange = power - self.balancing[:, t, np.newaxis]
         cost = self.sell[t] * exchange + self.spread[t] * np.maximum(exchange, 0.0)
-        if self.has_wear:
+        if self.has_cycling_cost:
             for group, sign in zip(self.store.groups, (1.0, -1.0), strict=False):
                 used = np.maximum(sign * power, 0.0)
                 model = self.model
                 cost += used * (model.linear[group, t] + 0.5 * model.quadratic[group, t] * used)
         if self.has_fees or self.is_limited:
-            net, terms = power - self.own_balancing[:, t, np.newaxis], self.terms
+            net, terms = power - self.site_balancing[:, t, np.newaxis], self.terms
             curtailed = np.clip(terms.lower[t] - net, 0.0, self.curtailable[t])
             net += curtailed
             cost += max(self.sell[t], 0.0) * curtailed
@@ -300,24 +302,29 @@ def _power_range(model: SiteModel, store: Store, plan: Floats) -> tuple[Floats, 
     return lowest, highest(store.charge)
 
 
-def _viable_levels(store: Store, lowest: Floats, highest: Floats) -> Floats:
+def _viable_levels(store: Store, power_min: Floats, power_max: Floats) -> Floats:
     """Return energy levels, (interval, level), from which all later bounds can be met."""
     floor, ceiling = store.lower.copy(), store.upper.copy()
-    source_with_reserve = np.where(store.source < 0.0, HEAT_RESERVE * store.source, store.source)
-    gain_max = source_with_reserve + store.charge_gain * highest
+    source_with_reserve = np.where(
+        store.source < 0.0, HEAT_RESERVE_FACTOR * store.source, store.source
+    )
+    gain_max = source_with_reserve + store.charge_gain * power_max
     gain_min = (
-        store.source + np.where(lowest > 0.0, store.charge_gain, store.discharge_gain) * lowest
+        store.source
+        + np.where(power_min > 0.0, store.charge_gain, store.discharge_gain) * power_min
     )
     for t in range(len(floor) - 1, 0, -1):
-        if store.keep[t] > 0.0:
-            ceiling[t - 1] = min(ceiling[t - 1], (ceiling[t] - gain_min[t]) / store.keep[t])
-            needed = (floor[t] - gain_max[t]) / store.keep[t]
+        if store.retention[t] > 0.0:
+            ceiling[t - 1] = min(ceiling[t - 1], (ceiling[t] - gain_min[t]) / store.retention[t])
+            needed = (floor[t] - gain_max[t]) / store.retention[t]
             floor[t - 1] = min(max(floor[t - 1], needed), ceiling[t - 1])
-    return np.asarray(floor[:, np.newaxis] + np.outer(ceiling - floor, np.linspace(0, 1, LEVELS)))
+    return np.asarray(
+        floor[:, np.newaxis] + np.outer(ceiling - floor, np.linspace(0, 1, ENERGY_LEVEL_COUNT))
+    )
 
 
-def _value_store(
-    model: SiteModel, store: Store, plan: Floats, cost: _StageCost, final: EnergyCost | None
+def _compute_store_value(
+    model: SiteModel, store: Store, plan: Floats, cost: _StageCost, final_cost: EnergyCost | None
 ) -> tuple[StoreValue, EnergyCost]:
     """Run the backward recursion; also return the cost of the energy before the first interval.
 
@@ -327,25 +334,31 @@ def _value_store(
     power_min, power_max = _power_range(model, store, plan)
     levels = _viable_levels(store, power_min, power_max)
     # Row t of these two belongs to the start of interval t, and row t + 1 to its end.
-    starts, cost_to_go = np.vstack([levels[:1], levels]), np.zeros((len(levels) + 1, LEVELS))
-    if final is not None:
-        cost_to_go[-1] = np.interp(levels[-1], *final)
+    starts, cost_to_go = (
+        np.vstack([levels[:1], levels]),
+        np.zeros((len(levels) + 1, ENERGY_LEVEL_COUNT)),
+    )
+    if final_cost is not None:
+        cost_to_go[-1] = np.interp(levels[-1], *final_cost)
     samples, kink_count = cost.kinks.shape[1:]
-    power = np.empty((LEVELS, samples, LEVELS + kink_count))
+    power = np.empty((ENERGY_LEVEL_COUNT, samples, ENERGY_LEVEL_COUNT + kink_count))
     for t in reversed(range(len(levels))):
         if power_min[t] == power_max[t] == store.source[t] == 0.0:  # The device is absent.
-            cost_to_go[t] = np.interp(store.keep[t] * starts[t], levels[t], cost_to_go[t + 1])
+            cost_to_go[t] = np.interp(store.retention[t] * starts[t], levels[t], cost_to_go[t + 1])
             continue
         charge_gain, discharge_gain = store.charge_gain[t], store.discharge_gain[t]
-        idle = (store.keep[t] * starts[t] + store.source[t])[:, np.newaxis, np.newaxis]
+        idle = (store.retention[t] * starts[t] + store.source[t])[:, np.newaxis, np.newaxis]
         change = levels[t] - idle
         to_level = change / np.where(change > 0.0, charge_gain, discharge_gain)
         to_level = np.minimum(np.maximum(to_level, power_min[t]), power_max[t])
-        power[:, :, :LEVELS] = to_level
+        power[:, :, :ENERGY_LEVEL_COUNT] = to_level
         kinks = np.minimum(np.maximum(cost.kinks[t], to_level[:, :, :1]), to_level[:, :, -1:])
-        power[:, :, LEVELS:] = kinks
+        power[:, :, ENERGY_LEVEL_COUNT:] = kinks
         total = cost(t, power)
-        for part, moves in ((total[:, :, :LEVELS], to_level), (total[:, :, LEVELS:], kinks)):
+        for part, moves in (
+            (total[:, :, :ENERGY_LEVEL_COUNT], to_level),
+            (total[:, :, ENERGY_LEVEL_COUNT:], kinks),
+        ):
             after = idle + moves * np.where(moves > 0.0, charge_gain, discharge_gain)
             part += np.interp(after, levels[t], cost_to_go[t + 1])
         expected = total.min(axis=2).sum(axis=1) / samples

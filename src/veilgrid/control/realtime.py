@@ -1,11 +1,11 @@
 """Real-time control of one site from its own state, its own policy and a few community sums.
 
-1. Each site computes a :class:`Offer`: its net demand at each of a few public price
-   steps between the tariff's ``buy`` and ``sell`` (:func:`make_offer`).
+1. Each site computes a :class:`DemandCurve`: its net demand at each of a few public price
+   steps between the tariff's ``buy`` and ``sell`` (:func:`compute_demand_curve`).
 2. The computing parties add the curves up on secret shares. The sums are the community's net
    demand at each step, and their differences are its headroom.
 3. Each site finds the position between the steps at which the sum is zero, or the end of the range
-   if there is none, and runs its devices at that point of its own curve (:func:`follow`).
+   if there is none, and runs its devices at that point of its own curve (:func:`dispatch_cleared`).
 
 A demand curve depends on the site's load, generation and stored energy, but not on the present
 power of its devices. The loop therefore has no fast feedback path, and a late sum only makes the
@@ -28,15 +28,17 @@ from veilgrid.grid.network import Floats
 PRICE_STEPS: Final = 4
 """Number of prices from ``buy`` down to the value of surplus generation."""
 
-SUM_COUNT: Final = 2 * PRICE_STEPS
+CURVE_LENGTH: Final = 2 * PRICE_STEPS
 """Length of a demand curve: the price steps, a point between each two of them, and ``sell``."""
 
-_TIE: Final = 1e-6
+_TIE_BREAK: Final = 1e-6
 """Relative price difference that breaks ties in favour of acting now."""
 
 _TOLERANCE: Final = 1e-12
 _FRACTIONS: Final = np.linspace(0.0, 1.0, PRICE_STEPS)
-_EMERGENCY_PRICES: Final = np.array([1e6, 3.0, 1.5, 0.5, 0.25, -_TIE, -4.0 * _TIE, -1.0, -1e6])
+_EMERGENCY_PRICES: Final = np.array(
+    [1e6, 3.0, 1.5, 0.5, 0.25, -_TIE_BREAK, -4.0 * _TIE_BREAK, -1.0, -1e6]
+)
 """Multiples of the price level that order the devices when a limit of the site binds."""
 
 
@@ -48,7 +50,7 @@ class SiteState(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Offer:
+class DemandCurve:
     """The present demand curve of a site. Only ``demands`` is sent, as secret shares.
 
     Attributes
@@ -67,9 +69,9 @@ class Offer:
     totals: Floats = field(repr=False)
 
 
-def make_offer(
+def compute_demand_curve(
     policy: Policy, measured: SiteModel, t: int, state: SiteState, remaining: float = 1.0
-) -> Offer:
+) -> DemandCurve:
     """Compute a site's demand curve for interval ``t``.
 
     Parameters
@@ -89,7 +91,7 @@ def make_offer(
     buy, sell = float(terms.buy[t]), float(terms.sell[t])
     import_price, export_price = float(terms.import_price[t]), float(terms.export_price[t])
     price_scale = max(abs(buy), abs(sell)) or 1.0
-    tie_break = _TIE * price_scale
+    tie_break = _TIE_BREAK * price_scale
     high, low = buy + tie_break, min(max(sell, 0.0), buy) - tie_break
     price_steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie_break, low))
     site_prices = [price_steps + import_price, price_steps - export_price]
@@ -107,13 +109,13 @@ def make_offer(
     # Between two steps, stores stop discharging before any starts to charge. A site with fees
     # passes through self-consumption instead.
     between = 0.0 if import_price + export_price > 0.0 else totals[columns[0, :-2] + 1]
-    demands = np.empty(SUM_COUNT)
+    demands = np.empty(CURVE_LENGTH)
     demands[::2], demands[-1] = at_steps[:-1], at_steps[-1]
     demands[1:-1:2] = np.minimum(np.maximum(between, at_steps[:-2]), at_steps[1:-1])
     order = np.argsort(totals, kind="stable")
     demands = np.minimum(np.maximum(demands, terms.lower[t]), terms.upper[t])
     demands = np.minimum(np.maximum(demands, totals[order[0]]), totals[order[-1]])
-    return Offer(
+    return DemandCurve(
         demands=np.maximum.accumulate(demands),
         baseline=float(measured.baseline[t]),
         setpoints=setpoints[:, order],
@@ -122,22 +124,22 @@ def make_offer(
 
 
 def clearing_position(sums: Floats) -> float:
-    """Return where the summed curves cross zero, between 0 (``buy``) and ``SUM_COUNT - 1``."""
+    """Return where the summed curves cross zero, between 0 (``buy``) and ``CURVE_LENGTH - 1``."""
     above = int(np.searchsorted(sums, 0.0))
     if above in (0, len(sums)):
         return float(max(above - 1, 0))
     return float(above - sums[above] / (sums[above] - sums[above - 1]))
 
 
-def follow(
+def dispatch_cleared(
     policy: Policy,
     measured: SiteModel,
     t: int,
     state: SiteState,
-    offer: Offer,
+    curve: DemandCurve,
     position: float,
     *,
-    summed: Offer | None = None,
+    summed_curve: DemandCurve | None = None,
     remaining: float = 1.0,
 ) -> Floats:
     """Return the set-points, (group,), for a :func:`clearing_position`.
@@ -146,16 +148,16 @@ def follow(
     earlier one that went into them. The devices then deliver the power that was cleared for that
     curve, as far as the present one allows.
     """
-    cleared = summed or offer
-    demand = np.interp(position, np.arange(SUM_COUNT), cleared.demands)
+    cleared = summed_curve or curve
+    demand = np.interp(position, np.arange(CURVE_LENGTH), cleared.demands)
     demand = min(
-        max(demand + offer.baseline - cleared.baseline, offer.demands[0]), offer.demands[-1]
+        max(demand + curve.baseline - cleared.baseline, curve.demands[0]), curve.demands[-1]
     )
-    totals = offer.totals
+    totals = curve.totals
     above = min(max(int(np.searchsorted(totals, demand)), 1), len(totals) - 1)
     width = totals[above] - totals[above - 1]
     weight = min(max((demand - totals[above - 1]) / width, 0.0), 1.0) if width > 0.0 else 0.0
-    setpoints = (1.0 - weight) * offer.setpoints[:, above - 1] + weight * offer.setpoints[:, above]
+    setpoints = (1.0 - weight) * curve.setpoints[:, above - 1] + weight * curve.setpoints[:, above]
     return _round_to_feasible(measured, t, state, setpoints, policy.terms, remaining)
 
 
@@ -195,7 +197,7 @@ def self_consume(
     return _round_to_feasible(measured, t, state, setpoints, terms, remaining)
 
 
-def advance(
+def simulate_step(
     measured: SiteModel, t: int, state: SiteState, setpoints: Floats, fraction: float = 1.0
 ) -> tuple[SiteState, float]:
     """Simulate a fraction of interval ``t``; return the new state and the demand left unserved.
@@ -215,9 +217,9 @@ def advance(
 
 
 def _idle_energy(store: Store, t: int, energy: float, fraction: float) -> float:
-    if store.keep[t] == 0.0 and fraction < 1.0:  # A car has arrived; its energy is measured.
+    if store.retention[t] == 0.0 and fraction < 1.0:  # A car has arrived; its energy is measured.
         return energy
-    return float(store.keep[t] ** fraction * energy + fraction * store.source[t])
+    return float(store.retention[t] ** fraction * energy + fraction * store.source[t])
 
 
 def _next_energy(store: Store, t: int, energy: float, setpoints: Floats, fraction: float) -> float:
@@ -256,7 +258,7 @@ def _merit_order(
     t: int,
     state: SiteState,
     prices: Floats,
-    tie: float,
+    tie_break: float,
     remaining: float,
 ) -> Floats:
     """Return the best set-points at each of some falling prices, and at a point between each two.
@@ -264,10 +266,10 @@ def _merit_order(
     The result has shape (group, 2 prices - 1).
     """
     lower, upper = _variable_bounds(model, t, state, policy.values, remaining)
-    linear, quadratic = model.linear[:, t], np.maximum(model.quadratic[:, t], 1e-3 * tie)
+    linear, quadratic = model.linear[:, t], np.maximum(model.quadratic[:, t], 1e-3 * tie_break)
     best = np.repeat(policy.plan[:, t, np.newaxis], len(prices), axis=1)
     for group in model.stateless:
-        gain = 2.0 * tie - linear[group] - prices * model.demand_p[group, t]
+        gain = 2.0 * tie_break - linear[group] - prices * model.demand_p[group, t]
         best[group] = gain / quadratic[group] if model.quadratic[group, t] else np.sign(gain) * 1e12
     column = prices[:, np.newaxis]
     for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):
@@ -280,7 +282,7 @@ def _merit_order(
             break_even_power = (column - linear[group] - marginal * gain) / quadratic[group]
             best[group] = np.minimum(energy_changes[:-1] / -gain, break_even_power).max(axis=1)
     best = np.minimum(np.maximum(best, lower[:, np.newaxis]), upper[:, np.newaxis])
-    _net_out(model, best)
+    _cancel_simultaneous_flow(model, best)
     if policy.is_damped:
         _damp(policy, model, t, state, prices, best)
     _enforce_rows(model, model.rows[t], model.bounds[t], best, lower, upper)
@@ -289,7 +291,7 @@ def _merit_order(
         if store.discharge is not None:
             points[store.discharge, 1::2] = best[store.discharge, 1:]
     _enforce_rows(model, model.rows[t], model.bounds[t], points, lower, upper)
-    _enforce_gates(model, t, points)
+    _enforce_conditional_rows(model, t, points)
     return points
 
 
@@ -321,7 +323,7 @@ def _damp(
             best[group, intermediate] = np.clip(power, power_min, power_max)
 
 
-def _net_out(model: SiteModel, setpoints: Floats) -> None:
+def _cancel_simultaneous_flow(model: SiteModel, setpoints: Floats) -> None:
     """Cancel simultaneous charging and discharging in place."""
     for store in model.stores:
         if store.discharge is not None:
@@ -330,9 +332,9 @@ def _net_out(model: SiteModel, setpoints: Floats) -> None:
             setpoints[store.discharge] -= overlap
 
 
-def _enforce_gates(model: SiteModel, t: int, setpoints: Floats) -> None:
+def _enforce_conditional_rows(model: SiteModel, t: int, setpoints: Floats) -> None:
     """Reduce in place the powers that violate a conditional row, such as PV-only charging."""
-    for group, weights, bound in model.gates:
+    for group, weights, bound in model.conditional_rows:
         excess = np.maximum(weights[t] @ setpoints - bound[t], 0.0)
         setpoints[group] = np.maximum(setpoints[group] - excess / weights[t, group], 0.0)
 
@@ -363,7 +365,7 @@ def _enforce_rows(
         allowed = np.divide(-excess, effect, out=np.ones_like(effect), where=is_blocking)
         step = np.minimum(needed.max(axis=0), allowed.min(axis=0))
         points[group] += np.clip(step, 0.0, 1.0) * direction
-        _net_out(model, points)
+        _cancel_simultaneous_flow(model, points)
 
 
 def _round_to_feasible(
@@ -375,8 +377,8 @@ def _round_to_feasible(
     remaining: float,
 ) -> Floats:
     """Round powers that are below a device's minimum to off or to that minimum."""
-    _net_out(model, setpoints)
-    min_when_on = model.least[:, t]
+    _cancel_simultaneous_flow(model, setpoints)
+    min_when_on = model.min_when_on[:, t]
 
     def violation(option: Floats) -> tuple[float, float]:
         device_excess = float((model.rows[t] @ option - model.bounds[t]).max(initial=0.0))
@@ -393,5 +395,5 @@ def _round_to_feasible(
         off[group], on[group] = 0.0, min_when_on[group]
         options = (off, on) if 2.0 * setpoints[group] < min_when_on[group] else (on, off)
         setpoints = min(options, key=violation)
-    _enforce_gates(model, t, setpoints)
+    _enforce_conditional_rows(model, t, setpoints)
     return setpoints

@@ -16,24 +16,24 @@ import numpy as np
 from veilgrid.control.envelope import (
     EXPORT,
     IMPORT,
+    apply_margins,
     directed_rows,
     error_margins,
     error_weights,
-    narrow,
 )
 from veilgrid.control.secure_sums import (
     accept_inputs,
     encode_bounds,
     encode_weights,
-    open_furthest,
-    open_squares,
+    open_furthest_position,
+    open_sums_of_squares,
 )
-from veilgrid.control.sums import PATH_STEPS
+from veilgrid.control.sums import PATH_RESOLUTION
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program
 
-KNOTS: Final = 4
+KNOT_COUNT: Final = 4
 """The number of knots in each of the :func:`~veilgrid.control.envelope.site_paths`."""
 
 
@@ -49,7 +49,7 @@ class EnvelopeQuery:
         By client, the largest magnitude of an element, in fixed point.
     base_mva
         The base of ``limits``. Inputs are in MW.
-    block, sample_count
+    block_length, sample_count
         Errors are pooled in blocks of this many intervals, with this many samples in each interval.
     """
 
@@ -58,18 +58,20 @@ class EnvelopeQuery:
     input_bounds: Mapping[str, int]
     base_mva: float
     interval_count: int
-    block: int
+    block_length: int
     sample_count: int
 
     @property
     def error_length(self) -> int:
         """The number of error samples in the input of one bus."""
-        return 2 * -(-self.interval_count // self.block) * self.block * self.sample_count
+        return (
+            2 * -(-self.interval_count // self.block_length) * self.block_length * self.sample_count
+        )
 
     @property
     def bus_length(self) -> int:
         """The length of the input of one bus."""
-        return self.error_length + 4 * KNOTS * self.interval_count
+        return self.error_length + 4 * KNOT_COUNT * self.interval_count
 
 
 def envelope_input(errors: Floats, paths: Floats) -> Floats:
@@ -85,7 +87,7 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
     the envelopes unsafe.
     """
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
         names, count = list(query.buses), query.interval_count
         vectors, rejected = yield from accept_inputs(mpc, mailbox, query.input_bounds, len(names))
         result = {"counted": list(vectors), "rejected": rejected}
@@ -98,22 +100,28 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
             for start in range(0, len(vectors[name]), query.bus_length)
         ]
         weights, scale = encode_weights(error_weights(query.limits)[:, buses] / query.base_mva)
-        pooled, errors = query.block * query.sample_count, slice(query.error_length)
-        squares = yield from open_squares(mpc, [part[errors] for part in inputs], weights, pooled)
+        pooled, errors = query.block_length * query.sample_count, slice(query.error_length)
+        squares = yield from open_sums_of_squares(
+            mpc, [part[errors] for part in inputs], weights, pooled
+        )
         spread = np.sqrt(np.array(squares, float).reshape(len(weights), -1) / pooled) / scale
-        limits = narrow(query.limits, error_margins(query.limits, spread, query.block, count))
+        limits = apply_margins(
+            query.limits, error_margins(query.limits, spread, query.block_length, count)
+        )
         positions: list[float] = []
         for direction in (IMPORT, EXPORT):
             rows, bounds = directed_rows(limits, direction, count)
             if not len(bounds):
-                positions += [KNOTS - 1.0] * count
+                positions += [KNOT_COUNT - 1.0] * count
                 continue
-            start = query.error_length + direction * 2 * KNOTS * count
-            paths = [part[start : start + 2 * KNOTS * count] for part in inputs]
+            start = query.error_length + direction * 2 * KNOT_COUNT * count
+            paths = [part[start : start + 2 * KNOT_COUNT * count] for part in inputs]
             weights, scale = encode_weights(rows[:, buses] / query.base_mva)
             encoded_bounds = encode_bounds(bounds, scale, len(buses))
-            grid_positions = yield from open_furthest(mpc, paths, weights, KNOTS, encoded_bounds)
-            positions += [grid_position / PATH_STEPS for grid_position in grid_positions]
+            grid_positions = yield from open_furthest_position(
+                mpc, paths, weights, KNOT_COUNT, encoded_bounds
+            )
+            positions += [grid_position / PATH_RESOLUTION for grid_position in grid_positions]
         return result | {"values": positions}
 
     return program

@@ -16,15 +16,15 @@ from typing import Any, Final, Literal
 
 import numpy as np
 
-from veilgrid.control.sums import MIN_GROUP_SIZE, PATH_STEPS, Contributions, bisect_path
+from veilgrid.control.sums import MIN_GROUP_SIZE, PATH_RESOLUTION, Contributions, bisect_path
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.mpc import Engine, Mailbox, Program, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program, Shares, concatenate
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
-from veilgrid.sealed.iteration.inputs import vector
+from veilgrid.sealed.iteration.inputs import input_shares
 
 INPUT_SCALE: Final = 2**24
 """Fixed-point units in one unit of power: per-unit in a backtest, and MW in a deployment."""
@@ -70,7 +70,7 @@ class VectorMailbox(Mailbox):
         return self._length
 
 
-def mailbox_of(query: SumQuery) -> Callable[..., Mailbox]:
+def mailbox_factory(query: SumQuery) -> Callable[..., Mailbox]:
     """Return the factory of a party's mailbox."""
     return partial(VectorMailbox, length=int(np.prod(query.shape)))
 
@@ -84,14 +84,14 @@ def encode_input(values: Floats) -> Integers:
     return encoded.astype(np.int64)
 
 
-def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
+def build_program(query: SumQuery, mailbox: Mailbox) -> Program:
     """Return one party's program.
 
     Its result has the accepted (``counted``) clients, those ``rejected`` as out of range, and the
     ``values``, which are None if the group is too small.
     """
 
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
+    def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
         names, min_group_size = list(mailbox.clients), query.min_group_size
         vectors, rejected = yield from accept_inputs(
             mpc, mailbox, query.input_bounds, min_group_size
@@ -105,9 +105,9 @@ def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
         else:
             weights = query.weights[:, [names.index(name) for name in vectors]]
             if query.bounds is None:
-                values = yield from open_squares(mpc, inputs, weights, query.shape[-1])
+                values = yield from open_sums_of_squares(mpc, inputs, weights, query.shape[-1])
             else:
-                values = yield from open_furthest(
+                values = yield from open_furthest_position(
                     mpc, inputs, weights, query.shape[1], query.bounds
                 )
         return result | {"values": [float(value) for value in values]}
@@ -116,16 +116,19 @@ def program_of(query: SumQuery, mailbox: Mailbox) -> Program:
 
 
 def accept_inputs(
-    mpc: Engine, mailbox: Mailbox, bounds: Mapping[str, int] | None, least: int
-) -> Steps[tuple[dict[str, Shares], list[str]]]:
+    mpc: Engine, mailbox: Mailbox, bounds: Mapping[str, int] | None, min_group_size: int
+) -> MpcCoroutine[tuple[dict[str, Shares], list[str]]]:
     """Return the accepted inputs, and the clients whose input is out of range.
 
-    Ranges are not checked without ``bounds``, or if fewer than ``least`` inputs have arrived.
+    Ranges are not checked without ``bounds``, or if fewer than ``min_group_size`` inputs have
+    arrived.
     """
     names = list(mailbox.clients)
     agreed = yield from agree_on_submissions(mpc, mailbox, names, {})
-    vectors = {name: vector(mpc, mailbox, name, INPUT_BOUND) for name in names if name in agreed}
-    if bounds is None or len(vectors) < least:
+    vectors = {
+        name: input_shares(mpc, mailbox, name, INPUT_BOUND) for name in names if name in agreed
+    }
+    if bounds is None or len(vectors) < min_group_size:
         return vectors, []
     rejected = yield from _find_out_of_range(mpc, vectors, bounds)
     return {name: shares for name, shares in vectors.items() if name not in rejected}, rejected
@@ -133,7 +136,7 @@ def accept_inputs(
 
 def _find_out_of_range(
     mpc: Engine, vectors: Mapping[str, Shares], bounds: Mapping[str, int]
-) -> Steps[list[str]]:
+) -> MpcCoroutine[list[str]]:
     """Return the clients that have sent an element beyond their bound.
 
     Only the outcome of each comparison is opened, which is known in advance for an honest client.
@@ -167,12 +170,12 @@ def encode_bounds(bounds: Floats, scale: Floats, site_count: int) -> Integers:
     return np.asarray(WEIGHT_SCALE * coarse.astype(np.int64))
 
 
-def open_squares(
+def open_sums_of_squares(
     mpc: Engine, inputs: list[Shares], weights: Integers, sample_count: int
-) -> Steps[list[int]]:
+) -> MpcCoroutine[list[int]]:
     """Open the sum of squares of each weighted sum over each block of samples."""
     sums = _weighted_sums(mpc, inputs, weights)
-    squares = yield from mpc.inner(sums, sums, sample_count)
+    squares = yield from mpc.inner_product(sums, sums, sample_count)
     return list((yield from mpc.open_elements(squares.data)))
 
 
@@ -183,19 +186,19 @@ def _weighted_sums(mpc: Engine, inputs: list[Shares], weights: Integers) -> Shar
     return mpc.wrap(np.concatenate(rows), INPUT_BOUND * WEIGHT_SCALE * len(halves))
 
 
-def open_furthest(
+def open_furthest_position(
     mpc: Engine, paths: list[Shares], weights: Integers, knot_count: int, bounds: Integers
-) -> Steps[list[int]]:
+) -> MpcCoroutine[list[int]]:
     """Open the furthest grid position on the paths at which all weighted sums are within bounds."""
     sums = _weighted_sums(mpc, paths, weights)
     row_count, interval_count = bounds.shape
     index = np.arange(len(sums)).reshape(row_count, knot_count, interval_count)
 
-    def fits(intervals: Integers, knot: Integers, offset: Integers) -> Steps[Any]:
+    def fits(intervals: Integers, knot: Integers, offset: Integers) -> MpcCoroutine[Any]:
         before, after = (sums[index[:, knot + side, intervals].T.ravel()] for side in (0, 1))
-        value = before * PATH_STEPS + (after - before) * np.repeat(offset, row_count).tolist()
+        value = before * PATH_RESOLUTION + (after - before) * np.repeat(offset, row_count).tolist()
         exceeded = yield from mpc.is_negative(
-            (PATH_STEPS * bounds[:, intervals].T).ravel().tolist() - value
+            (PATH_RESOLUTION * bounds[:, intervals].T).ravel().tolist() - value
         )
         is_within = yield from mpc.open_negative(exceeded.sum(row_count) - 1)
         return np.array(is_within, bool)
@@ -222,20 +225,22 @@ class SecureAggregator:
         values = self._run("total", inputs)
         return None if values is None else values.reshape(_shape(inputs)) / INPUT_SCALE
 
-    def deviation(self, inputs: Contributions, weights: Floats) -> Floats | None:
-        """See :meth:`~veilgrid.control.sums.Aggregator.deviation`."""
+    def weighted_rms(self, inputs: Contributions, weights: Floats) -> Floats | None:
+        """See :meth:`~veilgrid.control.sums.Aggregator.weighted_rms`."""
         encoded, scale = encode_weights(weights[:, list(self.members)])
         values = self._run("deviation", inputs, encoded)
         if values is None:
             return None
         return np.asarray(np.sqrt(values.reshape(len(weights), -1) / _shape(inputs)[-1]) / scale)
 
-    def furthest(self, inputs: Contributions, weights: Floats, bounds: Floats) -> Floats | None:
-        """See :meth:`~veilgrid.control.sums.Aggregator.furthest`."""
+    def furthest_position(
+        self, inputs: Contributions, weights: Floats, bounds: Floats
+    ) -> Floats | None:
+        """See :meth:`~veilgrid.control.sums.Aggregator.furthest_position`."""
         encoded, scale = encode_weights(weights[:, list(self.members)])
         encoded_bounds = encode_bounds(bounds, scale, len(self.members))
         values = self._run("furthest", inputs, encoded, encoded_bounds)
-        return None if values is None else values / PATH_STEPS
+        return None if values is None else values / PATH_RESOLUTION
 
     def _run(
         self,
@@ -258,7 +263,7 @@ class SecureAggregator:
             Committee.fresh(3, 1, b"control sums", None),
             list(names.values()),
             {names[bus]: encode_input(values) for bus, values in inputs.items()},
-            NamedProgram(program_of, query, mailbox_of),
+            NamedProgram(build_program, query, mailbox_factory),
         )
         values = outcome.result["values"]
         return None if values is None else np.array(values)

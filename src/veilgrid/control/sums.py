@@ -17,7 +17,7 @@ from veilgrid.grid.network import Floats, Integers
 MIN_GROUP_SIZE: Final = 3
 """No sum of fewer sites is revealed: with two, each would learn the other's input."""
 
-PATH_STEPS: Final = 64
+PATH_RESOLUTION: Final = 64
 """The number of grid positions between two knots of a path."""
 
 Contributions = Mapping[int, Floats]
@@ -31,7 +31,7 @@ class Aggregator(Protocol):
         """Return the sum of the inputs."""
         ...
 
-    def deviation(self, inputs: Contributions, weights: Floats) -> Floats | None:
+    def weighted_rms(self, inputs: Contributions, weights: Floats) -> Floats | None:
         """Return the root mean square of weighted sums over sites, (row, block).
 
         Inputs have shape (2, block, sample) and ``weights`` (row, bus, 2), for active and reactive
@@ -39,7 +39,9 @@ class Aggregator(Protocol):
         """
         ...
 
-    def furthest(self, inputs: Contributions, weights: Floats, bounds: Floats) -> Floats | None:
+    def furthest_position(
+        self, inputs: Contributions, weights: Floats, bounds: Floats
+    ) -> Floats | None:
         """Return how far all sites can go along their paths within the bounds, (interval,).
 
         Inputs have shape (2, knot, interval), ``weights`` (row, bus, 2) and ``bounds`` (row,
@@ -50,7 +52,7 @@ class Aggregator(Protocol):
 
 
 @dataclass(frozen=True)
-class ClearAggregator:
+class CleartextAggregator:
     """An aggregator that sees every input."""
 
     min_group_size: int = MIN_GROUP_SIZE
@@ -61,14 +63,16 @@ class ClearAggregator:
             return None
         return np.asarray(np.sum(list(inputs.values()), axis=0))
 
-    def deviation(self, inputs: Contributions, weights: Floats) -> Floats | None:
-        """See :meth:`Aggregator.deviation`."""
+    def weighted_rms(self, inputs: Contributions, weights: Floats) -> Floats | None:
+        """See :meth:`Aggregator.weighted_rms`."""
         if len(inputs) < self.min_group_size:
             return None
         return np.asarray(np.sqrt(np.mean(_weighted_sums(inputs, weights) ** 2, axis=2)))
 
-    def furthest(self, inputs: Contributions, weights: Floats, bounds: Floats) -> Floats | None:
-        """See :meth:`Aggregator.furthest`."""
+    def furthest_position(
+        self, inputs: Contributions, weights: Floats, bounds: Floats
+    ) -> Floats | None:
+        """See :meth:`Aggregator.furthest_position`."""
         if len(inputs) < self.min_group_size:
             return None
         values = _weighted_sums(inputs, weights)
@@ -78,13 +82,13 @@ class ClearAggregator:
         ) -> Generator[None, None, Any]:
             yield from ()
             before, after = values[:, knot, intervals], values[:, knot + 1, intervals]
-            value = (PATH_STEPS - offset) * before + offset * after
-            return (value <= PATH_STEPS * bounds[:, intervals]).all(axis=0)
+            value = (PATH_RESOLUTION - offset) * before + offset * after
+            return (value <= PATH_RESOLUTION * bounds[:, intervals]).all(axis=0)
 
         try:
             next(bisect_path(fits, values.shape[1], values.shape[2]))
         except StopIteration as finished:
-            return np.asarray(finished.value / PATH_STEPS)
+            return np.asarray(finished.value / PATH_RESOLUTION)
         raise AssertionError("a cleartext search exchanges no messages")
 
 
@@ -99,17 +103,17 @@ def bisect_path(
     knot. The end of the path is tested first, because it is feasible in most intervals. The outcome
     of every test follows from the result, so the search reveals nothing else.
     """
-    end = (knot_count - 1) * PATH_STEPS
+    end = (knot_count - 1) * PATH_RESOLUTION
     low, high = np.full(interval_count, -1), np.full(interval_count, end + 1)
     trial, undecided = np.full(interval_count, end), np.arange(interval_count)
     while len(undecided):
-        knot = np.minimum(trial // PATH_STEPS, knot_count - 2)
-        is_fitting = yield from fits(undecided, knot, trial - knot * PATH_STEPS)
+        knot = np.minimum(trial // PATH_RESOLUTION, knot_count - 2)
+        is_fitting = yield from fits(undecided, knot, trial - knot * PATH_RESOLUTION)
         low[undecided[is_fitting]] = trial[is_fitting]
         high[undecided[~is_fitting]] = trial[~is_fitting]
         undecided = np.flatnonzero(high - low > 1)
         trial = (low + high)[undecided] // 2
-    return np.where(low < 0, -PATH_STEPS, low)
+    return np.where(low < 0, -PATH_RESOLUTION, low)
 
 
 def _weighted_sums(inputs: Contributions, weights: Floats) -> Floats:

@@ -9,7 +9,7 @@ from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.day import Day
 
 
-class Offer(msgspec.Struct, frozen=True, tag=True):
+class PriceSignal(msgspec.Struct, frozen=True, tag="Offer"):
     """The prices and targets that the coordinator sends to a site, as (interval,) float64 arrays.
 
     ``penalty_exponents`` holds one signed byte per interval. The site's penalties are multiplied by
@@ -21,10 +21,10 @@ class Offer(msgspec.Struct, frozen=True, tag=True):
     price_q: bytes
     target_p: bytes
     target_q: bytes
-    powers: bytes
+    penalty_exponents: bytes = msgspec.field(name="powers")
 
 
-class DemandAnswer(msgspec.Struct, frozen=True, tag="Answer"):
+class DemandResponse(msgspec.Struct, frozen=True, tag="Answer"):
     """A site's reply: its net demand as (interval,) float64 arrays, and its device cost."""
 
     iteration: int
@@ -55,14 +55,14 @@ class EndOfRun(msgspec.Struct, frozen=True, tag="Close"):
     status: str
 
 
-Message = Offer | DemandAnswer | GapRequest | SiteGap | EndOfRun
+Message = PriceSignal | DemandResponse | GapRequest | SiteGap | EndOfRun
 
 
 def estimate_traffic(
     day: Day,
     status: RunStatus,
     iterations: int,
-    checked: list[int],
+    gap_check_iterations: list[int],
     *,
     are_limits_absent: bool,
 ) -> tuple[int, int]:
@@ -74,7 +74,7 @@ def estimate_traffic(
         The day that was planned.
     status
         The final status of the run.
-    iterations, checked
+    iterations, gap_check_iterations
         The number of iterations, and the iterations in which the optimality gap was checked.
     are_limits_absent
         True if the network has no limits, in which case reactive arrays are empty.
@@ -84,15 +84,18 @@ def estimate_traffic(
     exponents = bytes(day.interval_count)
     flexible_count, site_count = len(day.flexible), len(day.sites)
     messages: list[tuple[int, Message]] = [
-        (site_count - flexible_count, DemandAnswer(0, active, reactive, 0.0))
+        (site_count - flexible_count, DemandResponse(0, active, reactive, 0.0))
     ]
     for iteration in range(1, iterations + 1):
         if iteration > 1:  # The first iteration uses the public tariff and needs no prices.
             messages.append(
-                (flexible_count, Offer(iteration, active, reactive, active, reactive, exponents))
+                (
+                    flexible_count,
+                    PriceSignal(iteration, active, reactive, active, reactive, exponents),
+                )
             )
-        messages.append((flexible_count, DemandAnswer(iteration, active, reactive, 0.0)))
-    for iteration in checked:
+        messages.append((flexible_count, DemandResponse(iteration, active, reactive, 0.0)))
+    for iteration in gap_check_iterations:
         messages += [
             (flexible_count, GapRequest(iteration, active, reactive)),
             (flexible_count, SiteGap(iteration, 0.0)),

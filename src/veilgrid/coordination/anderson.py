@@ -16,21 +16,21 @@ from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 
 Flags = NDArray[np.bool_]
-Powers = NDArray[np.int8]
+PenaltyExponents = NDArray[np.int8]
 
 BALANCE_FACTOR = 4.0
 """The factor by which one step of residual balancing changes a penalty."""
 
-STRETCH_MAX = 1024.0
+EXTRAPOLATION_MAX = 1024.0
 """The largest extrapolation along a drift, as a multiple of the plain step."""
 
-GROWTH_MAX = 2.0
+RESIDUAL_GROWTH_MAX = 2.0
 """An accelerated step is undone if the residual grows by more than this factor."""
 
-DRIFT_MIN = 0.8
+DRIFT_RATIO_MIN = 0.8
 """The iteration is drifting if the ratio of the mixed to the plain residual exceeds this value."""
 
-REACH_MAX = 20.0
+MIXING_DISTANCE_MAX = 20.0
 """The largest distance of the mixed iterate from the plain one, as a multiple of the plain step.
 
 During a drift the weights are nearly undetermined, and the iterate could jump anywhere.
@@ -38,15 +38,21 @@ During a drift the weights are nearly undetermined, and the iterate could jump a
 
 
 def safeguard_step(
-    length: float, drift: float, residual: float, stretch: float
+    mixing_distance: float, mixed_residual: float, residual: float, extrapolation: float
 ) -> tuple[float, float]:
     """Return the safeguarded step fraction and the next extrapolation factor (1 without drift).
 
-    ``length`` is the distance from the plain to the mixed iterate. ``drift`` and ``residual`` are
-    the norms of the mixed and the plain residual.
+    ``mixing_distance`` is the distance from the plain to the mixed iterate. ``mixed_residual`` and
+    ``residual`` are the norms of the mixed and the plain residual.
     """
-    step_fraction = REACH_MAX * residual / length if length > REACH_MAX * residual else 1.0
-    return step_fraction, 1.0 if drift <= DRIFT_MIN * residual else min(2.0 * stretch, STRETCH_MAX)
+    step_fraction = (
+        MIXING_DISTANCE_MAX * residual / mixing_distance
+        if mixing_distance > MIXING_DISTANCE_MAX * residual
+        else 1.0
+    )
+    return step_fraction, 1.0 if mixed_residual <= DRIFT_RATIO_MIN * residual else min(
+        2.0 * extrapolation, EXTRAPOLATION_MAX
+    )
 
 
 def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
@@ -89,19 +95,19 @@ class Anderson:
 
     def __init__(self, memory: int, regularisation: float = 1e-10) -> None:
         invariant(memory >= 1, "the history holds at least the current iterate")
-        self._images: deque[Floats] = deque(maxlen=memory)
+        self._outputs: deque[Floats] = deque(maxlen=memory)
         self._residuals: deque[Floats] = deque(maxlen=memory)
         self._regularisation = regularisation
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Clear the history, after a jump or a failed step."""
-        self._images.clear()
+        self._outputs.clear()
         self._residuals.clear()
 
-    def remember(self, point: Floats, image: Floats) -> None:
+    def append(self, iterate: Floats, output: Floats) -> None:
         """Add an iterate and the output of the map for it to the history. Both arrays are flat."""
-        self._images.append(image)
-        self._residuals.append(image - point)
+        self._outputs.append(output)
+        self._residuals.append(output - iterate)
 
     def mix(self) -> tuple[Floats, Floats]:
         """Return the weighted combinations of the stored outputs and of the stored residuals.
@@ -110,10 +116,10 @@ class Anderson:
         """
         residuals = np.array(self._residuals)
         weights = mixing_weights(residuals @ residuals.T, self._regularisation)
-        return np.asarray(weights @ np.array(self._images)), np.asarray(weights @ residuals)
+        return np.asarray(weights @ np.array(self._outputs)), np.asarray(weights @ residuals)
 
 
-class IntervalBalance:
+class ResidualBalancing:
     """Residual balancing of the ADMM penalty, with one factor per interval.
 
     See [Boyd 2011, section 3.4.1]. Intervals need different penalties: where storage can serve any
@@ -125,71 +131,73 @@ class IntervalBalance:
 
     Attributes
     ----------
-    powers : (interval,), -:data:`EXPONENT_MAX` to :data:`EXPONENT_MAX`
+    exponents : (interval,), -:data:`EXPONENT_MAX` to :data:`EXPONENT_MAX`
         The penalties of all sites are multiplied by :data:`BALANCE_FACTOR` raised to these
         exponents.
     """
 
-    JUDGED = (7, 13, 19, 25, 31, 37, 43, 61, 85, 109)
+    UPDATE_ITERATIONS = (7, 13, 19, 25, 31, 37, 43, 61, 85, 109)
     """The network steps after which the penalties are rebalanced."""
 
-    STRIDES_FROM = 37
+    COUNT_EXTRAPOLATED_AFTER = 37
     """From this network step on, extrapolated steps are counted too, since a drift that never ends
     would otherwise leave nothing to measure.
     """
 
-    LOW, HIGH = 0.25, 4.0
+    RATIO_MIN, RATIO_MAX = 0.25, 4.0
     """A penalty changes when the ratio of price movement to target movement leaves this range."""
 
-    POWER_MAX = 2
+    EXPONENT_MAX = 2
 
-    LEAST = 2.0**-40
+    MOVEMENT_MIN = 2.0**-40
     """Movements below this multiple of the highest tariff are ignored."""
 
     def __init__(self, interval_count: int) -> None:
-        self.powers: Powers = np.zeros(interval_count, np.int8)
+        self.exponents: PenaltyExponents = np.zeros(interval_count, np.int8)
 
     @property
-    def stiffness(self) -> Floats:
+    def penalty_scale(self) -> Floats:
         """The penalty scaling factor of each interval, (interval,)."""
-        return penalty_scaling_of(self.powers)
+        return penalty_scale_of(self.exponents)
 
     @classmethod
-    def excess(cls, price_moved: Floats, target_moved: Floats) -> tuple[Floats, Floats]:
+    def excess_movement(
+        cls, price_movement: Floats, target_movement: Floats
+    ) -> tuple[Floats, Floats]:
         """Return the excess movement of prices and of targets, positive where it is too large.
 
         Parameters
         ----------
-        price_moved, target_moved : (..., interval), >= 0
+        price_movement, target_movement : (..., interval), >= 0
             Sums of squares, weighted by the penalties.
         """
         return (
-            price_moved - cls.HIGH**2 * target_moved,
-            cls.LOW**2 * target_moved - price_moved,
+            price_movement - cls.RATIO_MAX**2 * target_movement,
+            cls.RATIO_MIN**2 * target_movement - price_movement,
         )
 
-    def change(self, is_stiffer: Flags, is_softer: Flags) -> bool:
+    def update(self, should_increase: Flags, should_decrease: Flags) -> bool:
         """Raise or lower the penalties of some intervals, and return whether any changed.
 
         Parameters
         ----------
-        is_stiffer, is_softer : (interval,)
+        should_increase, should_decrease : (interval,)
             The intervals in which prices, and in which targets, moved too far.
         """
-        updated = self.powers + is_stiffer - (is_softer & ~is_stiffer)
-        previous, self.powers = self.powers, clip_exponents(updated)
-        return bool((self.powers != previous).any())
+        updated = self.exponents + should_increase - (should_decrease & ~should_increase)
+        previous, self.exponents = self.exponents, clip_exponents(updated)
+        return bool((self.exponents != previous).any())
 
 
-def penalty_scaling_of(powers: Powers) -> Floats:
+def penalty_scale_of(exponents: PenaltyExponents) -> Floats:
     """Convert exponents to positive penalty scaling factors, (interval,)."""
-    return np.asarray(BALANCE_FACTOR ** powers.astype(np.float64))
+    return np.asarray(BALANCE_FACTOR ** exponents.astype(np.float64))
 
 
-def clip_exponents(powers: NDArray[np.integer]) -> Powers:
+def clip_exponents(exponents: NDArray[np.integer]) -> PenaltyExponents:
     """Clip exponents, (interval,), to the range that residual balancing may use."""
-    limit = IntervalBalance.POWER_MAX
-    return np.asarray(np.clip(powers, -limit, limit), np.int8)
+    limit = ResidualBalancing.EXPONENT_MAX
+    return np.asarray(np.clip(exponents, -limit, limit), np.int8)
 
 
 def _norm(values: Floats) -> float:
@@ -197,7 +205,7 @@ def _norm(values: Floats) -> float:
     return float(np.sqrt(np.square(values).sum()))
 
 
-class GuardedAnderson:
+class SafeguardedAnderson:
     """Safeguarded Anderson acceleration, with extrapolation when the iteration drifts.
 
     Splitting methods drift on problems with flat pieces, such as batteries without a cost: part of
@@ -214,48 +222,52 @@ class GuardedAnderson:
         The number of steps between two mixings.
     """
 
-    def __init__(self, memory: int, interval: int = 1) -> None:
-        self._mixer, self._memory, self._interval = Anderson(memory), memory, interval
-        self._plain: Floats | None = None
+    def __init__(self, memory: int, mixing_interval: int = 1) -> None:
+        self._anderson, self._memory, self._mixing_interval = (
+            Anderson(memory),
+            memory,
+            mixing_interval,
+        )
+        self._plain_iterate: Floats | None = None
         self._residual = np.inf
-        self._stretch = 1.0
-        self._step = 0
+        self._extrapolation = 1.0
+        self._step_count = 0
 
     @property
-    def is_striding(self) -> bool:
+    def is_extrapolating(self) -> bool:
         """True while the iteration drifts and steps are extrapolated."""
-        return self._stretch > 1.0
+        return self._extrapolation > 1.0
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Clear the history, because the fixed-point map has changed."""
-        self._mixer.forget()
-        self._plain, self._residual = None, np.inf
-        self._stretch, self._step = 1.0, 0
+        self._anderson.reset()
+        self._plain_iterate, self._residual = None, np.inf
+        self._extrapolation, self._step_count = 1.0, 0
 
-    def mix(self, point: Floats, step: Floats, *, is_plain: bool = False) -> Floats:
+    def mix(self, iterate: Floats, step: Floats, *, skip_mixing: bool = False) -> Floats:
         """Return the next iterate after the plain step ``iterate + step``. Arrays are flat.
 
-        ``is_plain`` disables mixing. Near the optimum, plain steps reliably reduce the remaining
+        ``skip_mixing`` disables mixing. Near the optimum, plain steps reliably reduce the remaining
         residual, whereas mixing may not.
         """
         if self._memory == 1:
-            return point + step
+            return iterate + step
         residual = _norm(step)
-        fallback, self._plain = self._plain, None
-        if fallback is not None and residual > GROWTH_MAX * self._residual:
-            self._mixer.forget()
-            self._stretch = 1.0
+        fallback, self._plain_iterate = self._plain_iterate, None
+        if fallback is not None and residual > RESIDUAL_GROWTH_MAX * self._residual:
+            self._anderson.reset()
+            self._extrapolation = 1.0
             return fallback
-        output = point + step
-        self._mixer.remember(point, output)
-        self._step += 1
-        if self._step % self._interval or is_plain:
+        output = iterate + step
+        self._anderson.append(iterate, output)
+        self._step_count += 1
+        if self._step_count % self._mixing_interval or skip_mixing:
             return output
-        mixed, mixed_residual = self._mixer.mix()
-        self._plain, self._residual = output, residual
-        step_fraction, self._stretch = safeguard_step(
-            _norm(mixed - output), _norm(mixed_residual), residual, self._stretch
+        mixed, mixed_residual = self._anderson.mix()
+        self._plain_iterate, self._residual = output, residual
+        step_fraction, self._extrapolation = safeguard_step(
+            _norm(mixed - output), _norm(mixed_residual), residual, self._extrapolation
         )
         if step_fraction < 1.0:
             mixed = output + step_fraction * (mixed - output)
-        return mixed + self._stretch * mixed_residual if self.is_striding else mixed
+        return mixed + self._extrapolation * mixed_residual if self.is_extrapolating else mixed

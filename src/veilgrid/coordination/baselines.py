@@ -8,40 +8,40 @@ import numpy as np
 from numpy.typing import ArrayLike
 from scipy import sparse
 
-from veilgrid.coordination.integer_choices import (
-    choices_of,
+from veilgrid.coordination.integer_decisions import (
     energy_value_bound,
     fix_site_decisions,
-    must_choose_before_bidding,
+    integer_decisions_of,
+    needs_fixed_decisions,
     violates_decisions,
 )
-from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, Progress, RunStatus
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Flows, Limits, flows
+from veilgrid.grid.lindistflow import Flows, Limits, linear_flows
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.qp.infeasibility import solve_elastic
-from veilgrid.qp.mixed_integer import MixedSolution, solve_mixed
+from veilgrid.qp.mixed_integer import MixedIntegerSolution, solve_mixed_integer
 from veilgrid.qp.problem import QuadraticProgram, Solution, SolveStatus
 from veilgrid.qp.solve import solve
 
 LIMIT_TOLERANCE = 1e-7
 """Constraint generation ignores network violations below this value, in per-unit."""
 
-ROWS_PER_PASS = 6
+CONSTRAINTS_PER_PASS = 6
 """The number of violated constraints per interval that one pass adds to the central problem."""
 
-SITES_AT_ONCE = 128
+STANDALONE_BATCH_SIZE = 128
 """The batch size for stand-alone problems. Solving 10,000 sites at once takes 8 GB."""
 
-SITES_PER_ROW = 20
+SITES_PER_CONSTRAINT = 20
 """In a large network, a pass adds one constraint per this many sites, so that the number of passes
 does not grow with the number of feeders.
 """
 
 
-def stack(sites: list[Site]) -> QuadraticProgram:
+def stack_site_problems(sites: list[Site]) -> QuadraticProgram:
     """Stack the problems of several sites into one block-diagonal quadratic program.
 
     The sites' constraints come first, followed by one bound row per variable.
@@ -64,21 +64,22 @@ def stack(sites: list[Site]) -> QuadraticProgram:
     )
 
 
-def unstack(sites: list[Site], x: Floats) -> list[Floats]:
+def split_setpoints(sites: list[Site], x: Floats) -> list[Floats]:
     """Split a stacked vector into one set-point vector per site."""
     ends = np.cumsum([len(site.linear) for site in sites])
     return np.split(x[: ends[-1]] if len(ends) else x[:0], ends[:-1])
 
 
-def alone(day: Day) -> Coordination:
+def plan_standalone(day: Day) -> CoordinationResult:
     """Plan stand-alone operation, in which every site trades at the substation's tariff.
 
     Network limits are ignored. A site whose relaxed solution violates an integer decision is solved
     again as a mixed-integer problem.
     """
-    starts = range(0, len(day.sites), SITES_AT_ONCE)
+    starts = range(0, len(day.sites), STANDALONE_BATCH_SIZE)
     batches = [
-        _solve_batch_alone(day, list(day.sites[start : start + SITES_AT_ONCE])) for start in starts
+        _solve_standalone_batch(day, list(day.sites[start : start + STANDALONE_BATCH_SIZE]))
+        for start in starts
     ]
     solutions, plans, prices = zip(*batches, strict=True)
     failed = (solution for solution in solutions if solution.status is not SolveStatus.OPTIMAL)
@@ -86,17 +87,17 @@ def alone(day: Day) -> Coordination:
     return _to_coordination(day, next(failed, solutions[0]), setpoints, np.concatenate(prices))
 
 
-def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
+def _solve_standalone_batch(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
     """Solve a batch of stand-alone sites, and return the solution, set-points and prices."""
     interval_count = day.interval_count
-    stacked = stack(sites)
+    stacked = stack_site_problems(sites)
     inject = sparse.block_diag([site.inject_p for site in sites], format="csc")
     demand = np.concatenate([site.load_p for site in sites])
     identity = sparse.identity(len(demand))
     variable_count = stacked.matrix.shape[1]
     trade_variable_count = 2 * len(demand)
     problem = QuadraticProgram(
-        quadratic=_widen(stacked.quadratic, trade_variable_count),
+        quadratic=_pad_with_zeros(stacked.quadratic, trade_variable_count),
         linear=np.concatenate(
             [stacked.linear, np.tile(day.buy, len(sites)), -np.tile(day.sell, len(sites))]
         ),
@@ -114,22 +115,26 @@ def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floa
         upper=np.concatenate([stacked.upper, demand, np.full(trade_variable_count, np.inf)]),
     )
     solution = solve(problem)
-    setpoints = unstack(sites, solution.x[:variable_count])
+    setpoints = split_setpoints(sites, solution.x[:variable_count])
     is_solved = solution.status is SolveStatus.OPTIMAL
     for index, (site, x) in enumerate(zip(sites, setpoints, strict=True)):
         if is_solved and violates_decisions(site, x):
-            setpoints[index] = plan_site_alone(day, site)
+            setpoints[index] = plan_standalone_site(day, site)
     price = -solution.multipliers[len(stacked.lower) : len(stacked.lower) + len(demand)]
     return solution, setpoints, price.reshape(len(sites), interval_count)
 
 
-def solve_site_mixed_integer(day: Day, site: Site) -> MixedSolution:
+def solve_site_mixed_integer(day: Day, site: Site) -> MixedIntegerSolution:
     """Solve one site's mixed-integer problem at the tariff."""
-    problem = Central(replace(day, sites=(site,)), Limits.of(day.network), stack([site]), [])
-    return solve_mixed(problem.problem(), choices_of([site], 2 * day.interval_count))
+    problem = CentralProblem(
+        replace(day, sites=(site,)), Limits.of(day.network), stack_site_problems([site]), []
+    )
+    return solve_mixed_integer(
+        problem.build_program(), integer_decisions_of([site], 2 * day.interval_count)
+    )
 
 
-def plan_site_alone(day: Day, site: Site) -> Floats:
+def plan_standalone_site(day: Day, site: Site) -> Floats:
     """Return a site's optimal set-points at the tariff, respecting its integer decisions."""
     solution = solve_site_mixed_integer(day, site)
     if not len(solution.x):
@@ -144,26 +149,26 @@ def fix_standalone_decisions(day: Day, site: Site) -> Site:
     where flow in both directions at once could be profitable. The stand-alone set-points are stored
     in ``uncontrolled``.
     """
-    if not must_choose_before_bidding(site, day.sell):
+    if not needs_fixed_decisions(site, day.sell):
         return site
-    x = plan_site_alone(day, site)
+    x = plan_standalone_site(day, site)
     return replace(fix_site_decisions(site, x, energy_value_bound(site, day.sell)), uncontrolled=x)
 
 
-def fix_rule_decisions(day: Day) -> Day:
+def fix_run_time_and_conditional_decisions(day: Day) -> Day:
     """Fix the integer decisions of sites with minimum run times or conditional constraints.
 
     The result is a convex problem. A conditional constraint applies only while a device runs, such
     as a ban on charging a battery from the grid.
     """
     sites = [
-        fix_standalone_decisions(day, site) if site.min_runs or site.conditions else site
+        fix_standalone_decisions(day, site) if site.min_runs or site.conditional_bounds else site
         for site in day.sites
     ]
     return replace(day, sites=tuple(sites))
 
 
-def _widen(matrix: sparse.csc_matrix, extra: int) -> sparse.csc_matrix:
+def _pad_with_zeros(matrix: sparse.csc_matrix, extra: int) -> sparse.csc_matrix:
     return sparse.csc_matrix(sparse.block_diag([matrix, sparse.csc_matrix((extra, extra))]))
 
 
@@ -174,12 +179,12 @@ def _to_coordination(
     price: Floats,
     violations: tuple[tuple[int, int, float], ...] = (),
     price_q: Floats | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     status = {
         SolveStatus.OPTIMAL: RunStatus.CONVERGED,
         SolveStatus.INFEASIBLE: RunStatus.INFEASIBLE,
     }.get(solution.status, RunStatus.ITERATION_LIMIT)
-    return Coordination(
+    return CoordinationResult(
         status=status,
         setpoints=setpoints,
         price_p=price,
@@ -189,15 +194,15 @@ def _to_coordination(
     )
 
 
-class ActiveRow(NamedTuple):
+class GeneratedConstraint(NamedTuple):
     """A network constraint in the central problem: a row of :class:`Limits` in one interval."""
 
-    number: int
+    row: int
     interval: int
 
 
 @dataclass
-class Central:
+class CentralProblem:
     """The central problem with the network constraints that have been generated so far.
 
     :meth:`build_program` relaxes the integer decisions of devices, and :meth:`solve_mixed_integer`
@@ -205,26 +210,26 @@ class Central:
 
     Attributes
     ----------
-    part
+    subset
         If the day covers only some sites of the network: their buses, and the fixed net demands of
         all other sites, (active or reactive, bus, interval).
-    own
+    site_program
         The stacked problems of the sites.
-    rows
+    constraints
         The network constraints that have been added.
     """
 
     day: Day
     limits: Limits
-    own: QuadraticProgram
-    rows: list[ActiveRow]
-    part: tuple[list[int], Floats] | None = None
+    site_program: QuadraticProgram
+    constraints: list[GeneratedConstraint]
+    subset: tuple[list[int], Floats] | None = None
 
     def _merge_demands(self, active: ArrayLike, reactive: ArrayLike) -> Floats:
         """Merge the day's net demands with the fixed ones, (active or reactive, bus, interval)."""
-        if self.part is None:
+        if self.subset is None:
             return np.array([active, reactive])
-        buses, demands = self.part[0], self.part[1].copy()
+        buses, demands = self.subset[0], self.subset[1].copy()
         demands[:, buses] = np.array([active, reactive])
         return demands
 
@@ -233,11 +238,11 @@ class Central:
         sites = self.day.sites
         return self._merge_demands([site.load_p for site in sites], [site.load_q for site in sites])
 
-    def problem(self) -> QuadraticProgram:
+    def build_program(self) -> QuadraticProgram:
         """Build the convex program. Import and export at the substation are its last variables."""
         day, interval_count = self.day, self.day.interval_count
         sites = day.sites
-        variable_count = self.own.matrix.shape[1]
+        variable_count = self.site_program.matrix.shape[1]
         injection = sparse.hstack([site.inject_p for site in sites])
         load = self._loads[0].sum(axis=0)
         network_rows, bound = self._network_rows()
@@ -245,11 +250,11 @@ class Central:
             sparse.identity(interval_count),
             sparse.csc_matrix((interval_count, interval_count)),
         )
-        site_row_padding = sparse.csc_matrix((self.own.matrix.shape[0], interval_count))
+        site_row_padding = sparse.csc_matrix((self.site_program.matrix.shape[0], interval_count))
         network_row_padding = sparse.csc_matrix((len(bound), interval_count))
         matrix = sparse.bmat(
             [
-                [self.own.matrix, site_row_padding, site_row_padding],
+                [self.site_program.matrix, site_row_padding, site_row_padding],
                 [injection, identity, -identity],
                 [sparse.csc_matrix((interval_count, variable_count)), identity, zeros],
                 [sparse.csc_matrix((interval_count, variable_count)), zeros, identity],
@@ -259,42 +264,46 @@ class Central:
         no_lower = np.full(len(bound), -np.inf)
         zero, no_upper = np.zeros(2 * interval_count), np.full(2 * interval_count, np.inf)
         return QuadraticProgram(
-            quadratic=_widen(self.own.quadratic, 2 * interval_count),
-            linear=np.concatenate([self.own.linear, day.buy, -day.sell]),
+            quadratic=_pad_with_zeros(self.site_program.quadratic, 2 * interval_count),
+            linear=np.concatenate([self.site_program.linear, day.buy, -day.sell]),
             matrix=sparse.csc_matrix(matrix),
-            lower=np.concatenate([self.own.lower, load, zero, no_lower]),
-            upper=np.concatenate([self.own.upper, load, no_upper, bound]),
+            lower=np.concatenate([self.site_program.lower, load, zero, no_lower]),
+            upper=np.concatenate([self.site_program.upper, load, no_upper, bound]),
         )
 
-    def mixed(self, *, is_limited: bool = True) -> MixedSolution:
+    def solve_mixed_integer(self, *, enforce_limits: bool = True) -> MixedIntegerSolution:
         """Solve the mixed-integer problem over the stacked variables of the sites.
 
-        If ``is_limited`` is true, violated network constraints are added until none remains.
+        If ``enforce_limits`` is true, violated network constraints are added until none remains.
         """
         sites, extra_count = self.day.sites, 2 * self.day.interval_count
-        decisions = choices_of(sites, extra_count)
+        decisions = integer_decisions_of(sites, extra_count)
         while True:
-            solution = solve_mixed(self.problem(), decisions)
+            solution = solve_mixed_integer(self.build_program(), decisions)
             x = solution.x[: max(len(solution.x) - extra_count, 0)]
-            has_limits = is_limited and not self.limits.are_absent
-            if not len(x) or not has_limits or not self.grow(unstack(list(sites), x)):
+            has_limits = enforce_limits and not self.limits.are_absent
+            if (
+                not len(x)
+                or not has_limits
+                or not self.add_violated_constraints(split_setpoints(list(sites), x))
+            ):
                 return solution._replace(x=x)
 
     def _network_rows(self) -> tuple[sparse.csr_matrix, Floats]:
         """Express the constraints ``a_p . d + a_q . q <= bound`` in the sites' variables."""
-        variable_count = self.own.matrix.shape[1]
-        if not self.rows:
+        variable_count = self.site_program.matrix.shape[1]
+        if not self.constraints:
             return sparse.csr_matrix((0, variable_count)), np.zeros(0)
         sites, interval_count = self.day.sites, self.day.interval_count
         load_p, load_q = self._loads
-        buses = np.arange(len(sites)) if self.part is None else np.array(self.part[0])
+        buses = np.arange(len(sites)) if self.subset is None else np.array(self.subset[0])
         # These matrices map variables to (bus, interval), flattened in bus-major order.
         inject_p = sparse.block_diag([site.inject_p for site in sites], format="csr")
         inject_q = sparse.block_diag([site.inject_q for site in sites], format="csr")
-        bound = np.zeros(len(self.rows))
+        bound = np.zeros(len(self.constraints))
         coefficients_p, coefficients_q, columns, row_indices = [], [], [], []
         offsets = np.arange(len(sites)) * interval_count
-        for position, (row, interval) in enumerate(self.rows):
+        for position, (row, interval) in enumerate(self.constraints):
             active, reactive, limit = self.limits.row(row)
             limit -= self.limits.narrowing(row, interval)
             bound[position] = limit - active @ load_p[:, interval] - reactive @ load_q[:, interval]
@@ -303,7 +312,7 @@ class Central:
             coefficients_q.append(-reactive[buses[affected]])
             columns.append(offsets[affected] + interval)
             row_indices.append(np.full(len(affected), position))
-        shape = (len(self.rows), len(sites) * interval_count)
+        shape = (len(self.constraints), len(sites) * interval_count)
         entry_positions = (np.concatenate(row_indices), np.concatenate(columns))
         matrix = (
             sparse.csr_matrix((np.concatenate(coefficients_p), entry_positions), shape=shape)
@@ -316,51 +325,56 @@ class Central:
         matrix.eliminate_zeros()
         return matrix, bound
 
-    def grow(self, setpoints: list[Floats]) -> bool:
+    def add_violated_constraints(self, setpoints: list[Floats]) -> bool:
         """Add the most violated constraints of each interval, and return whether there were any."""
-        network_flows = flows(self.limits.tree, *self._merge_demands(*self.day.demands(setpoints)))
+        network_flows = linear_flows(
+            self.limits.tree, *self._merge_demands(*self.day.demands(setpoints))
+        )
         candidate_intervals = self.limits.near(network_flows, -LIMIT_TOLERANCE)
         excess = self.limits.excess(
             Flows(*(part[:, candidate_intervals] for part in network_flows)), candidate_intervals
         )
-        existing, batch_size = set(self.rows), max(ROWS_PER_PASS, len(setpoints) // SITES_PER_ROW)
+        existing, batch_size = (
+            set(self.constraints),
+            max(CONSTRAINTS_PER_PASS, len(setpoints) // SITES_PER_CONSTRAINT),
+        )
         added = False
         for interval, violations in zip(candidate_intervals, excess.T, strict=True):
             exceeded = np.flatnonzero(violations > LIMIT_TOLERANCE)
             for row_index in exceeded[
                 np.argsort(violations[exceeded], kind="stable")[::-1][:batch_size]
             ]:
-                row = ActiveRow(int(row_index), int(interval))
+                row = GeneratedConstraint(int(row_index), int(interval))
                 if row not in existing:
-                    self.rows.append(row)
+                    self.constraints.append(row)
                     added = True
         return added
 
 
-def central(day: Day, limits: Limits) -> Coordination:
+def plan_central(day: Day, limits: Limits) -> CoordinationResult:
     """Solve the whole day as one quadratic program, generating network constraints as needed.
 
     For an infeasible day, the result has no set-points and lists the violated constraints.
     """
     sites = list(day.sites)
-    problem = Central(day, limits, stack(sites), [])
+    problem = CentralProblem(day, limits, stack_site_problems(sites), [])
     interval_count = day.interval_count
     while True:
-        program = problem.problem()
+        program = problem.build_program()
         solution = solve(program)
-        setpoints = unstack(sites, solution.x)
+        setpoints = split_setpoints(sites, solution.x)
         if solution.status is not SolveStatus.OPTIMAL:
             no_prices = np.zeros((len(sites), interval_count))
             return _to_coordination(day, solution, [], no_prices, _least_violation(problem))
-        if limits.are_absent or not problem.grow(setpoints):
+        if limits.are_absent or not problem.add_violated_constraints(setpoints):
             break
-    first_balance_row = problem.own.matrix.shape[0]
+    first_balance_row = problem.site_program.matrix.shape[0]
     substation_price = -solution.multipliers[first_balance_row : first_balance_row + interval_count]
     price_p = np.tile(substation_price, (len(sites), 1))
     price_q = np.zeros_like(price_p)
-    shadow_prices = solution.multipliers[len(solution.multipliers) - len(problem.rows) :]
-    if len(shadow_prices) == len(problem.rows):
-        for (row, interval), shadow_price in zip(problem.rows, shadow_prices, strict=True):
+    shadow_prices = solution.multipliers[len(solution.multipliers) - len(problem.constraints) :]
+    if len(shadow_prices) == len(problem.constraints):
+        for (row, interval), shadow_price in zip(problem.constraints, shadow_prices, strict=True):
             active, reactive, _ = limits.row(row)
             price_p[:, interval] += shadow_price * active
             price_q[:, interval] += shadow_price * reactive
@@ -380,28 +394,28 @@ def least_violation(day: Day, limits: Limits) -> tuple[tuple[int, int, float], .
     InputError
         The constraints of a site are infeasible. Each such site is reported.
     """
-    return _least_violation(Central(day, limits, stack(list(day.sites)), []))
+    return _least_violation(CentralProblem(day, limits, stack_site_problems(list(day.sites)), []))
 
 
-def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
+def _least_violation(problem: CentralProblem) -> tuple[tuple[int, int, float], ...]:
     sites = list(problem.day.sites)
     while True:
-        program = problem.problem()
-        first_network_row = len(program.lower) - len(problem.rows)
+        program = problem.build_program()
+        first_network_row = len(program.lower) - len(problem.constraints)
         slack_weights = np.zeros(len(program.lower))
-        for position, row in enumerate(problem.rows):
-            active, reactive, _ = problem.limits.row(row.number)
+        for position, row in enumerate(problem.constraints):
+            active, reactive, _ = problem.limits.row(row.row)
             largest = float(max(np.abs(active).max(), np.abs(reactive).max()))
             slack_weights[first_network_row + position] = 1.0 / largest if largest > 0.0 else 1.0
         relaxation = solve_elastic(program, slack_weights)
         if relaxation.is_hard_infeasible:
             raise InputError(diagnose_infeasible_sites(sites, problem.day.network.base_mva))
-        if not problem.grow(unstack(sites, relaxation.x)):
+        if not problem.add_violated_constraints(split_setpoints(sites, relaxation.x)):
             break
     return tuple(
         (number, interval, float(amount))
         for (number, interval), amount in zip(
-            problem.rows, relaxation.violation[first_network_row:], strict=True
+            problem.constraints, relaxation.violation[first_network_row:], strict=True
         )
         if amount > LIMIT_TOLERANCE
     )
@@ -416,7 +430,7 @@ def diagnose_infeasible_sites(sites: list[Site], base_mva: float | None = None) 
     for site in sites:
         if not site.row_names:
             continue  # Bounds alone never contradict each other.
-        program = stack([site])
+        program = stack_site_problems([site])
         slack_weights = np.zeros(len(program.lower))
         slack_weights[: site.matrix.shape[0]] = 1.0
         relaxation = solve_elastic(program, slack_weights)

@@ -17,13 +17,13 @@ from enum import StrEnum
 import numpy as np
 
 from veilgrid.coordination.anderson import (
-    GuardedAnderson,
-    IntervalBalance,
-    Powers,
-    penalty_scaling_of,
+    PenaltyExponents,
+    ResidualBalancing,
+    SafeguardedAnderson,
+    penalty_scale_of,
 )
-from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
-from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.network_step import NetworkStep, NetworkStepResult
+from veilgrid.coordination.site_step import SiteSolutions
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -35,14 +35,14 @@ TIGHTENING_ITERATIONS = (4, 8, 16, 32, 64)
 BUDGET_OVERRUN_MAX = 1.5
 """In later iterations, the margin is updated once its cost exceeds its budget by this factor."""
 
-SCALE_MIN = 1e-3
+COST_SCALE_MIN = 1e-3
 """The smallest cost scale, as a fraction of the absolute payments at the substation.
 
 It applies when costs and revenues cancel.
 """
 
 
-class Balance(StrEnum):
+class BalancingMode(StrEnum):
     """The granularity of residual balancing.
 
     The scheme ``masked`` uses one factor for the whole day, since a factor per interval would leak
@@ -63,22 +63,22 @@ class ExchangeSettings:
     iteration_count_max : > 0
     gap_max : > 0
         The largest certified relative optimality gap at which the run stops.
-    excess_max : > 0, per-unit
+    violation_max : > 0, per-unit
         The largest violation of a network constraint at which the run stops.
-    apart_max : > 0, per-unit
+    deviation_max : > 0, per-unit
         The largest deviation of flows and squared voltages from their targets at which it stops.
     penalty : > 0
         The ADMM penalty, in units of the mean tariff divided by a site's power range.
     relaxation : in [1, 2)
         The over-relaxation factor.
-    evenness : in [0, 1]
+    penalty_uniformity : in [0, 1]
         With 1, all sites have the same penalty. With 0, it is inversely proportional to each site's
         power range.
     memory : >= 1
         The number of past iterates in Anderson acceleration. A value of 1 disables it.
     mixing_interval : >= 1
         The number of plain iterations between two accelerated ones.
-    inner_share : in [0, 1)
+    tightening_share : in [0, 1)
         The fraction of ``gap_max`` that may be spent on tightening network constraints.
     balance
         The granularity at which penalties adapt (:class:`ResidualBalancing`).
@@ -88,29 +88,29 @@ class ExchangeSettings:
 
     iteration_count_max: int = 200
     gap_max: float = 8e-5
-    excess_max: float = 9e-7
-    apart_max: float = np.inf
+    violation_max: float = 9e-7
+    deviation_max: float = np.inf
     penalty: float = 1.5
     relaxation: float = 1.7
-    evenness: float = 0.5
+    penalty_uniformity: float = 0.5
     memory: int = 20
     mixing_interval: int = 3
-    inner_share: float = 0.5
-    balance: Balance = Balance.BY_INTERVAL
+    tightening_share: float = 0.5
+    balance: BalancingMode = BalancingMode.BY_INTERVAL
     shadow_price_max: float = 200.0
 
 
 @dataclass(frozen=True, kw_only=True)
-class ExchangeState:
+class PricesAndTargets:
     """The targets and prices of an iteration, which can also warm-start the next day.
 
     Attributes
     ----------
     target_p, target_q, price_p, price_q : (flexible site, interval)
-    powers : (interval,), None = all zero
+    penalty_exponents : (interval,), None = all zero
         The exponents of :data:`BALANCE_FACTOR` that scale the penalties from now on. They are not
         carried over to another day, whose imbalances differ too much.
-    members
+    site_names
         The names of the sites. If empty, rows follow the order of the day being planned.
     """
 
@@ -118,56 +118,56 @@ class ExchangeState:
     target_q: Floats
     price_p: Floats
     price_q: Floats
-    powers: Powers | None = None
-    members: tuple[str, ...] = ()
+    penalty_exponents: PenaltyExponents | None = None
+    site_names: tuple[str, ...] = ()
 
     @property
-    def stiffness(self) -> Floats:
+    def penalty_scale(self) -> Floats:
         """The penalty scaling factors that apply from now on, (interval,)."""
-        if self.powers is None:
+        if self.penalty_exponents is None:
             return np.ones(self.target_p.shape[1])
-        return penalty_scaling_of(self.powers)
+        return penalty_scale_of(self.penalty_exponents)
 
-    def without(self, index: int) -> "ExchangeState":
+    def without_site(self, index: int) -> "PricesAndTargets":
         """Return the targets and prices of all sites but one."""
-        return ExchangeState(
+        return PricesAndTargets(
             target_p=np.delete(self.target_p, index, axis=0),
             target_q=np.delete(self.target_q, index, axis=0),
             price_p=np.delete(self.price_p, index, axis=0),
             price_q=np.delete(self.price_q, index, axis=0),
         )
 
-    def fitted(self, opening: "ExchangeState") -> "ExchangeState | None":
+    def adapt_to(self, initial: "PricesAndTargets") -> "PricesAndTargets | None":
         """Adapt this state to another day, or return ``None`` if no site or horizon matches.
 
         Parameters
         ----------
-        opening
+        initial
             The other day's initial state, from its sites' responses to the tariff. Sites that were
             not flexible before start from it.
         """
-        row_of = {name: row for row, name in enumerate(self.members)}
-        matched_rows = [row for row, name in enumerate(opening.members) if name in row_of]
-        if not matched_rows or self.target_p.shape[1:] != opening.target_p.shape[1:]:
+        row_of = {name: row for row, name in enumerate(self.site_names)}
+        matched_rows = [row for row, name in enumerate(initial.site_names) if name in row_of]
+        if not matched_rows or self.target_p.shape[1:] != initial.target_p.shape[1:]:
             return None
-        rows = [row_of[opening.members[row]] for row in matched_rows]
+        rows = [row_of[initial.site_names[row]] for row in matched_rows]
 
         def merge(old: Floats, new: Floats) -> Floats:
             values = new.copy()
             values[matched_rows] = old[rows]
             return values
 
-        return ExchangeState(
-            target_p=merge(self.target_p, opening.target_p),
-            target_q=merge(self.target_q, opening.target_q),
-            price_p=merge(self.price_p, opening.price_p),
-            price_q=merge(self.price_q, opening.price_q),
-            members=opening.members,
+        return PricesAndTargets(
+            target_p=merge(self.target_p, initial.target_p),
+            target_q=merge(self.target_q, initial.target_q),
+            price_p=merge(self.price_p, initial.price_p),
+            price_q=merge(self.price_q, initial.price_q),
+            site_names=initial.site_names,
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class Metric:
+class Penalties:
     """The ADMM penalties of the flexible sites.
 
     Attributes
@@ -180,7 +180,7 @@ class Metric:
     reactive: Floats
 
     @classmethod
-    def of(cls, day: Day, limits: Limits, penalty: float, evenness: float) -> "Metric":
+    def of(cls, day: Day, limits: Limits, penalty: float, uniformity: float) -> "Penalties":
         """Scale the penalties by the tariff and by each site's power range.
 
         A site with twice the range may move twice as far for the same price. This makes the
@@ -196,23 +196,23 @@ class Metric:
         largest_range = float(ranges.max(initial=0.0)) or 1.0
         power_ranges = np.maximum(ranges, 0.05 * largest_range)
         median_range = float(np.median(power_ranges)) if len(power_ranges) else 1.0
-        active = penalty * price / (power_ranges ** (1.0 - evenness) * median_range**evenness)
+        active = penalty * price / (power_ranges ** (1.0 - uniformity) * median_range**uniformity)
         return cls(active=active, reactive=np.zeros_like(active) if limits.are_absent else active)
 
-    def without(self, index: int) -> "Metric":
+    def without_site(self, index: int) -> "Penalties":
         """Return the penalties of all sites but one."""
-        return Metric(
+        return Penalties(
             active=np.delete(self.active, index), reactive=np.delete(self.reactive, index)
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class KnownDay:
+class CoordinatorView:
     """The coordinator's view of a day, which contains no site's private problem.
 
     Attributes
     ----------
-    members
+    flexible_buses
         The buses of the flexible sites.
     names
         The names of all sites.
@@ -220,19 +220,19 @@ class KnownDay:
         The tariff in currency per per-unit and interval.
     """
 
-    members: tuple[int, ...]
+    flexible_buses: tuple[int, ...]
     names: tuple[str, ...]
     buy: Floats
     sell: Floats
 
     @classmethod
-    def of(cls, day: Day) -> "KnownDay":
+    def of(cls, day: Day) -> "CoordinatorView":
         """Extract the coordinator's view from a day."""
         names = tuple(str(site.name) for site in day.sites)
-        return cls(members=tuple(day.flexible), names=names, buy=day.buy, sell=day.sell)
+        return cls(flexible_buses=tuple(day.flexible), names=names, buy=day.buy, sell=day.sell)
 
 
-def shadow_price_ceiling(settings: ExchangeSettings, day: "Day | KnownDay") -> float:
+def shadow_price_bound(settings: ExchangeSettings, day: "Day | CoordinatorView") -> float:
     """Return the upper bound of a constraint's shadow price, in currency.
 
     If the buying price is zero, the selling price or else one sets the scale, since the bound has
@@ -242,13 +242,13 @@ def shadow_price_ceiling(settings: ExchangeSettings, day: "Day | KnownDay") -> f
     return settings.shadow_price_max * tariff_max
 
 
-def is_tightening_due(iteration: int, inner_cost: float, budget: float) -> bool:
+def is_tightening_due(iteration: int, tightening_cost: float, budget: float) -> bool:
     """Return whether to update the tightening margin: on schedule, or later if it costs too much.
 
     Updates are rare because shadow prices oscillate and every change costs iterations.
     """
     is_over_budget = (
-        iteration > TIGHTENING_ITERATIONS[-1] and inner_cost > BUDGET_OVERRUN_MAX * budget
+        iteration > TIGHTENING_ITERATIONS[-1] and tightening_cost > BUDGET_OVERRUN_MAX * budget
     )
     return iteration in TIGHTENING_ITERATIONS or is_over_budget
 
@@ -258,9 +258,9 @@ def _inverse(penalty: Floats) -> Floats:
     return np.divide(1.0, penalty, out=np.zeros_like(penalty), where=penalty > 0.0)
 
 
-def _scatter(values: Floats, members: list[int], count: int) -> Floats:
+def _scatter(values: Floats, flexible_buses: list[int], count: int) -> Floats:
     padded = np.zeros((count, *values.shape[1:]))
-    padded[members] = values
+    padded[flexible_buses] = values
     return padded
 
 
@@ -271,64 +271,74 @@ class Coordinator:
     """
 
     def __init__(
-        self, terms: KnownDay, limits: Limits, metric: Metric, settings: ExchangeSettings
+        self,
+        view: CoordinatorView,
+        limits: Limits,
+        penalties: Penalties,
+        settings: ExchangeSettings,
     ) -> None:
-        self.settings, self.metric, self.members = settings, metric, list(terms.members)
-        self._terms, self._limits = terms, limits
-        self._count, interval_count = len(terms.names), len(terms.buy)
-        self._balance = IntervalBalance(interval_count)
-        self._moved = np.zeros((2, interval_count))
-        self._names = tuple(terms.names[i] for i in terms.members)
-        self._opening: ExchangeState | None = None
+        self.settings, self.penalties, self.flexible_buses = (
+            settings,
+            penalties,
+            list(view.flexible_buses),
+        )
+        self._view, self._limits = view, limits
+        self._bus_count, interval_count = len(view.names), len(view.buy)
+        self._balancing = ResidualBalancing(interval_count)
+        self._movement = np.zeros((2, interval_count))
+        self._names = tuple(view.names[i] for i in view.flexible_buses)
+        self._initial: PricesAndTargets | None = None
         self.network = NetworkStep(
             limits,
-            terms.buy,
-            terms.sell,
-            _scatter(_inverse(metric.active), self.members, self._count),
-            _scatter(_inverse(metric.reactive), self.members, self._count),
-            shadow_price_ceiling(settings, terms),
+            view.buy,
+            view.sell,
+            _scatter(_inverse(penalties.active), self.flexible_buses, self._bus_count),
+            _scatter(_inverse(penalties.reactive), self.flexible_buses, self._bus_count),
+            shadow_price_bound(settings, view),
         )
         self._apply_penalty_scaling()
-        self._has_reactive = bool((metric.reactive > 0.0).any())
-        self._mixer = GuardedAnderson(settings.memory, settings.mixing_interval)
-        self._state_p = np.zeros((self._count, interval_count))
+        self._has_reactive = bool((penalties.reactive > 0.0).any())
+        self._anderson = SafeguardedAnderson(settings.memory, settings.mixing_interval)
+        self._state_p = np.zeros((self._bus_count, interval_count))
         self._state_q = np.zeros_like(self._state_p)
-        self._target: NetworkTarget | None = None
-        self._offers = 0
-        self._own_cost = 0.0
+        self._target: NetworkStepResult | None = None
+        self._network_step_count = 0
+        self._device_cost = 0.0
         self.primal = self.dual = np.inf
 
-    def without(self, bus: int) -> "Coordinator":
+    def without_site(self, bus: int) -> "Coordinator":
         """Return a new, unstarted coordinator that treats the site at ``bus`` as inflexible."""
-        view = replace(self._terms, members=tuple(i for i in self.members if i != bus))
-        penalties = self.metric.without(self.members.index(bus))
+        view = replace(self._view, flexible_buses=tuple(i for i in self.flexible_buses if i != bus))
+        penalties = self.penalties.without_site(self.flexible_buses.index(bus))
         other = Coordinator(view, self._limits, penalties, self.settings)
-        other.network.announced = self.network.announced
+        other.network.working_set_sizes = self.network.working_set_sizes
         return other
 
     def _apply_penalty_scaling(self) -> None:
         """Apply the current penalty scaling factors."""
-        penalty_scale = self._balance.stiffness
-        base_penalties = np.concatenate([self.metric.active, self.metric.reactive])[:, np.newaxis]
+        penalty_scale = self._balancing.penalty_scale
+        base_penalties = np.concatenate([self.penalties.active, self.penalties.reactive])[
+            :, np.newaxis
+        ]
         self._weight = np.sqrt(base_penalties * penalty_scale)
-        self.network.stiffen(penalty_scale)
+        self.network.set_penalty_scale(penalty_scale)
 
     @property
-    def result(self) -> NetworkTarget:
+    def result(self) -> NetworkStepResult:
         """The result of the last network step."""
         invariant(self._target is not None, "a network step precedes its result")
         return self._target  # type: ignore[return-value]
 
-    def declare(self, demand_p: Floats, demand_q: Floats) -> None:
+    def set_fixed_demands(self, demand_p: Floats, demand_q: Floats) -> None:
         """Set the net demands (bus, interval) of inflexible sites. Other rows are ignored."""
         self._state_p, self._state_q = demand_p.copy(), demand_q.copy()
 
-    def start(self, state: ExchangeState) -> None:
+    def start(self, state: PricesAndTargets) -> None:
         """Initialise the states from the targets and prices of the flexible sites."""
-        self._opening = replace(state, members=self._names)
+        self._initial = replace(state, site_names=self._names)
         self._set_state(state)
 
-    def resume(self, last: ExchangeState) -> ExchangeState | None:
+    def warm_start(self, previous_day: PricesAndTargets) -> PricesAndTargets | None:
         """Warm-start from the previous day's final state, if it matches this day.
 
         The responses to the tariff are checked for optimality first, since a day that they already
@@ -336,29 +346,29 @@ class Coordinator:
 
         Parameters
         ----------
-        last
+        previous_day
             The final targets and prices of the previous day.
 
         Returns
         -------
-        ExchangeState
+        PricesAndTargets
             Targets and prices for the flexible sites, or ``None`` if the run continues unchanged.
         """
-        invariant(self._opening is not None, "a run is started before its warm start")
-        state = last.fitted(self._opening)  # type: ignore[arg-type]
+        invariant(self._initial is not None, "a run is started before its warm start")
+        state = previous_day.adapt_to(self._initial)  # type: ignore[arg-type]
         if state is None:
             return None
         self._set_state(state)
-        self._mixer.forget()
+        self._anderson.reset()
         self._target = None
-        return self.offer()
+        return self.update_prices()
 
-    def _set_state(self, state: ExchangeState) -> None:
+    def _set_state(self, state: PricesAndTargets) -> None:
         """Set the states that correspond to these targets and prices."""
         flexible_buses, penalties, penalty_scale = (
-            self.members,
-            self.metric,
-            self._balance.stiffness,
+            self.flexible_buses,
+            self.penalties,
+            self._balancing.penalty_scale,
         )
         penalty = penalties.active[:, np.newaxis] * penalty_scale
         self._state_p[flexible_buses] = state.target_p + state.price_p / penalty
@@ -366,44 +376,44 @@ class Coordinator:
             penalty = penalties.reactive[:, np.newaxis] * penalty_scale
             self._state_q[flexible_buses] = state.target_q + state.price_q / penalty
 
-    def offer(self) -> ExchangeState:
+    def update_prices(self) -> PricesAndTargets:
         """Perform the network step, and return targets and prices for the flexible sites."""
         previous = self._target
-        self._offers += 1
+        self._network_step_count += 1
         if previous is not None:
             self._tighten(previous)
         self._target = current = self.network.project(self._state_p, self._state_q)
         is_changed = previous is not None and self._measure_step(previous, current)
-        flexible_buses = self.members
-        iterate = ExchangeState(
+        flexible_buses = self.flexible_buses
+        iterate = PricesAndTargets(
             target_p=current.target_p[flexible_buses],
             target_q=current.target_q[flexible_buses],
             price_p=current.price_p[flexible_buses],
             price_q=current.price_q[flexible_buses],
-            powers=self._balance.powers,
-            members=self._names,
+            penalty_exponents=self._balancing.exponents,
+            site_names=self._names,
         )
         if is_changed:
             # With new penalties, the same targets and prices correspond to different states.
             self._apply_penalty_scaling()
             self._set_state(iterate)
-            self._mixer.forget()
+            self._anderson.reset()
         return iterate
 
-    def _tighten(self, previous: NetworkTarget) -> None:
+    def _tighten(self, previous: NetworkStepResult) -> None:
         """Update the constraint tightening margin if an update is due."""
         payments = previous.price * previous.target_p.sum(axis=0)
         substation_cost = float(payments.sum())
         # The gap is relative to the total cost, but an even smaller margin needs fewer iterations.
-        scale = min(abs(substation_cost), abs(self._own_cost + substation_cost))
-        scale = max(scale, SCALE_MIN * float(np.abs(payments).sum()))
-        budget = self.settings.inner_share * self.settings.gap_max * scale
-        if is_tightening_due(self._offers, self.network.inner_cost, budget):
+        scale = min(abs(substation_cost), abs(self._device_cost + substation_cost))
+        scale = max(scale, COST_SCALE_MIN * float(np.abs(payments).sum()))
+        budget = self.settings.tightening_share * self.settings.gap_max * scale
+        if is_tightening_due(self._network_step_count, self.network.tightening_cost, budget):
             self.network.tighten(budget)
 
-    def _measure_step(self, previous: NetworkTarget, current: NetworkTarget) -> bool:
+    def _measure_step(self, previous: NetworkStepResult, current: NetworkStepResult) -> bool:
         """Update the dual residual, rebalance the penalties, and return whether they changed."""
-        flexible_buses = self.members
+        flexible_buses = self.flexible_buses
 
         def change(before: Floats, after: Floats) -> Floats:
             return after[flexible_buses] - before[flexible_buses]
@@ -415,7 +425,7 @@ class Coordinator:
             ]
         )
         self.dual = float(np.max(np.abs(self._weight**2 * target), initial=0.0))
-        if self.settings.balance == Balance.NONE:
+        if self.settings.balance == BalancingMode.NONE:
             return False
         price = np.concatenate(
             [change(previous.price_p, current.price_p), change(previous.price_q, current.price_q)]
@@ -425,43 +435,48 @@ class Coordinator:
 
     def _rebalance(self, price: Floats, target: Floats) -> bool:
         """Accumulate the weighted movements of a step, and rebalance the penalties on schedule."""
-        if self._offers in IntervalBalance.JUDGED:
-            threshold = IntervalBalance.LEAST * float(np.max(np.abs(self.network.buy)))
-            movement = self._moved
-            if self.settings.balance == Balance.BY_DAY:
+        if self._network_step_count in ResidualBalancing.UPDATE_ITERATIONS:
+            threshold = ResidualBalancing.MOVEMENT_MIN * float(np.max(np.abs(self.network.buy)))
+            movement = self._movement
+            if self.settings.balance == BalancingMode.BY_DAY:
                 movement = np.broadcast_to(movement.sum(axis=1, keepdims=True), movement.shape)
-            price_excess, target_excess = IntervalBalance.excess(*movement)
-            self._moved = np.zeros_like(self._moved)
-            return self._balance.change(price_excess > threshold, target_excess > threshold)
-        if not self._mixer.is_striding or self._offers > IntervalBalance.STRIDES_FROM:
-            self._moved += [(price**2).sum(axis=0), (target**2).sum(axis=0)]
+            price_excess, target_excess = ResidualBalancing.excess_movement(*movement)
+            self._movement = np.zeros_like(self._movement)
+            return self._balancing.update(price_excess > threshold, target_excess > threshold)
+        if (
+            not self._anderson.is_extrapolating
+            or self._network_step_count > ResidualBalancing.COUNT_EXTRAPOLATED_AFTER
+        ):
+            self._movement += [(price**2).sum(axis=0), (target**2).sum(axis=0)]
         return False
 
-    def take(self, answer: SiteAnswer, own_cost: float = 0.0, *, is_plain: bool = False) -> None:
+    def update_states(
+        self, solutions: SiteSolutions, device_cost: float = 0.0, *, skip_mixing: bool = False
+    ) -> None:
         """Update the states with the sites' solutions for the last targets and prices.
 
         Parameters
         ----------
-        answer
+        solutions
             The solutions of the flexible sites.
-        own_cost
+        device_cost
             The device cost of these solutions in currency, if it is known.
-        is_plain
+        skip_mixing
             If true, acceleration is skipped.
         """
-        self._own_cost = own_cost
+        self._device_cost = device_cost
         target = self.result
-        flexible_buses = self.members
-        residual_p = answer.demand_p - target.target_p[flexible_buses]
-        residual_q = answer.demand_q - target.target_q[flexible_buses]
+        flexible_buses = self.flexible_buses
+        residual_p = solutions.demand_p - target.target_p[flexible_buses]
+        residual_q = solutions.demand_q - target.target_q[flexible_buses]
         if not self._has_reactive:
             residual_q = np.zeros_like(residual_q)
         self.primal = float(np.max(np.abs(np.concatenate([residual_p, residual_q])), initial=0.0))
         count = len(flexible_buses)
         state = np.concatenate([self._state_p[flexible_buses], self._state_q[flexible_buses]])
         step = self._weight * np.concatenate([residual_p, residual_q]) * self.settings.relaxation
-        mixed = self._mixer.mix(
-            (self._weight * state).ravel(), step.ravel(), is_plain=is_plain
+        mixed = self._anderson.mix(
+            (self._weight * state).ravel(), step.ravel(), skip_mixing=skip_mixing
         ).reshape(state.shape)
         unweighted = np.divide(mixed, self._weight, out=state.copy(), where=self._weight > 0.0)
         self._state_p[flexible_buses], self._state_q[flexible_buses] = (

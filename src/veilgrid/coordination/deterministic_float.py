@@ -18,14 +18,14 @@ from veilgrid.grid.network import Floats, Integers
 _LN2_HIGH: Final = 0.6931471803691238
 _LN2_LOW: Final = 1.9082149292705877e-10
 """The two parts of ln 2. The high part has so few digits that its integer multiples are exact."""
-_ROOT_HALF: Final = 0.7071067811865476
-_TERMS: Final = 14
+_SQRT_HALF: Final = 0.7071067811865476
+_SERIES_TERMS: Final = 14
 
 COSINE_SCALE: Final = 2.0**30
 """Cosines are rounded to multiples of the inverse of this number. None lies near a rounding tie."""
 
 
-def added(values: Floats) -> Floats:
+def ordered_sum(values: Floats) -> Floats:
     """Sum along the last axis, strictly from left to right."""
     if not values.shape[-1]:
         return np.zeros(values.shape[:-1])
@@ -39,7 +39,7 @@ def matmul(left: Floats, right: Floats) -> Floats:
         nonzero = np.flatnonzero(
             row
         )  # A network row is sparse, since it covers one of many feeders.
-        out_row[:] = added(row[nonzero] * right[nonzero].T)
+        out_row[:] = ordered_sum(row[nonzero] * right[nonzero].T)
     return out
 
 
@@ -57,7 +57,7 @@ def inverse(matrix: Floats) -> Floats:
 
 
 def shared_impedance(
-    parent: Integers, order: Integers, members: Floats, impedance: Floats
+    parent: Integers, order: Integers, downstream: Floats, impedance: Floats
 ) -> Floats:
     """Return twice the impedance that two buses' paths to the substation share, (bus, bus).
 
@@ -65,14 +65,14 @@ def shared_impedance(
     ----------
     parent, order : (bus,)
         The parent of each bus and the breadth-first order of the tree.
-    members : (branch, bus)
+    downstream : (branch, bus)
         One where the bus lies downstream of the branch, and zero elsewhere.
     impedance : (branch,), per-unit
         Resistances or reactances.
     """
-    out = np.zeros_like(members)
+    out = np.zeros_like(downstream)
     for bus in order[1:].tolist():
-        out[bus] = out[int(parent[bus])] + 2.0 * impedance[bus] * members[bus]
+        out[bus] = out[int(parent[bus])] + 2.0 * impedance[bus] * downstream[bus]
     return out
 
 
@@ -87,7 +87,7 @@ def exponential(exponents: Floats) -> Floats:
     binary_exponents = np.rint(exponents / _LN2_HIGH)
     remainder = (exponents - binary_exponents * _LN2_HIGH) - binary_exponents * _LN2_LOW
     total = np.ones_like(remainder)
-    for order in range(_TERMS, 0, -1):
+    for order in range(_SERIES_TERMS, 0, -1):
         total = 1.0 + total * remainder / order
     return np.asarray(np.ldexp(total, binary_exponents.astype(np.int64)), np.float64)
 
@@ -95,17 +95,17 @@ def exponential(exponents: Floats) -> Floats:
 def logarithm(values: Floats) -> Floats:
     """Return the natural logarithm, accurate to 15 digits, or minus infinity for zero."""
     mantissa, exponent = np.frexp(values)
-    is_low = mantissa < _ROOT_HALF
+    is_low = mantissa < _SQRT_HALF
     mantissa, exponent = np.where(is_low, 2.0 * mantissa, mantissa), exponent - is_low
     ratio = (mantissa - 1.0) / (mantissa + 1.0)
     square, total = ratio * ratio, np.zeros_like(ratio)
-    for order in range(2 * _TERMS + 1, 0, -2):
+    for order in range(2 * _SERIES_TERMS + 1, 0, -2):
         total = total * square + 1.0 / order
     result = exponent * _LN2_HIGH + (2.0 * ratio * total + exponent * _LN2_LOW)
     return np.asarray(np.where(values > 0.0, result, -np.inf), np.float64)
 
 
-def coarse(values: Floats) -> Floats:
+def round_to_32_bits(values: Floats) -> Floats:
     """Round to 32 significant bits, which removes last-digit differences between libraries.
 
     A value that lies on a rounding tie to the last digit is extremely unlikely.
@@ -118,13 +118,13 @@ def _round_cosine(value: float) -> float:
     return round(value * COSINE_SCALE) / COSINE_SCALE
 
 
-INNER_RADIUS: Final = _round_cosine(math.cos(math.pi / POLYGON_SIDES))
+POLYGON_APOTHEM: Final = _round_cosine(math.cos(math.pi / POLYGON_SIDES))
 """The distance of the rating polygon's sides from its centre, as a fraction of the rating.
 
 The polygon approximates the circle that a branch's rating defines in the P-Q plane.
 """
 
-SIDES: Final = tuple(
+POLYGON_NORMALS: Final = tuple(
     (_round_cosine(math.cos(angle)), _round_cosine(math.sin(angle)))
     for angle in (2.0 * math.pi * side / POLYGON_SIDES for side in range(POLYGON_SIDES))
 )

@@ -17,21 +17,21 @@ from veilgrid.coordination._traffic_model import estimate_traffic
 from veilgrid.coordination.baselines import diagnose_infeasible_sites, least_violation
 from veilgrid.coordination.coordinator import (
     Coordinator,
+    CoordinatorView,
     ExchangeSettings,
-    ExchangeState,
-    KnownDay,
-    Metric,
+    Penalties,
+    PricesAndTargets,
 )
-from veilgrid.coordination.network_step import NetworkTarget
+from veilgrid.coordination.network_step import NetworkStepResult
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     Interrupted,
     Progress,
-    ProgressSink,
+    ProgressCallback,
     RunStatus,
 )
-from veilgrid.coordination.site_step import SiteAnswer, SiteSteps
-from veilgrid.coordination.stopping_rule import Retry, StopRule
+from veilgrid.coordination.site_step import SiteSolutions, SiteSolver
+from veilgrid.coordination.stopping_rule import FailedCheck, StoppingRule
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -44,7 +44,7 @@ SETTINGS: Final = ExchangeSettings()
 FEASIBILITY_CHECKS = (10, 20, 40, 80)
 """The iterations at which extreme prices trigger a feasibility check."""
 
-SUSPICIOUS_PRICE = 10.0
+EXTREME_PRICE_FACTOR = 10.0
 """A nodal price counts as extreme above this multiple of the highest tariff."""
 
 FEASIBILITY_TOLERANCE = 1e-5
@@ -55,20 +55,20 @@ FEASIBILITY_TOLERANCE = 1e-5
 class SubproblemKind(StrEnum):
     """The kind of subproblem that the sites solve next: proximal, or a best response to prices."""
 
-    TARIFF = "tariff"
+    TARIFF_RESPONSE = "tariff"
     """The best response to the substation's tariff, used in the first iteration."""
-    NEAR = "near"
+    PROXIMAL = "near"
     """The ADMM subproblem, with a proximal term that pulls the net demand towards its target."""
-    CHEAPEST = "cheapest"
+    BEST_RESPONSE = "cheapest"
     """The best response to the current prices, which bounds the optimality gap of the plan."""
 
 
-class Loop:
+class AdmmLoop:
     """The state machine of one ADMM run, without I/O.
 
     Parameters
     ----------
-    coordinator, rule
+    coordinator, stopping_rule
         The coordinator that updates prices, and the stopping rule.
     demand_p, demand_q : (bus, interval), per-unit
         The net demands of inflexible sites. The rows of flexible sites are ignored.
@@ -79,16 +79,17 @@ class Loop:
 
     Attributes
     ----------
-    question
+    next_subproblem
         The kind of subproblem that the sites solve next, or ``None`` once the run has ended.
-    offer
+    iterate
         The targets and prices of that subproblem.
-    result
+    network_result
         The network step whose targets and prices the sites responded to last.
     demand : two of (bus, interval)
         The net demands of all buses in the latest solutions.
     primal : per-unit
-        The primal residual: the largest deviation of these demands from the targets of ``result``.
+        The primal residual: the largest deviation of these demands from the targets of
+        ``network_result``.
     dual : currency per per-unit
         The dual residual: the last change of the targets, multiplied by the penalties.
     """
@@ -96,133 +97,160 @@ class Loop:
     def __init__(
         self,
         coordinator: Coordinator,
-        rule: StopRule,
+        stopping_rule: StoppingRule,
         demand_p: Floats,
         demand_q: Floats,
         *,
-        opening: ExchangeState | None = None,
-        last: ExchangeState | None = None,
+        initial: PricesAndTargets | None = None,
+        previous_day: PricesAndTargets | None = None,
     ) -> None:
-        self.coordinator, self.rule, self._last = coordinator, rule, last
+        self.coordinator, self.stopping_rule, self._previous_day = (
+            coordinator,
+            stopping_rule,
+            previous_day,
+        )
         self.demand = demand_p, demand_q
         self.status, self.iteration = RunStatus.ITERATION_LIMIT, 0
         self.primal = self.dual = np.inf
-        self._own_cost, self._is_first = 0.0, False
-        coordinator.declare(demand_p, demand_q)
-        if opening is None:
-            zeros = np.zeros((len(coordinator.members), demand_p.shape[1]))
-            self.offer = ExchangeState(
-                target_p=zeros, target_q=zeros, price_p=zeros + rule.buy, price_q=zeros
+        self._device_cost, self._is_first = 0.0, False
+        coordinator.set_fixed_demands(demand_p, demand_q)
+        if initial is None:
+            zeros = np.zeros((len(coordinator.flexible_buses), demand_p.shape[1]))
+            self.iterate = PricesAndTargets(
+                target_p=zeros, target_q=zeros, price_p=zeros + stopping_rule.buy, price_q=zeros
             )
-            self.question: SubproblemKind | None = SubproblemKind.TARIFF
+            self.next_subproblem: SubproblemKind | None = SubproblemKind.TARIFF_RESPONSE
         else:
-            coordinator.start(opening)
-            self.offer, self.question = coordinator.offer(), SubproblemKind.NEAR
-            self.result = coordinator.result
-
-    def take(self, answer: SiteAnswer, own_cost: float = 0.0) -> None:
-        """Process the flexible sites' solutions. ``own_cost`` is their device cost, if known."""
-        coordinator, flexible_buses = self.coordinator, self.coordinator.members
-        self.iteration, self._own_cost = self.iteration + 1, own_cost
-        self._is_first = self.question is SubproblemKind.TARIFF
-        if self.question is SubproblemKind.TARIFF:
-            initial = replace(self.offer, target_p=answer.demand_p, target_q=answer.demand_q)
             coordinator.start(initial)
-            self.offer = coordinator.offer()
+            self.iterate, self.next_subproblem = (
+                coordinator.update_prices(),
+                SubproblemKind.PROXIMAL,
+            )
+            self.network_result = coordinator.result
+
+    def apply_solutions(self, solutions: SiteSolutions, device_cost: float = 0.0) -> None:
+        """Process the flexible sites' solutions. ``device_cost`` is their device cost, if known."""
+        coordinator, flexible_buses = self.coordinator, self.coordinator.flexible_buses
+        self.iteration, self._device_cost = self.iteration + 1, device_cost
+        self._is_first = self.next_subproblem is SubproblemKind.TARIFF_RESPONSE
+        if self.next_subproblem is SubproblemKind.TARIFF_RESPONSE:
+            initial = replace(
+                self.iterate, target_p=solutions.demand_p, target_q=solutions.demand_q
+            )
+            coordinator.start(initial)
+            self.iterate = coordinator.update_prices()
         else:
-            coordinator.take(answer, own_cost, is_plain=self.rule.is_close)
-        self.result, self.dual = coordinator.result, coordinator.dual
-        residual = np.abs(answer.demand_p - self.result.target_p[flexible_buses])
+            coordinator.update_states(
+                solutions, device_cost, skip_mixing=self.stopping_rule.is_gap_closed
+            )
+        self.network_result, self.dual = coordinator.result, coordinator.dual
+        residual = np.abs(solutions.demand_p - self.network_result.target_p[flexible_buses])
         self.primal = coordinator.primal if not self._is_first else float(residual.max(initial=0.0))
         demand_p, demand_q = (part.copy() for part in self.demand)
-        demand_p[flexible_buses], demand_q[flexible_buses] = answer.demand_p, answer.demand_q
+        demand_p[flexible_buses], demand_q[flexible_buses] = solutions.demand_p, solutions.demand_q
         self.demand = demand_p, demand_q
-        if self.rule.is_promising(self.result, demand_p, demand_q, own_cost, coordinator.primal):
-            self.question = SubproblemKind.CHEAPEST
+        if self.stopping_rule.should_check_gap(
+            self.network_result, demand_p, demand_q, device_cost, coordinator.primal
+        ):
+            self.next_subproblem = SubproblemKind.BEST_RESPONSE
         else:
-            self.go_on()
+            self.advance()
 
-    def check(self, site_gap: float) -> None:
+    def check_gap(self, site_gap: float) -> None:
         """Apply the stopping rule, given the sum of the sites' optimality gaps in currency."""
-        gap = self.rule.network_gap(self.result, *self.demand) + site_gap
-        reference_cost = self.rule.scale(self.demand[0], self._own_cost)
-        if self.rule.is_met(gap / reference_cost, self.coordinator.primal):
-            self.status, self.question = RunStatus.CONVERGED, None
+        gap = self.stopping_rule.network_gap(self.network_result, *self.demand) + site_gap
+        reference_cost = self.stopping_rule.reference_cost(self.demand[0], self._device_cost)
+        if self.stopping_rule.is_met(gap / reference_cost, self.coordinator.primal):
+            self.status, self.next_subproblem = RunStatus.CONVERGED, None
         else:
-            self.go_on()
+            self.advance()
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Prepare the next iteration, or end the run at the iteration limit."""
         if self.iteration >= self.coordinator.settings.iteration_count_max:
-            self.question = None
+            self.next_subproblem = None
             return
         if not self._is_first:
-            self.offer = self.coordinator.offer()
-        elif self._last is not None:
-            self.offer = self.coordinator.resume(self._last) or self.offer
-        self.question = SubproblemKind.NEAR
+            self.iterate = self.coordinator.update_prices()
+        elif self._previous_day is not None:
+            self.iterate = self.coordinator.warm_start(self._previous_day) or self.iterate
+        self.next_subproblem = SubproblemKind.PROXIMAL
 
-    def without(self, buses: Sequence[int], demand_p: Floats, demand_q: Floats) -> "Loop":
+    def without_sites(self, buses: Sequence[int], demand_p: Floats, demand_q: Floats) -> "AdmmLoop":
         """Return a loop that continues from the current iterate without the sites at ``buses``.
 
         ``demand_p`` and ``demand_q`` are as in the constructor, and include the forecasts of the
         removed sites.
         """
-        coordinator, iterate = self.coordinator, self.offer
+        coordinator, iterate = self.coordinator, self.iterate
         for bus in buses:
-            iterate = iterate.without(coordinator.members.index(bus))
-            coordinator = coordinator.without(bus)
-        stopping_rule = replace(self.rule, retry=Retry(), is_close=False)
+            iterate = iterate.without_site(coordinator.flexible_buses.index(bus))
+            coordinator = coordinator.without_site(bus)
+        stopping_rule = replace(self.stopping_rule, failed_check=FailedCheck(), is_gap_closed=False)
         initial = (
-            iterate if coordinator.members and self.question is not SubproblemKind.TARIFF else None
+            iterate
+            if coordinator.flexible_buses
+            and self.next_subproblem is not SubproblemKind.TARIFF_RESPONSE
+            else None
         )
-        remaining = Loop(
-            coordinator, stopping_rule, demand_p, demand_q, opening=initial, last=self._last
+        remaining = AdmmLoop(
+            coordinator,
+            stopping_rule,
+            demand_p,
+            demand_q,
+            initial=initial,
+            previous_day=self._previous_day,
         )
         remaining.iteration = self.iteration
         return remaining
 
     @property
-    def is_suspect(self) -> bool:
+    def may_be_infeasible(self) -> bool:
         """True if the prices, or a failure to converge, suggest that the day is infeasible."""
-        if self.question is None:
+        if self.next_subproblem is None:
             return self.status is not RunStatus.CONVERGED
         if self.iteration not in FEASIBILITY_CHECKS:
             return False
-        threshold = SUSPICIOUS_PRICE * float(np.max(np.abs(self.rule.buy)))
-        is_high = float(np.abs(self.result.price_p).max()) > threshold
-        return is_high or bool(self.coordinator.network.unmet())
+        threshold = EXTREME_PRICE_FACTOR * float(np.max(np.abs(self.stopping_rule.buy)))
+        is_high = float(np.abs(self.network_result.price_p).max()) > threshold
+        return is_high or bool(self.coordinator.network.saturated_constraints())
 
 
-class Sites(Protocol):
+class SubproblemSolver(Protocol):
     """A solver for the subproblems of the flexible sites."""
 
-    def answer(self, question: SubproblemKind, offer: ExchangeState, iteration: int) -> SiteAnswer:
+    def solve(
+        self, kind: SubproblemKind, iterate: PricesAndTargets, iteration: int
+    ) -> SiteSolutions:
         """Solve the subproblems for targets and prices, each (flexible site, interval)."""
         ...
 
-    def site_gap(self, offer: ExchangeState, iteration: int) -> float:
+    def site_gap(self, iterate: PricesAndTargets, iteration: int) -> float:
         """Return the cost of the last solutions above the best responses, in currency."""
         ...
 
 
-class LocalSites:
+class LocalSubproblemSolver:
     """A solver for the sites' subproblems that runs in this process."""
 
-    def __init__(self, day: Day, metric: Metric, pool: ThreadPoolExecutor) -> None:
-        self._sites, self._metric, self._pool = [day.sites[i] for i in day.flexible], metric, pool
+    def __init__(self, day: Day, penalties: Penalties, pool: ThreadPoolExecutor) -> None:
+        self._sites, self._penalties, self._pool = (
+            [day.sites[i] for i in day.flexible],
+            penalties,
+            pool,
+        )
         no_penalty = np.zeros(len(self._sites))
-        self._cheapest = SiteSteps(self._sites, no_penalty, no_penalty, pool)
-        self._proximal: SiteSteps | None = None
+        self._best_response = SiteSolver(self._sites, no_penalty, no_penalty, pool)
+        self._proximal: SiteSolver | None = None
         self._proximal_scaling = b""
-        self._last: SiteAnswer | None = None
+        self._last_solutions: SiteSolutions | None = None
 
-    def answer(
+    def solve(
         self,
-        question: SubproblemKind,
-        offer: ExchangeState,
+        kind: SubproblemKind,
+        iterate: PricesAndTargets,
         iteration: int,  # noqa: ARG002 - used by implementations that record it
-    ) -> SiteAnswer:
+    ) -> SiteSolutions:
         """Solve the subproblems of all sites.
 
         Raises
@@ -231,41 +259,45 @@ class LocalSites:
             The constraints of a site are infeasible.
         """
         solver = (
-            self._proximal_solver(offer.stiffness)
-            if question is SubproblemKind.NEAR
-            else self._cheapest
+            self._proximal_solver(iterate.penalty_scale)
+            if kind is SubproblemKind.PROXIMAL
+            else self._best_response
         )
-        solution = solver.answer(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
-        if question is SubproblemKind.TARIFF and not all(
+        solution = solver.solve(
+            iterate.price_p, iterate.price_q, iterate.target_p, iterate.target_q
+        )
+        if kind is SubproblemKind.TARIFF_RESPONSE and not all(
             map(_is_feasible, self._sites, solution.setpoints)
         ):
             findings = diagnose_infeasible_sites(self._sites)
             if findings:
                 raise InputError(findings)
-        self._last = solution
+        self._last_solutions = solution
         return solution
 
-    def site_gap(self, offer: ExchangeState, iteration: int) -> float:  # noqa: ARG002
+    def site_gap(self, iterate: PricesAndTargets, iteration: int) -> float:  # noqa: ARG002
         """Return the cost of the last solutions above the best responses, in currency."""
-        zeros = np.zeros_like(offer.price_p)
-        best = self._cheapest.answer(offer.price_p, offer.price_q, zeros, zeros)
-        last = best if self._last is None else self._last
-        costs = [self._costs(solutions, offer) for solutions in (last, best)]
+        zeros = np.zeros_like(iterate.price_p)
+        best = self._best_response.solve(iterate.price_p, iterate.price_q, zeros, zeros)
+        last = best if self._last_solutions is None else self._last_solutions
+        costs = [self._costs(solutions, iterate) for solutions in (last, best)]
         return float(np.maximum(costs[0] - costs[1], 0.0).sum())
 
-    def _costs(self, answer: SiteAnswer, offer: ExchangeState) -> Floats:
+    def _costs(self, solutions: SiteSolutions, iterate: PricesAndTargets) -> Floats:
         """Return each site's device cost plus its payment at these prices, (flexible site,)."""
-        device_costs = [site.cost(x) for site, x in zip(self._sites, answer.setpoints, strict=True)]
-        payments = offer.price_p * answer.demand_p + offer.price_q * answer.demand_q
+        device_costs = [
+            site.cost(x) for site, x in zip(self._sites, solutions.setpoints, strict=True)
+        ]
+        payments = iterate.price_p * solutions.demand_p + iterate.price_q * solutions.demand_q
         return np.asarray(np.array(device_costs) + payments.sum(axis=1))
 
-    def _proximal_solver(self, stiffness: Floats) -> SiteSteps:
+    def _proximal_solver(self, penalty_scale: Floats) -> SiteSolver:
         """Return the proximal solver, rebuilding it if the penalties have changed."""
-        if self._proximal is None or self._proximal_scaling != stiffness.tobytes():
-            active = self._metric.active[:, np.newaxis] * stiffness
-            reactive = self._metric.reactive[:, np.newaxis] * stiffness
-            self._proximal = self._cheapest.with_penalties(active, reactive)
-            self._proximal_scaling = stiffness.tobytes()
+        if self._proximal is None or self._proximal_scaling != penalty_scale.tobytes():
+            active = self._penalties.active[:, np.newaxis] * penalty_scale
+            reactive = self._penalties.reactive[:, np.newaxis] * penalty_scale
+            self._proximal = self._best_response.with_penalties(active, reactive)
+            self._proximal_scaling = penalty_scale.tobytes()
         return self._proximal
 
 
@@ -276,7 +308,7 @@ def _is_feasible(site: Site, setpoints: Floats) -> bool:
     return not bool((violation > FEASIBILITY_TOLERANCE).any())
 
 
-def without(day: Day, index: int) -> Day:
+def exclude_site(day: Day, index: int) -> Day:
     """Return the day with an unresponsive site fixed at its uncontrolled set-points."""
     uncontrolled = day.sites[index].uncontrolled
     fixed = replace(day.sites[index], lower=uncontrolled, upper=uncontrolled)
@@ -288,28 +320,28 @@ class CoordinationRun(NamedTuple):
 
     Attributes
     ----------
-    checked
+    gap_check_iterations
         The iterations in which the optimality gap was checked.
-    announced
+    working_set_sizes
         For each network step, the number of constraints in the working set after each pass.
     excluded
         The indices of the sites that stopped responding.
     """
 
-    outcome: Coordination
-    checked: Sequence[int]
-    announced: Sequence[Sequence[int]]
+    outcome: CoordinationResult
+    gap_check_iterations: Sequence[int]
+    working_set_sizes: Sequence[Sequence[int]]
     excluded: tuple[int, ...] = ()
 
 
 def coordinate(
     day: Day,
     limits: Limits,
-    metric: Metric,
-    sites: Sites,
+    penalties: Penalties,
+    solver: SubproblemSolver,
     settings: ExchangeSettings,
     start: object = None,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
 ) -> CoordinationRun:
     """Run ADMM for one day with the given subproblem solver.
 
@@ -317,9 +349,9 @@ def coordinate(
     ----------
     day, limits
         The day to plan and its network limits.
-    metric
+    penalties
         The penalties of the flexible sites.
-    sites
+    solver
         The solver for their subproblems.
     settings
         The ADMM settings.
@@ -332,34 +364,34 @@ def coordinate(
     setpoints, history = list(day.load_only), list[Progress]()
     gap_check_iterations, working_set_sizes = list[int](), list[list[int]]()
     violations: tuple[tuple[int, int, float], ...] = ()
-    previous_day = start if isinstance(start, ExchangeState) else None
-    loop = _create_loop(day, limits, metric, settings, previous_day, working_set_sizes)
+    previous_day = start if isinstance(start, PricesAndTargets) else None
+    loop = _create_loop(day, limits, penalties, settings, previous_day, working_set_sizes)
     try:
-        while loop.question is not None:
+        while loop.next_subproblem is not None:
             iteration = len(history) + 1
-            if loop.question is SubproblemKind.CHEAPEST:
+            if loop.next_subproblem is SubproblemKind.BEST_RESPONSE:
                 gap_check_iterations.append(len(history))
-                loop.check(sites.site_gap(loop.offer, iteration))
+                loop.check_gap(solver.site_gap(loop.iterate, iteration))
             else:
-                solutions = sites.answer(loop.question, loop.offer, iteration)
+                solutions = solver.solve(loop.next_subproblem, loop.iterate, iteration)
                 for index, x in zip(day.flexible, solutions.setpoints, strict=True):
                     setpoints[index] = x
                 pairs = zip(day.sites, setpoints, strict=True)
                 device_cost = float(sum(site.cost(x) for site, x in pairs))
-                loop.take(solutions, device_cost)
-                cost = device_cost + loop.rule.exchange_cost(loop.demand[0])
+                loop.apply_solutions(solutions, device_cost)
+                cost = device_cost + loop.stopping_rule.exchange_cost(loop.demand[0])
                 history.append(Progress(iteration, loop.primal, loop.dual, cost))
                 if progress is not None:
                     progress(history[-1])
-            if loop.question is not SubproblemKind.CHEAPEST and loop.is_suspect:
+            if loop.next_subproblem is not SubproblemKind.BEST_RESPONSE and loop.may_be_infeasible:
                 violations = least_violation(day, limits)
                 if violations:
                     loop.status = RunStatus.INFEASIBLE
                     break
     except Interrupted:
         loop.status = RunStatus.ABORTED
-    result: NetworkTarget = loop.result
-    outcome = Coordination(
+    result: NetworkStepResult = loop.network_result
+    outcome = CoordinationResult(
         status=loop.status,
         setpoints=[] if violations else setpoints,
         price_p=result.price_p,
@@ -367,7 +399,7 @@ def coordinate(
         rent=float(result.rent.sum()),
         history=tuple(history),
         violations=violations,
-        warm=loop.offer,
+        warm=loop.iterate,
     )
     return CoordinationRun(outcome, gap_check_iterations, working_set_sizes)
 
@@ -375,18 +407,18 @@ def coordinate(
 def _create_loop(
     day: Day,
     limits: Limits,
-    metric: Metric,
+    penalties: Penalties,
     settings: ExchangeSettings,
-    last: ExchangeState | None,
-    announced: list[list[int]],
-) -> Loop:
-    coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
+    previous_day: PricesAndTargets | None,
+    working_set_sizes: list[list[int]],
+) -> AdmmLoop:
+    coordinator = Coordinator(CoordinatorView.of(day), limits, penalties, settings)
     stopping_rule, fixed_demand = (
-        StopRule.of(day, limits, settings),
+        StoppingRule.of(day, limits, settings),
         day.demands(list(day.load_only)),
     )
-    coordinator.network.announced = announced
-    return Loop(coordinator, stopping_rule, *fixed_demand, last=last)
+    coordinator.network.working_set_sizes = working_set_sizes
+    return AdmmLoop(coordinator, stopping_rule, *fixed_demand, previous_day=previous_day)
 
 
 def plan_exchange(
@@ -394,22 +426,22 @@ def plan_exchange(
     limits: Limits,
     settings: ExchangeSettings = SETTINGS,
     start: object = None,
-    progress: ProgressSink | None = None,
-) -> Coordination:
+    progress: ProgressCallback | None = None,
+) -> CoordinationResult:
     """Plan a day by exchange ADMM: sites solve their subproblems and a coordinator updates prices.
 
     Parameters are those of :func:`coordinate`.
     """
-    penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
+    penalties = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
     with ThreadPoolExecutor() as pool:
-        solver = LocalSites(day, penalties, pool)
+        solver = LocalSubproblemSolver(day, penalties, pool)
         run = coordinate(day, limits, penalties, solver, settings, start, progress)
     outcome = run.outcome
     message_count, byte_count = estimate_traffic(
         day,
         outcome.status,
         outcome.iteration_count,
-        list(run.checked),
+        list(run.gap_check_iterations),
         are_limits_absent=limits.are_absent,
     )
     return replace(outcome, message_count=message_count, byte_count=byte_count)

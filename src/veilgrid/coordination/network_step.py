@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import sparse
 
-from veilgrid.grid.lindistflow import Flows, Limits, flows
+from veilgrid.grid.lindistflow import Flows, Limits, linear_flows
 from veilgrid.grid.network import Floats
 from veilgrid.kernels import Kernel
 
@@ -28,17 +28,17 @@ Matrix: TypeAlias = Floats | sparse.csr_array
 SPARSE_FROM = 300
 """The number of buses from which constraints are stored sparsely. Each covers only one feeder."""
 
-BUSES_PER_ROW = 100
+BUSES_PER_CONSTRAINT = 100
 """A pass adds one violated constraint per interval for this many buses, and at least one."""
 
-EXCESS_TOLERANCE = 1e-10
+VIOLATION_TOLERANCE = 1e-10
 """Constraint violations below this value, in per-unit, are ignored."""
 
-INNER_MAX = 2.0**-7
+TIGHTENING_MARGIN_MAX = 2.0**-7
 """The largest constraint tightening margin in per-unit, however small the shadow prices are."""
 
 
-class NetworkTarget(NamedTuple):
+class NetworkStepResult(NamedTuple):
     """The result of a network step.
 
     Attributes
@@ -62,13 +62,13 @@ class NetworkTarget(NamedTuple):
 
 
 @dataclass
-class _Rows:
+class _WorkingSet:
     """The working set of one interval, with its shadow prices from the last step.
 
     The first row of ``active``, ``reactive`` and ``gram`` is the substation's power balance.
     """
 
-    numbers: list[int] = field(default_factory=list)
+    row_indices: list[int] = field(default_factory=list)
     active: Matrix = field(default_factory=lambda: np.zeros((0, 0)))
     reactive: Matrix = field(default_factory=lambda: np.zeros((0, 0)))
     gram: Floats = field(default_factory=lambda: np.zeros((0, 0)))
@@ -93,7 +93,7 @@ class NetworkStep:
 
     Attributes
     ----------
-    announced
+    working_set_sizes
         For each step, the size of the working set after each pass. In a distributed run, neighbours
         would exchange these constraints.
     """
@@ -113,17 +113,17 @@ class NetworkStep:
             inverse_penalty_q,
             shadow_price_max,
         )
-        self.inner = 0.0
-        self.stiffness = np.ones(len(buy))
-        self.announced: list[list[int]] = []
-        self._rows = [_Rows() for _ in buy]
+        self.tightening_margin = 0.0
+        self.penalty_scale = np.ones(len(buy))
+        self.working_set_sizes: list[list[int]] = []
+        self._working_sets = [_WorkingSet() for _ in buy]
 
-    def stiffen(self, stiffness: Floats) -> None:
+    def set_penalty_scale(self, penalty_scale: Floats) -> None:
         """Set the positive penalty scaling factor of each interval, (interval,).
 
         The working sets and their shadow prices are kept as a warm start.
         """
-        self.stiffness = stiffness
+        self.penalty_scale = penalty_scale
 
     def tighten(self, budget: float) -> None:
         """Tighten all constraints by a margin that costs about ``budget``, in currency.
@@ -135,17 +135,17 @@ class NetworkStep:
         """
         total = self._total_shadow_price()
         if total > 0.0:
-            self.inner = min(budget / total, INNER_MAX)
+            self.tightening_margin = min(budget / total, TIGHTENING_MARGIN_MAX)
 
     @property
-    def inner_cost(self) -> float:
+    def tightening_cost(self) -> float:
         """The first-order cost of the tightening margin, at the shadow prices of the last step."""
-        return self.inner * self._total_shadow_price()
+        return self.tightening_margin * self._total_shadow_price()
 
     def _total_shadow_price(self) -> float:
         return sum(shadow_price for _, _, shadow_price in self.shadow_prices())
 
-    def project(self, state_p: Floats, state_q: Floats) -> NetworkTarget:
+    def project(self, state_p: Floats, state_q: Floats) -> NetworkStepResult:
         """Perform one network step.
 
         Parameters
@@ -154,10 +154,12 @@ class NetworkStep:
             The net demand plus the price divided by the penalty, or the net demand alone at an
             inflexible bus.
         """
-        self.announced.append([sum(len(working_set.numbers) for working_set in self._rows)])
+        self.working_set_sizes.append(
+            [sum(len(working_set.row_indices) for working_set in self._working_sets)]
+        )
         total, inverse_penalty = state_p.sum(axis=0), float(self.inverse_penalty_p.sum())
         if inverse_penalty > 0.0:
-            price = np.clip(self.stiffness * total / inverse_penalty, self.sell, self.buy)
+            price = np.clip(self.penalty_scale * total / inverse_penalty, self.sell, self.buy)
         else:
             price = np.where(total > 0.0, self.buy, self.sell)
         price_p = np.tile(price, (len(state_p), 1))
@@ -165,9 +167,9 @@ class NetworkStep:
         rent = np.zeros(len(price))
         if not self.limits.are_absent:
             self._generate_constraints(state_p, state_q, price, price_p, price_q, rent)
-        target_p = state_p - self.inverse_penalty_p[:, np.newaxis] / self.stiffness * price_p
-        target_q = state_q - self.inverse_penalty_q[:, np.newaxis] / self.stiffness * price_q
-        return NetworkTarget(target_p, target_q, price, price_p, price_q, rent)
+        target_p = state_p - self.inverse_penalty_p[:, np.newaxis] / self.penalty_scale * price_p
+        target_q = state_q - self.inverse_penalty_q[:, np.newaxis] / self.penalty_scale * price_q
+        return NetworkStepResult(target_p, target_q, price, price_p, price_q, rent)
 
     def _generate_constraints(
         self,
@@ -179,52 +181,52 @@ class NetworkStep:
         rent: Floats,
     ) -> None:
         """Compute the shadow prices interval by interval, adding violated constraints."""
-        for interval, working_set in enumerate(self._rows):
-            if working_set.numbers:
+        for interval, working_set in enumerate(self._working_sets):
+            if working_set.row_indices:
                 self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
         pending = np.arange(len(price), dtype=np.int64)
         while len(pending):
-            price_response_p = self.inverse_penalty_p[:, np.newaxis] / self.stiffness[pending]
-            price_response_q = self.inverse_penalty_q[:, np.newaxis] / self.stiffness[pending]
+            price_response_p = self.inverse_penalty_p[:, np.newaxis] / self.penalty_scale[pending]
+            price_response_q = self.inverse_penalty_q[:, np.newaxis] / self.penalty_scale[pending]
             target_p = state_p[:, pending] - price_response_p * price_p[:, pending]
             target_q = state_q[:, pending] - price_response_q * price_q[:, pending]
-            network_flows = flows(self.limits.tree, target_p, target_q)
-            is_candidate = self.limits.near(network_flows, self.inner, pending)
+            network_flows = linear_flows(self.limits.tree, target_p, target_q)
+            is_candidate = self.limits.near(network_flows, self.tightening_margin, pending)
             pending = pending[is_candidate]
             excess = self.limits.excess(
                 Flows(*(part[:, is_candidate] for part in network_flows)), pending
             )
-            excess += self.inner
+            excess += self.tightening_margin
             changed_intervals = []
-            for position in np.flatnonzero(excess.max(axis=0) > EXCESS_TOLERANCE):
+            for position in np.flatnonzero(excess.max(axis=0) > VIOLATION_TOLERANCE):
                 interval = int(pending[position])
-                if self._add_worst(interval, excess[:, position]):
+                if self._add_most_violated(interval, excess[:, position]):
                     self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
                     changed_intervals.append(interval)
             pending = np.array(changed_intervals, dtype=np.int64)
             if len(pending):
-                self.announced[-1].append(
-                    sum(len(working_set.numbers) for working_set in self._rows)
+                self.working_set_sizes[-1].append(
+                    sum(len(working_set.row_indices) for working_set in self._working_sets)
                 )
 
-    def _add_worst(self, interval: int, excess: Floats) -> bool:
+    def _add_most_violated(self, interval: int, excess: Floats) -> bool:
         """Add the most violated constraints to the working set, and return whether any was new."""
-        working_set, bus_count = self._rows[interval], len(self.inverse_penalty_p)
+        working_set, bus_count = self._working_sets[interval], len(self.inverse_penalty_p)
         excess = excess.copy()
-        excess[working_set.numbers] = -np.inf
-        exceeded = np.flatnonzero(excess > EXCESS_TOLERANCE)
+        excess[working_set.row_indices] = -np.inf
+        exceeded = np.flatnonzero(excess > VIOLATION_TOLERANCE)
         worst = exceeded[np.argsort(-excess[exceeded], kind="stable")]
-        row_indices = worst[: max(bus_count // BUSES_PER_ROW, 1)].tolist()
+        row_indices = worst[: max(bus_count // BUSES_PER_CONSTRAINT, 1)].tolist()
         if not row_indices:
             return False
-        if not working_set.numbers:
+        if not working_set.row_indices:
             working_set.active, working_set.reactive = (
                 np.ones((1, bus_count)),
                 np.zeros((1, bus_count)),
             )
         active, reactive, bounds, scales = zip(*map(self.scaled_row, row_indices), strict=True)
         corrections = [self.limits.narrowing(row_index, interval) for row_index in row_indices]
-        working_set.numbers += row_indices
+        working_set.row_indices += row_indices
         working_set.active, working_set.reactive = (
             _append_rows(working_set.active, active),
             _append_rows(working_set.reactive, reactive),
@@ -236,12 +238,12 @@ class NetworkStep:
         working_set.gram += _gram(working_set.reactive, self.inverse_penalty_q)
         return True
 
-    def scaled_row(self, number: int) -> tuple[Floats, Floats, float, float]:
+    def scaled_row(self, row_index: int) -> tuple[Floats, Floats, float, float]:
         """Return a constraint scaled to a largest coefficient of one, and its scale factor.
 
         The bound excludes the correction of individual intervals.
         """
-        active, reactive, bound = self.limits.row(number)
+        active, reactive, bound = self.limits.row(row_index)
         scale = float(max(np.abs(active).max(), np.abs(reactive).max(), 1e-12))
         return active / scale, reactive / scale, bound / scale, scale
 
@@ -256,19 +258,19 @@ class NetworkStep:
         rent: Floats,
     ) -> None:
         """Solve the dual problem of one interval on its working set."""
-        working_set = self._rows[interval]
-        count = len(working_set.numbers)
+        working_set = self._working_sets[interval]
+        count = len(working_set.row_indices)
         active, reactive, gram = (
             working_set.active,
             working_set.reactive,
-            working_set.gram / self.stiffness[interval],
+            working_set.gram / self.penalty_scale[interval],
         )
         linear = active @ state_p[:, interval] + reactive @ state_q[:, interval]
-        linear[1:] -= working_set.bounds - self.inner / working_set.scales
+        linear[1:] -= working_set.bounds - self.tightening_margin / working_set.scales
         low = np.concatenate([[self.sell[interval]], np.zeros(count)])
         high = np.concatenate([[self.buy[interval]], np.full(count, self.shadow_price_max)])
         start = np.clip(np.concatenate([[price[interval]], working_set.shadow_prices]), low, high)
-        dual = box_dual(gram, linear, low, high, start)
+        dual = solve_box_qp(gram, linear, low, high, start)
         price[interval], working_set.shadow_prices = dual[0], dual[1:]
         price_p[:, interval] = dual @ active
         price_q[:, interval] = dual @ reactive
@@ -278,20 +280,20 @@ class NetworkStep:
         """Return (row, interval, shadow price) for each binding constraint, in unscaled units."""
         return [
             (row_index, interval, float(shadow_price / scale))
-            for interval, working_set in enumerate(self._rows)
+            for interval, working_set in enumerate(self._working_sets)
             for row_index, shadow_price, scale in zip(
-                working_set.numbers, working_set.shadow_prices, working_set.scales, strict=True
+                working_set.row_indices, working_set.shadow_prices, working_set.scales, strict=True
             )
             if shadow_price > 0.0
         ]
 
-    def unmet(self) -> list[tuple[int, int]]:
+    def saturated_constraints(self) -> list[tuple[int, int]]:
         """Return (row, interval) for each constraint whose shadow price is at its upper bound."""
         return [
             (row_index, interval)
-            for interval, working_set in enumerate(self._rows)
+            for interval, working_set in enumerate(self._working_sets)
             for row_index, shadow_price in zip(
-                working_set.numbers, working_set.shadow_prices, strict=True
+                working_set.row_indices, working_set.shadow_prices, strict=True
             )
             if shadow_price >= self.shadow_price_max * (1.0 - 1e-9)
         ]
@@ -308,7 +310,7 @@ def _gram(matrix: Matrix, weights: Floats) -> Floats:
     return np.asarray(product if isinstance(product, np.ndarray) else product.toarray())
 
 
-def _box_dual(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
+def _solve_box_qp(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
     """Minimise ``m'Gm/2 - linear.m`` over ``low <= m <= high`` by an active-set method.
 
     Bounded-variable least squares on the normal equations [Stark and Parker 1995]: free the
@@ -332,7 +334,9 @@ def _box_dual(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Fl
     value = start.copy()
     is_free = (value > low) & (value < high)
     for _ in range(50 * count + 50):
-        while is_free.any() and _advance(gram, linear, low, high, value, is_free, 1e-13 * scale):
+        while is_free.any() and _step_on_free_variables(
+            gram, linear, low, high, value, is_free, 1e-13 * scale
+        ):
             pass
         chosen = _select_bound_variable(gram, linear, low, high, value, is_free)
         if chosen < 0:
@@ -341,7 +345,7 @@ def _box_dual(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Fl
     return value
 
 
-def _advance(
+def _step_on_free_variables(
     gram: Floats,
     linear: Floats,
     low: Floats,
@@ -421,9 +425,9 @@ def _select_bound_variable(
     return chosen
 
 
-box_dual = Kernel(
-    _box_dual,
+solve_box_qp = Kernel(
+    _solve_box_qp,
     is_small=lambda gram, *_: len(gram) <= 4,
     interpreted_calls=2000,
-    helpers=(_advance, _cholesky_solve, _select_bound_variable),
+    helpers=(_step_on_free_variables, _cholesky_solve, _select_bound_variable),
 )

@@ -11,35 +11,39 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.baselines import Central, solve_site_mixed_integer, stack
-from veilgrid.coordination.integer_choices import (
-    choices_of,
+from veilgrid.coordination.baselines import (
+    CentralProblem,
+    solve_site_mixed_integer,
+    stack_site_problems,
+)
+from veilgrid.coordination.integer_decisions import (
+    decision_violation,
     fix_day_decisions,
     has_integer_decisions,
+    integer_decisions_of,
     violates_decisions,
-    violation,
 )
-from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
-from veilgrid.coordination.site_step import SiteAnswer, SiteSteps
+from veilgrid.coordination.network_step import NetworkStep, NetworkStepResult
+from veilgrid.coordination.site_step import SiteSolutions, SiteSolver
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.qp.mixed_integer import solve_mixed
+from veilgrid.qp.mixed_integer import solve_mixed_integer
 
 PRIMAL_MAX = 1e-6
 DUAL_MAX = 1e-6
 GAP_MAX = 5e-4
 
-NEGLIGIBLE = 1e-6
+NEGLIGIBLE_GAP = 1e-6
 """A site whose gap is below this fraction of the reference cost needs no mixed-integer bound."""
 
-SMALL = 800
+EXACT_VARIABLE_COUNT_MAX = 800
 """If prices leave a gap, days with at most this many variables are solved as one mixed-integer
 problem.
 """
 
-TURNOVER_MIN = 0.01
+REFERENCE_COST_MIN = 0.01
 """The smallest reference cost, in currency. Payments are rounded to millionths of a unit."""
 
 
@@ -57,7 +61,7 @@ class DayCertificate:
         (cost - bound) / :func:`reference_cost`.
     cost, bound : currency
         The cost of the plan, and a lower bound on the cost of any plan.
-    choice_gap
+    integer_gap
         The largest part of ``gap`` that different integer decisions (charge or discharge, on or
         off) could close.
     price_gap
@@ -71,7 +75,7 @@ class DayCertificate:
     gap: float
     cost: float
     bound: float
-    choice_gap: float = 0.0
+    integer_gap: float = 0.0
     price_gap: float | None = None
 
     @property
@@ -81,26 +85,30 @@ class DayCertificate:
         A NaN is never accepted.
         """
         is_feasible = self.primal <= PRIMAL_MAX and self.dual <= DUAL_MAX
-        return is_feasible and abs(self.gap - self.choice_gap) <= GAP_MAX
+        return is_feasible and abs(self.gap - self.integer_gap) <= GAP_MAX
 
     @property
-    def is_priced(self) -> bool:
+    def is_supported_by_prices(self) -> bool:
         """True if the prices also support the plan, so that they cannot have been manipulated."""
         return abs(self.gap if self.price_gap is None else self.price_gap) <= GAP_MAX
 
 
-def turnover(day: Day, cost: float) -> float:
+def reference_cost(day: Day, cost: float) -> float:
     """Return the denominator of relative gaps, in currency.
 
     It is the absolute cost, but at least one per cent of the cost of the loads alone. On a day
     whose revenue happens to cancel its cost, a gap relative to the difference would be meaningless.
     """
     load = np.sum([site.load_p for site in day.sites], axis=0)
-    return max(abs(cost), 0.01 * day.exchange_cost(np.abs(load)), TURNOVER_MIN)
+    return max(abs(cost), 0.01 * day.exchange_cost(np.abs(load)), REFERENCE_COST_MIN)
 
 
 def bound_from_prices(
-    day: Day, limits: Limits, setpoints: list[Floats], answer: SiteAnswer, target: NetworkTarget
+    day: Day,
+    limits: Limits,
+    setpoints: list[Floats],
+    best_responses: SiteSolutions,
+    target: NetworkStepResult,
 ) -> DayCertificate:
     """Certify set-points against the prices of a network step.
 
@@ -110,19 +118,21 @@ def bound_from_prices(
         The day and its network limits.
     setpoints : one (variable,) array per site
         The plan.
-    answer
+    best_responses
         The best responses of the flexible sites to the prices of ``target``.
     target
         Prices from :meth:`NetworkStep.project`.
     """
-    bound = lagrangian(day, answer, target.price_p, target.price_q) - float(target.rent.sum())
+    bound = lagrangian(day, best_responses, target.price_p, target.price_q) - float(
+        target.rent.sum()
+    )
     cost = day.cost(setpoints)
     tariff_max = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell)))) or 1.0
     tariff_violation = np.maximum(target.price - day.buy, day.sell - target.price)
     return DayCertificate(
         primal=primal_violation(day, limits, setpoints),
         dual=max(float(tariff_violation.max()), 0.0) / tariff_max,
-        gap=(cost - bound) / turnover(day, cost),
+        gap=(cost - bound) / reference_cost(day, cost),
         cost=cost,
         bound=bound,
     )
@@ -139,26 +149,26 @@ def primal_violation(day: Day, limits: Limits, setpoints: list[Floats]) -> float
         ):
             worst = max(worst, float(np.max(low - value, initial=0.0)))
             worst = max(worst, float(np.max(value - high, initial=0.0)))
-        worst = max(worst, violation(site, x))
+        worst = max(worst, decision_violation(site, x))
     if not limits.are_absent:
         worst = max(worst, float(limits.excess(day.flows(setpoints)).max()))
     return worst
 
 
-def lagrangian(day: Day, answer: SiteAnswer, price_p: Floats, price_q: Floats) -> float:
+def lagrangian(day: Day, best_responses: SiteSolutions, price_p: Floats, price_q: Floats) -> float:
     """Return the sites' minimum cost at given prices, including payments, in currency.
 
-    ``answer`` holds the best responses of the flexible sites to these prices.
+    ``best_responses`` holds the best responses of the flexible sites to these prices.
     """
     plan = list(day.load_only)
-    for index, x in zip(day.flexible, answer.setpoints, strict=True):
+    for index, x in zip(day.flexible, best_responses.setpoints, strict=True):
         plan[index] = x
     demand_p, demand_q = day.demands(plan)
     device_cost = sum(site.cost(x) for site, x in zip(day.sites, plan, strict=True))
     return device_cost + float((price_p * demand_p).sum() + (price_q * demand_q).sum())
 
 
-def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteAnswer:
+def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteSolutions:
     """Compute the best responses of all flexible sites to prices (bus, interval).
 
     The general QP solver is used, so that the certificate is independent of the specialised solver
@@ -169,20 +179,20 @@ def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteAnsw
     zeros = np.zeros((len(flexible_buses), day.interval_count))
     with ThreadPoolExecutor() as pool:
         sites = [day.sites[i] for i in flexible_buses]
-        solver = SiteSteps(sites, no_penalty, no_penalty, pool, forms=[None] * len(sites))
-        return solver.answer(price_p[flexible_buses], price_q[flexible_buses], zeros, zeros)
+        solver = SiteSolver(sites, no_penalty, no_penalty, pool, forms=[None] * len(sites))
+        return solver.solve(price_p[flexible_buses], price_q[flexible_buses], zeros, zeros)
 
 
-class Certified(NamedTuple):
+class CertifiedPrices(NamedTuple):
     """A certificate and the network prices that prove it."""
 
     certificate: DayCertificate
-    target: NetworkTarget
+    target: NetworkStepResult
 
 
 def certify(
     day: Day, limits: Limits, setpoints: list[Floats], price_p: Floats, price_q: Floats
-) -> Certified:
+) -> CertifiedPrices:
     """Certify set-points with the prices of any scheme.
 
     One network step projects the prices onto the dual feasible set. It leaves optimal prices
@@ -217,36 +227,40 @@ def certify(
     )
     best_responses = solve_best_responses(day, target.price_p, target.price_q)
     certificate = bound_from_prices(day, limits, setpoints, best_responses, target)
-    return Certified(
-        _with_choices(day, limits, setpoints, best_responses, target, certificate), target
+    return CertifiedPrices(
+        _with_integer_decisions(day, limits, setpoints, best_responses, target, certificate), target
     )
 
 
-def _with_choices(
+def _with_integer_decisions(
     day: Day,
     limits: Limits,
     setpoints: list[Floats],
-    answer: SiteAnswer,
-    target: NetworkTarget,
+    best_responses: SiteSolutions,
+    target: NetworkStepResult,
     certificate: DayCertificate,
 ) -> DayCertificate:
     """Tighten a certificate's lower bound by taking integer decisions into account.
 
-    ``answer`` holds the best responses to the prices of ``target`` in the convex relaxation.
+    ``best_responses`` holds the best responses to the prices of ``target`` in the convex
+    relaxation.
     """
     integrality_cost = sum(
-        max(_least_cost(day.sites[i], target, i) - _cost_at(day.sites[i], target, i, x), 0.0)
-        for i, x in zip(day.flexible, answer.setpoints, strict=True)
+        max(
+            _mixed_integer_bound(day.sites[i], target, i) - _cost_at(day.sites[i], target, i, x),
+            0.0,
+        )
+        for i, x in zip(day.flexible, best_responses.setpoints, strict=True)
         if violates_decisions(day.sites[i], x)
     )
-    bound, denominator = certificate.bound + integrality_cost, turnover(day, certificate.cost)
+    bound, denominator = certificate.bound + integrality_cost, reference_cost(day, certificate.cost)
     if (certificate.cost - bound) / denominator <= GAP_MAX or not any(
         has_integer_decisions(site) for site in day.sites
     ):
         return replace(certificate, bound=bound, gap=(certificate.cost - bound) / denominator)
-    if sum(len(site.linear) for site in day.sites) <= SMALL:
-        central_problem = Central(day, limits, stack(list(day.sites)), [])
-        bound = max(bound, min(central_problem.mixed().bound, certificate.cost))
+    if sum(len(site.linear) for site in day.sites) <= EXACT_VARIABLE_COUNT_MAX:
+        central_problem = CentralProblem(day, limits, stack_site_problems(list(day.sites)), [])
+        bound = max(bound, min(central_problem.solve_mixed_integer().bound, certificate.cost))
     fixed_day = fix_day_decisions(day, setpoints, target.price_p)
     responses = solve_best_responses(fixed_day, target.price_p, target.price_q)
     fixed_bound = lagrangian(fixed_day, responses, target.price_p, target.price_q) - float(
@@ -257,27 +271,29 @@ def _with_choices(
         certificate,
         bound=bound,
         gap=gap,
-        choice_gap=min(max(integer_gap, 0.0), max(gap, 0.0)),
+        integer_gap=min(max(integer_gap, 0.0), max(gap, 0.0)),
         price_gap=(certificate.cost - fixed_bound) / denominator,
     )
 
 
-def _cost_at(site: Site, target: NetworkTarget, index: int, x: Floats) -> float:
+def _cost_at(site: Site, target: NetworkStepResult, index: int, x: Floats) -> float:
     """Return the cost of a site's set-points, including payments at nodal prices, in currency."""
     payment = target.price_p[index] @ site.demand_p(x) + target.price_q[index] @ site.demand_q(x)
     return site.cost(x) + float(payment)
 
 
-def _least_cost(site: Site, target: NetworkTarget, index: int) -> float:
+def _mixed_integer_bound(site: Site, target: NetworkStepResult, index: int) -> float:
     """Return a lower bound on the cost of the site's mixed-integer problem, in currency."""
     price_p, price_q = target.price_p[index], target.price_q[index]
-    program = stack([site])
+    program = stack_site_problems([site])
     revenue = site.inject_p.T @ price_p + site.inject_q.T @ price_q
-    solution = solve_mixed(replace(program, linear=program.linear - revenue), choices_of([site]))
+    solution = solve_mixed_integer(
+        replace(program, linear=program.linear - revenue), integer_decisions_of([site])
+    )
     return solution.bound + float(price_p @ site.load_p + price_q @ site.load_q)
 
 
-def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCertificate:
+def certify_standalone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCertificate:
     """Certify that each site's stand-alone plan is optimal at the substation's tariff.
 
     Parameters
@@ -302,14 +318,14 @@ def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCert
     for index, x in zip(day.flexible, best_responses.setpoints, strict=True):
         site = day.sites[index]
         relaxed_cost = site.cost(x) + float(price[index] @ site.demand_p(x))
-        if has_integer_decisions(site) and costs[index] - relaxed_cost > NEGLIGIBLE * turnover(
-            day, cost
-        ):
+        if has_integer_decisions(site) and costs[
+            index
+        ] - relaxed_cost > NEGLIGIBLE_GAP * reference_cost(day, cost):
             bound += max(solve_site_mixed_integer(day, site).bound - relaxed_cost, 0.0)
     return DayCertificate(
         primal=primal_violation(day, limits, setpoints),
         dual=0.0,
-        gap=(cost - bound) / turnover(day, cost),
+        gap=(cost - bound) / reference_cost(day, cost),
         cost=cost,
         bound=bound,
     )

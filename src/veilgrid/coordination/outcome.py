@@ -36,11 +36,11 @@ class Progress(NamedTuple):
     cost: float
 
 
-ProgressSink = Callable[[Progress], None]
+ProgressCallback = Callable[[Progress], None]
 
 
 @dataclass(frozen=True)
-class RefusedPlan:
+class RejectedPlan:
     """An intermediate plan that the AC power flow check rejected.
 
     Attributes
@@ -48,7 +48,7 @@ class RefusedPlan:
     cost : currency
     limits
         The limits with which it was planned.
-    places
+    violations
         The violations as (bus, interval, difference between AC and LinDistFlow). The keys ``low``
         and ``high`` hold squared voltages in per-unit, and ``over`` holds squared loadings relative
         to the ratings.
@@ -57,11 +57,11 @@ class RefusedPlan:
     cost: float
     iteration_count: int
     limits: Limits
-    places: Mapping[str, tuple[tuple[int, int, float], ...]]
+    violations: Mapping[str, tuple[tuple[int, int, float], ...]]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Coordination:
+class CoordinationResult:
     """The set-points and prices of a run, with its history.
 
     Attributes
@@ -82,10 +82,10 @@ class Coordination:
     payments : by bus, currency
         The payment reported to each site, if the scheme includes settlement, or ``None`` if
         payments follow from set-points and prices.
-    refused, limits
+    rejected_plans, limits
         Earlier plans of the scheme that the AC power flow rejected, and the tightened limits of
         this plan. ``limits`` is ``None`` if the given limits were used.
-    record
+    ledger
         The ledger on which the day was recorded, still open; ``None`` for schemes without one.
     warm
         The final iterate, from which a later run of the same scheme can start.
@@ -103,9 +103,9 @@ class Coordination:
     warm: object = field(default=None, repr=False)
     opened: dict[str, Any] = field(default_factory=dict, repr=False)
     payments: dict[int, float] | None = field(default=None, repr=False)
-    refused: tuple[RefusedPlan, ...] = ()
+    rejected_plans: tuple[RejectedPlan, ...] = ()
     limits: Limits | None = field(default=None, repr=False)
-    record: object = field(default=None, repr=False, compare=False)
+    ledger: object = field(default=None, repr=False, compare=False)
 
     @property
     def iteration_count(self) -> int:

@@ -11,15 +11,15 @@ from typing import NamedTuple
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.baselines import stack, unstack
-from veilgrid.coordination.storage_step import StorageStep, StoreForm, form_of
+from veilgrid.coordination.baselines import split_setpoints, stack_site_problems
+from veilgrid.coordination.storage_step import StorageForm, StorageSolver, storage_form_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import RepeatedSolver, SolveSettings
 
 
-class SiteAnswer(NamedTuple):
+class SiteSolutions(NamedTuple):
     """The set-points of several sites and the resulting net demands.
 
     Attributes
@@ -33,7 +33,7 @@ class SiteAnswer(NamedTuple):
     demand_q: Floats
 
 
-class SiteStep:
+class GroupSolver:
     """The proximal subproblem of a group of sites, with matrices that are prepared once.
 
     Parameters
@@ -51,7 +51,7 @@ class SiteStep:
             np.broadcast_to(penalty if penalty.ndim == 2 else penalty[:, np.newaxis], shape)
             for penalty in (penalty_p, penalty_q)
         )
-        self._program = stack(sites)
+        self._program = stack_site_problems(sites)
         self._inject_p = sparse.block_diag([site.inject_p for site in sites], format="csr")
         self._inject_q = sparse.block_diag([site.inject_q for site in sites], format="csr")
         self._load_p = np.array([site.load_p for site in sites])
@@ -78,13 +78,13 @@ class SiteStep:
             SolveSettings(tolerance=1e-9),
         )
 
-    def answer(
+    def solve(
         self,
         price_p: Floats,
         price_q: Floats,
         target_p: Floats | float = 0.0,
         target_q: Floats | float = 0.0,
-    ) -> SiteAnswer:
+    ) -> SiteSolutions:
         """Solve all sites of the group once; arrays are (site, interval)."""
         gradient_p = price_p + self.penalty_p * (self._load_p - target_p)
         gradient_q = price_q + self.penalty_q * (self._load_q - target_q)
@@ -97,13 +97,13 @@ class SiteStep:
         x = np.clip(x, *self._bounds(len(x)))
         demand_p = self._load_p - (self._inject_p @ x).reshape(self._load_p.shape)
         demand_q = self._load_q - (self._inject_q @ x).reshape(self._load_q.shape)
-        return SiteAnswer(unstack(self.sites, x), demand_p, demand_q)
+        return SiteSolutions(split_setpoints(self.sites, x), demand_p, demand_q)
 
     def _bounds(self, width: int) -> tuple[Floats, Floats]:
         return self._program.lower[-width:], self._program.upper[-width:]
 
 
-class SiteSteps:
+class SiteSolver:
     """The subproblems of all flexible sites, each assigned to the fastest suitable solver.
 
     Sites with at most one storage device are solved by dynamic programming. The others are grouped
@@ -114,7 +114,7 @@ class SiteSteps:
     sites
         The sites, which all have the same horizon.
     penalty_p, penalty_q
-        The ADMM penalties, as in :class:`SiteStep`.
+        The ADMM penalties, as in :class:`GroupSolver`.
     pool
         The thread pool in which groups of sites are solved in parallel.
     forms
@@ -127,7 +127,7 @@ class SiteSteps:
     Larger groups save overhead but iterate for their slowest site.
     """
 
-    STORES = 64
+    STORAGE_GROUP_SIZE = 64
     """The number of sites in one call of the storage kernel."""
 
     def __init__(
@@ -136,10 +136,10 @@ class SiteSteps:
         penalty_p: Floats,
         penalty_q: Floats,
         pool: ThreadPoolExecutor,
-        forms: Sequence[StoreForm | None] | None = None,
+        forms: Sequence[StorageForm | None] | None = None,
     ) -> None:
         self._pool, self._sites = pool, sites
-        self._forms = [form_of(site) for site in sites] if forms is None else forms
+        self._forms = [storage_form_of(site) for site in sites] if forms is None else forms
         interval_count = sites[0].interval_count if sites else 0
         self._penalty_p, self._penalty_q = (
             penalty
@@ -151,57 +151,60 @@ class SiteSteps:
         others = [i for i, form in enumerate(self._forms) if form is None]
         coupled = [i for i in others if not sites[i].is_separable]
         separable = [i for i in others if sites[i].is_separable]
-        self._stores = [
-            (group, self._storage_step(group)) for group in _groups(storage_sites, self.STORES)
+        self._storage_groups = [
+            (group, self._storage_solver(group))
+            for group in _groups(storage_sites, self.STORAGE_GROUP_SIZE)
         ]
-        self._others = [
-            (group, self._general_step(group))
+        self._general_groups = [
+            (group, self._general_solver(group))
             for indices in (coupled, separable)
             for group in _groups(indices, self.GROUP_SIZE)
         ]
-        self._single: dict[int, SiteStep] = {}
+        self._fallback_solvers: dict[int, GroupSolver] = {}
 
-    def with_penalties(self, penalty_p: Floats, penalty_q: Floats) -> "SiteSteps":
+    def with_penalties(self, penalty_p: Floats, penalty_q: Floats) -> "SiteSolver":
         """Return the same sites with other penalties."""
-        return SiteSteps(self._sites, penalty_p, penalty_q, self._pool, self._forms)
+        return SiteSolver(self._sites, penalty_p, penalty_q, self._pool, self._forms)
 
-    def _storage_step(self, group: list[int]) -> StorageStep:
+    def _storage_solver(self, group: list[int]) -> StorageSolver:
         forms = [form for form in (self._forms[i] for i in group) if form is not None]
-        return StorageStep(forms, self._penalty_p[group], self._penalty_q[group])
+        return StorageSolver(forms, self._penalty_p[group], self._penalty_q[group])
 
-    def _general_step(self, group: list[int]) -> SiteStep:
+    def _general_solver(self, group: list[int]) -> GroupSolver:
         sites = [self._sites[i] for i in group]
-        return SiteStep(sites, self._penalty_p[group], self._penalty_q[group])
+        return GroupSolver(sites, self._penalty_p[group], self._penalty_q[group])
 
-    def answer(
+    def solve(
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
-    ) -> SiteAnswer:
+    ) -> SiteSolutions:
         """Solve all sites; arrays are (site, interval)."""
         arguments = price_p, price_q, target_p, target_q
         jobs = [
-            (group, self._pool.submit(solver.answer, *(part[group] for part in arguments)))
-            for group, solver in self._others
+            (group, self._pool.submit(solver.solve, *(part[group] for part in arguments)))
+            for group, solver in self._general_groups
         ]
         setpoints: list[Floats] = [np.zeros(0)] * len(self._sites)
         demand = np.zeros((2, *price_p.shape))
 
-        def store_solution(group: list[int], solution: SiteAnswer) -> None:
+        def store_solution(group: list[int], solution: SiteSolutions) -> None:
             demand[0, group], demand[1, group] = solution.demand_p, solution.demand_q
             for index, x in zip(group, solution.setpoints, strict=True):
                 setpoints[index] = x
 
-        for group, solver in self._stores:
-            solution = solver.answer(*(part[group] for part in arguments))
-            store_solution(group, SiteAnswer(*solution[:3]))
+        for group, solver in self._storage_groups:
+            solution = solver.solve(*(part[group] for part in arguments))
+            store_solution(group, SiteSolutions(*solution[:3]))
             for index in np.array(group)[~solution.is_feasible].tolist():
-                if index not in self._single:
-                    self._single[index] = self._general_step([index])
-                fallback = self._single[index].answer(*(part[[index]] for part in arguments))
+                if index not in self._fallback_solvers:
+                    self._fallback_solvers[index] = self._general_solver([index])
+                fallback = self._fallback_solvers[index].solve(
+                    *(part[[index]] for part in arguments)
+                )
                 store_solution([index], fallback)
         for group, job in jobs:
             store_solution(group, job.result())
-        return SiteAnswer(setpoints, demand[0], demand[1])
+        return SiteSolutions(setpoints, demand[0], demand[1])
 
 
-def _groups(members: list[int], size: int) -> list[list[int]]:
-    return [members[start : start + size] for start in range(0, len(members), size)]
+def _groups(indices: list[int], size: int) -> list[list[int]]:
+    return [indices[start : start + size] for start in range(0, len(indices), size)]

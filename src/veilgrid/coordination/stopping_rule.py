@@ -5,15 +5,15 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from veilgrid.coordination.coordinator import ExchangeSettings
-from veilgrid.coordination.network_step import NetworkTarget
-from veilgrid.coordination.optimality_gap import turnover
+from veilgrid.coordination.network_step import NetworkStepResult
+from veilgrid.coordination.optimality_gap import reference_cost
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Flows, Limits, flows
+from veilgrid.grid.lindistflow import Flows, Limits, linear_flows
 from veilgrid.grid.network import Floats
 
 
 @dataclass
-class Retry:
+class FailedCheck:
     """The last failed check of the optimality gap, which determines when to check again.
 
     Attributes
@@ -40,16 +40,16 @@ class Retry:
 
 
 @dataclass(kw_only=True)
-class StopRule:
+class StoppingRule:
     """The stopping rule: no constraint is violated and the certified gap is small enough.
 
     Attributes
     ----------
-    turnover_min : currency
+    reference_cost_min : currency
         The smallest denominator of relative gaps, which are otherwise relative to the plan's cost.
-    retry
+    failed_check
         The residual and the gap at the last failed check.
-    is_close
+    is_gap_closed
         True if the last gap was small enough, though sites may still be too far from their targets.
     """
 
@@ -57,21 +57,21 @@ class StopRule:
     buy: Floats
     sell: Floats
     settings: ExchangeSettings
-    turnover_min: float
-    retry: Retry = field(default_factory=Retry)
-    is_close: bool = False
+    reference_cost_min: float
+    failed_check: FailedCheck = field(default_factory=FailedCheck)
+    is_gap_closed: bool = False
     _relative_network_gap: float = np.inf
     _deviation: float = 0.0
 
     @classmethod
-    def of(cls, day: Day, limits: Limits, settings: ExchangeSettings) -> "StopRule":
+    def of(cls, day: Day, limits: Limits, settings: ExchangeSettings) -> "StoppingRule":
         """Build the rule from the public constants of a day."""
         return cls(
             limits=limits,
             buy=day.buy,
             sell=day.sell,
             settings=settings,
-            turnover_min=turnover(day, 0.0),
+            reference_cost_min=reference_cost(day, 0.0),
         )
 
     def exchange_cost(self, demand_p: Floats) -> float:
@@ -79,7 +79,7 @@ class StopRule:
         exchange = demand_p.sum(axis=0)
         return float(np.maximum(self.buy * exchange, self.sell * exchange).sum())
 
-    def network_gap(self, target: NetworkTarget, demand_p: Floats, demand_q: Floats) -> float:
+    def network_gap(self, target: NetworkStepResult, demand_p: Floats, demand_q: Floats) -> float:
         """Return the network's part of the duality gap in currency.
 
         The sites contribute the rest.
@@ -87,53 +87,55 @@ class StopRule:
         payments = float((target.price_p * demand_p).sum() + (target.price_q * demand_q).sum())
         return self.exchange_cost(demand_p) - payments + float(target.rent.sum())
 
-    def scale(self, demand_p: Floats, own_cost: float) -> float:
+    def reference_cost(self, demand_p: Floats, device_cost: float) -> float:
         """Return the denominator of relative gaps, in currency."""
-        return max(abs(own_cost + self.exchange_cost(demand_p)), self.turnover_min)
+        return max(abs(device_cost + self.exchange_cost(demand_p)), self.reference_cost_min)
 
-    def is_promising(
+    def should_check_gap(
         self,
-        target: NetworkTarget,
+        target: NetworkStepResult,
         demand_p: Floats,
         demand_q: Floats,
-        own_cost: float,
+        device_cost: float,
         residual: float,
     ) -> bool:
         """Return whether the iterate is good enough to request the sites' optimality gaps."""
         if not self.limits.are_absent:
-            network_flows = flows(self.limits.tree, demand_p, demand_q)
+            network_flows = linear_flows(self.limits.tree, demand_p, demand_q)
             candidate_intervals = self.limits.near(network_flows, 0.0)
             excess = self.limits.excess(
                 Flows(*(part[:, candidate_intervals] for part in network_flows)),
                 candidate_intervals,
             )
-            if float(excess.max(initial=0.0)) > self.settings.excess_max:
+            if float(excess.max(initial=0.0)) > self.settings.violation_max:
                 return False
-        gap_max, denominator = self.settings.gap_max, self.scale(demand_p, own_cost)
+        gap_max, denominator = self.settings.gap_max, self.reference_cost(demand_p, device_cost)
         self._relative_network_gap = self.network_gap(target, demand_p, demand_q) / denominator
         self._deviation = self._deviation_from_targets(target, demand_p, demand_q)
         is_small = self._relative_network_gap <= gap_max
-        if is_small and self.is_close:
-            return self._deviation <= self.settings.apart_max
-        return is_small and self.retry.should_retry(residual, self._relative_network_gap, gap_max)
+        if is_small and self.is_gap_closed:
+            return self._deviation <= self.settings.deviation_max
+        return is_small and self.failed_check.should_retry(
+            residual, self._relative_network_gap, gap_max
+        )
 
     def is_met(self, gap: float, residual: float) -> bool:
         """Return whether a certified gap ends the run, and record the check if it failed."""
-        self.is_close = gap <= self.settings.gap_max
-        if not self.is_close:
-            self.retry = Retry(residual, gap - self._relative_network_gap)
-        return self.is_close and self._deviation <= self.settings.apart_max
+        self.is_gap_closed = gap <= self.settings.gap_max
+        if not self.is_gap_closed:
+            self.failed_check = FailedCheck(residual, gap - self._relative_network_gap)
+        return self.is_gap_closed and self._deviation <= self.settings.deviation_max
 
     def _deviation_from_targets(
-        self, target: NetworkTarget, demand_p: Floats, demand_q: Floats
+        self, target: NetworkStepResult, demand_p: Floats, demand_q: Floats
     ) -> float:
         """Return the largest deviation of flows and squared voltages from targets, in per-unit."""
-        if self.settings.apart_max == np.inf:
+        if self.settings.deviation_max == np.inf:
             return 0.0
         tree = self.limits.tree
         actual, planned = (
-            flows(tree, demand_p, demand_q),
-            flows(tree, target.target_p, target.target_q),
+            linear_flows(tree, demand_p, demand_q),
+            linear_flows(tree, target.target_p, target.target_q),
         )
         others = np.arange(len(tree)) != tree.root
         active_error = float(np.abs(actual.active - planned.active)[others].max(initial=0.0))

@@ -25,7 +25,7 @@ marginal value of power.
 """
 
 
-class Stores(NamedTuple):
+class StorageParameters(NamedTuple):
     """The parameters of sites that have at most one storage device each.
 
     Arrays are (site, interval) or (site, generator, interval). Powers and energies are in per-unit
@@ -33,7 +33,7 @@ class Stores(NamedTuple):
 
     Attributes
     ----------
-    load, low, high
+    load, demand_min, demand_max
         The net demand without devices, and the bounds of the net demand.
     import_cost, export_cost
         The contract's cost per unit of import and of export, in addition to the price.
@@ -43,15 +43,15 @@ class Stores(NamedTuple):
         The energy added per unit of charging power, and removed per unit of discharging power.
     charge_linear, charge_quadratic, discharge_linear, discharge_quadratic
         The cost coefficients of charging and of discharging.
-    floor, ceiling
+    energy_min, energy_max
         The bounds of the stored energy at the end of each interval.
-    produce_low, produce_high, produce_linear, produce_quadratic
+    generation_min, generation_max, generation_linear, generation_quadratic
         The bounds and costs of each generation variable. Quadratic costs are positive.
     """
 
     load: Floats
-    low: Floats
-    high: Floats
+    demand_min: Floats
+    demand_max: Floats
     import_cost: Floats
     export_cost: Floats
     power_min: Floats
@@ -62,16 +62,16 @@ class Stores(NamedTuple):
     charge_quadratic: Floats
     discharge_linear: Floats
     discharge_quadratic: Floats
-    floor: Floats
-    ceiling: Floats
-    produce_low: Floats
-    produce_high: Floats
-    produce_linear: Floats
-    produce_quadratic: Floats
+    energy_min: Floats
+    energy_max: Floats
+    generation_min: Floats
+    generation_max: Floats
+    generation_linear: Floats
+    generation_quadratic: Floats
 
 
 def _solve_storage(
-    stores: Stores, price: Floats, penalty: Floats, target: Floats
+    parameters: StorageParameters, price: Floats, penalty: Floats, target: Floats
 ) -> tuple[Floats, Floats, NDArray[np.bool_]]:
     """Solve the proximal subproblems. Arguments are (site, interval), and penalties are positive.
 
@@ -90,7 +90,7 @@ def _solve_storage(
         np.zeros((site_count, interval_count)),
     )
     is_feasible = np.ones(site_count) > 0
-    ramps = np.empty((2 + stores.produce_low.shape[1], 3))
+    ramps = np.empty((2 + parameters.generation_min.shape[1], 3))
     supply = np.empty((2 * len(ramps), 2))
     breakpoints, breakpoint_counts = (
         np.empty((interval_count, 2 * len(supply) + 8, 4)),
@@ -102,9 +102,11 @@ def _solve_storage(
         length, stored_energy[0, 0], stored_energy[0, 1] = 1, 0.0, 0.0
         for t in range(interval_count):
             corner_count = _supply_curve(
-                stores, i, t, price[i, t], penalty[i, t], target[i, t], ramps, supply
+                parameters, i, t, price[i, t], penalty[i, t], target[i, t], ramps, supply
             )
-            breakpoint_counts[t] = _breakpoints(stores, i, t, supply[:corner_count], breakpoints[t])
+            breakpoint_counts[t] = _breakpoints(
+                parameters, i, t, supply[:corner_count], breakpoints[t]
+            )
             if not breakpoint_counts[t]:
                 is_feasible[i] = False
                 break
@@ -113,8 +115,8 @@ def _solve_storage(
             )
             length = _clip_function(
                 merged[:length],
-                stores.floor[i, t],
-                stores.ceiling[i, t],
+                parameters.energy_min[i, t],
+                parameters.energy_max[i, t],
                 stored_energy,
                 clip_values[t],
             )
@@ -126,14 +128,14 @@ def _solve_storage(
         energy_value = 0.0
         for t in range(interval_count - 1, -1, -1):
             energy_value = min(max(energy_value, clip_values[t, 0]), clip_values[t, 1])
-            power[i, t], power_value[i, t] = _evaluate(
+            power[i, t], power_value[i, t] = _evaluate_breakpoints(
                 breakpoints[t, : breakpoint_counts[t]], energy_value
             )
     return power, power_value, is_feasible
 
 
 def _supply_curve(
-    stores: Stores,
+    parameters: StorageParameters,
     i: int,
     t: int,
     price: float,
@@ -147,11 +149,11 @@ def _supply_curve(
     Each corner is (marginal value of power, power). A ramp adds power from its starting value on,
     at ``1 / slope`` per unit of value, up to its width. Returns the number of corners.
     """
-    low, high, ramp_count = stores.low[i, t], stores.high[i, t], 0
-    supply_min = low - stores.load[i, t]
+    low, high, ramp_count = parameters.demand_min[i, t], parameters.demand_max[i, t], 0
+    supply_min = low - parameters.load[i, t]
     effective_price = price - penalty * target
     if low < 0.0 or high <= 0.0:
-        start = effective_price - stores.export_cost[i, t] + penalty * low
+        start = effective_price - parameters.export_cost[i, t] + penalty * low
         ramps[ramp_count, 0], ramps[ramp_count, 1], ramps[ramp_count, 2] = (
             start,
             penalty,
@@ -160,21 +162,24 @@ def _supply_curve(
         ramp_count += 1
     if high > 0.0:
         import_min = max(low, 0.0)
-        start = effective_price + stores.import_cost[i, t] + penalty * import_min
+        start = effective_price + parameters.import_cost[i, t] + penalty * import_min
         ramps[ramp_count, 0], ramps[ramp_count, 1], ramps[ramp_count, 2] = (
             start,
             penalty,
             high - import_min,
         )
         ramp_count += 1
-    for j in range(stores.produce_low.shape[1]):
-        power_min, slope = stores.produce_low[i, j, t], stores.produce_quadratic[i, j, t]
+    for j in range(parameters.generation_min.shape[1]):
+        power_min, slope = (
+            parameters.generation_min[i, j, t],
+            parameters.generation_quadratic[i, j, t],
+        )
         supply_min += power_min
-        if stores.produce_high[i, j, t] > power_min:
-            ramps[ramp_count, 0] = stores.produce_linear[i, j, t] + slope * power_min
+        if parameters.generation_max[i, j, t] > power_min:
+            ramps[ramp_count, 0] = parameters.generation_linear[i, j, t] + slope * power_min
             ramps[ramp_count, 1], ramps[ramp_count, 2] = (
                 slope,
-                stores.produce_high[i, j, t] - power_min,
+                parameters.generation_max[i, j, t] - power_min,
             )
             ramp_count += 1
     for k in range(ramp_count):
@@ -192,13 +197,15 @@ def _supply_curve(
     return 2 * ramp_count
 
 
-def _breakpoints(stores: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
+def _breakpoints(
+    parameters: StorageParameters, i: int, t: int, supply: Floats, breakpoints: Floats
+) -> int:
     """Write the breakpoints of an interval's stored energy as a function of its marginal value.
 
     Powers and values are linear between breakpoints. Returns their number, or 0 if the interval is
     infeasible.
     """
-    power_min, power_max, size = stores.power_min[i, t], stores.power_max[i, t], 0
+    power_min, power_max, size = parameters.power_min[i, t], parameters.power_max[i, t], 0
     if supply[0, 1] > power_max + ROUNDING or supply[-1, 1] < power_min - ROUNDING:
         return 0
     if power_min == power_max:
@@ -206,20 +213,28 @@ def _breakpoints(stores: Stores, i: int, t: int, supply: Floats, points: Floats)
         while index < len(supply) - 1 and supply[index, 1] < power_max:
             index += 1
         value = _interpolate_value(supply, index, power_max)
-        factor = stores.charge_gain[i, t] if power_max > 0.0 else stores.discharge_loss[i, t]
-        points[0, ENERGY_VALUE], points[0, POWER] = 0.0, power_max
-        points[0, ENERGY], points[0, POWER_VALUE] = factor * power_max, value
+        factor = (
+            parameters.charge_gain[i, t] if power_max > 0.0 else parameters.discharge_loss[i, t]
+        )
+        breakpoints[0, ENERGY_VALUE], breakpoints[0, POWER] = 0.0, power_max
+        breakpoints[0, ENERGY], breakpoints[0, POWER_VALUE] = factor * power_max, value
         return 1
     for k in range(len(supply)):
         if k:
             for power in (power_min, 0.0, power_max):
                 if supply[k - 1, 1] < power < supply[k, 1] and power_min <= power <= power_max:
                     size = _append_breakpoint(
-                        stores, i, t, power, _interpolate_value(supply, k, power), points, size
+                        parameters,
+                        i,
+                        t,
+                        power,
+                        _interpolate_value(supply, k, power),
+                        breakpoints,
+                        size,
                     )
         if power_min - ROUNDING <= supply[k, 1] <= power_max + ROUNDING:
             power = min(max(supply[k, 1], power_min), power_max)
-            size = _append_breakpoint(stores, i, t, power, supply[k, 0], points, size)
+            size = _append_breakpoint(parameters, i, t, power, supply[k, 0], breakpoints, size)
     return size
 
 
@@ -232,112 +247,130 @@ def _interpolate_value(supply: Floats, k: int, power: float) -> float:
 
 
 def _append_breakpoint(
-    stores: Stores, i: int, t: int, power: float, value: float, points: Floats, size: int
+    parameters: StorageParameters,
+    i: int,
+    t: int,
+    power: float,
+    value: float,
+    breakpoints: Floats,
+    size: int,
 ) -> int:
     """Append the breakpoint at ``power``, or two where the storage changes direction."""
     for is_charging in (False, True):
         if (power < 0.0 and is_charging) or (power > 0.0 and not is_charging):
             continue
         if is_charging:
-            if stores.power_max[i, t] <= 0.0:
+            if parameters.power_max[i, t] <= 0.0:
                 continue
-            cost = stores.charge_linear[i, t] + stores.charge_quadratic[i, t] * power
-            factor = stores.charge_gain[i, t]
+            cost = parameters.charge_linear[i, t] + parameters.charge_quadratic[i, t] * power
+            factor = parameters.charge_gain[i, t]
         else:
-            if stores.power_min[i, t] >= 0.0:
+            if parameters.power_min[i, t] >= 0.0:
                 continue
-            cost = stores.discharge_quadratic[i, t] * power - stores.discharge_linear[i, t]
-            factor = stores.discharge_loss[i, t]
+            cost = parameters.discharge_quadratic[i, t] * power - parameters.discharge_linear[i, t]
+            factor = parameters.discharge_loss[i, t]
         energy_value = (value + cost) / factor
         # If the value of power is so low that simultaneous charging and discharging would pay, the
         # charging branch begins below the end of the discharging branch. The discharging branch is
         # then lowered, because the caller rejects every solution on it, whereas the charging branch
         # has to stay exact.
         for earlier in range(size):
-            points[earlier, ENERGY_VALUE] = min(points[earlier, ENERGY_VALUE], energy_value)
-        points[size, ENERGY_VALUE], points[size, POWER] = energy_value, power
-        points[size, ENERGY], points[size, POWER_VALUE] = factor * power, value
+            breakpoints[earlier, ENERGY_VALUE] = min(
+                breakpoints[earlier, ENERGY_VALUE], energy_value
+            )
+        breakpoints[size, ENERGY_VALUE], breakpoints[size, POWER] = energy_value, power
+        breakpoints[size, ENERGY], breakpoints[size, POWER_VALUE] = factor * power, value
         size += 1
     return size
 
 
-def _add_functions(line: Floats, points: Floats, merged: Floats) -> int:
+def _add_functions(stored_energy: Floats, breakpoints: Floats, merged: Floats) -> int:
     """Add two piecewise linear functions that are constant beyond their end points."""
     i = j = size = 0
-    while i < len(line) or j < len(points):
-        if j == len(points) or (i < len(line) and line[i, 0] <= points[j, ENERGY_VALUE]):
-            energy_value, total = line[i, 0], line[i, 1]
-            if j == 0 or j == len(points):
-                total += points[max(j - 1, 0), ENERGY]
+    while i < len(stored_energy) or j < len(breakpoints):
+        if j == len(breakpoints) or (
+            i < len(stored_energy) and stored_energy[i, 0] <= breakpoints[j, ENERGY_VALUE]
+        ):
+            energy_value, total = stored_energy[i, 0], stored_energy[i, 1]
+            if j == 0 or j == len(breakpoints):
+                total += breakpoints[max(j - 1, 0), ENERGY]
             else:
-                fraction = (energy_value - points[j - 1, ENERGY_VALUE]) / (
-                    points[j, ENERGY_VALUE] - points[j - 1, ENERGY_VALUE]
+                fraction = (energy_value - breakpoints[j - 1, ENERGY_VALUE]) / (
+                    breakpoints[j, ENERGY_VALUE] - breakpoints[j - 1, ENERGY_VALUE]
                 )
-                step = points[j, ENERGY] - points[j - 1, ENERGY]
-                total += points[j - 1, ENERGY] + fraction * step
+                step = breakpoints[j, ENERGY] - breakpoints[j - 1, ENERGY]
+                total += breakpoints[j - 1, ENERGY] + fraction * step
             i += 1
         else:
-            energy_value, total = points[j, ENERGY_VALUE], points[j, ENERGY]
-            if i == 0 or i == len(line):
-                total += line[max(i - 1, 0), 1]
+            energy_value, total = breakpoints[j, ENERGY_VALUE], breakpoints[j, ENERGY]
+            if i == 0 or i == len(stored_energy):
+                total += stored_energy[max(i - 1, 0), 1]
             else:
-                fraction = (energy_value - line[i - 1, 0]) / (line[i, 0] - line[i - 1, 0])
-                total += line[i - 1, 1] + fraction * (line[i, 1] - line[i - 1, 1])
+                fraction = (energy_value - stored_energy[i - 1, 0]) / (
+                    stored_energy[i, 0] - stored_energy[i - 1, 0]
+                )
+                total += stored_energy[i - 1, 1] + fraction * (
+                    stored_energy[i, 1] - stored_energy[i - 1, 1]
+                )
             j += 1
         merged[size, 0], merged[size, 1] = energy_value, total
         size += 1
     return size
 
 
-def _clip_function(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Floats) -> int:
+def _clip_function(
+    merged: Floats, energy_min: float, energy_max: float, stored_energy: Floats, clip_values: Floats
+) -> int:
     """Clip a function to the energy bounds, and record the marginal values where clipping begins.
 
     Returns the number of remaining breakpoints, or 0 if the bounds cannot be reached.
     """
     last = len(merged) - 1
-    if merged[last, 1] < floor - ROUNDING or merged[0, 1] > ceiling + ROUNDING:
+    if merged[last, 1] < energy_min - ROUNDING or merged[0, 1] > energy_max + ROUNDING:
         return 0
-    floor, ceiling = min(floor, merged[last, 1]), max(ceiling, merged[0, 1])
-    cuts[0], cuts[1], size = -np.inf, np.inf, 0
+    energy_min, energy_max = min(energy_min, merged[last, 1]), max(energy_max, merged[0, 1])
+    clip_values[0], clip_values[1], size = -np.inf, np.inf, 0
     for k in range(last + 1):
         energy = merged[k, 1]
         if k:
             energy_value, previous_energy = merged[k - 1, 0], merged[k - 1, 1]
             value_step = merged[k, 0] - energy_value
-            if previous_energy < floor <= energy:
-                cuts[0] = (
+            if previous_energy < energy_min <= energy:
+                clip_values[0] = (
                     energy_value
-                    + (floor - previous_energy) / (energy - previous_energy) * value_step
+                    + (energy_min - previous_energy) / (energy - previous_energy) * value_step
                 )
-                line[size, 0], line[size, 1] = cuts[0], floor
+                stored_energy[size, 0], stored_energy[size, 1] = clip_values[0], energy_min
                 size += 1
-            if previous_energy <= ceiling < energy:
-                cuts[1] = (
+            if previous_energy <= energy_max < energy:
+                clip_values[1] = (
                     energy_value
-                    + (ceiling - previous_energy) / (energy - previous_energy) * value_step
+                    + (energy_max - previous_energy) / (energy - previous_energy) * value_step
                 )
-                line[size, 0], line[size, 1] = cuts[1], ceiling
+                stored_energy[size, 0], stored_energy[size, 1] = clip_values[1], energy_max
                 size += 1
-        if floor <= energy <= ceiling:
-            line[size, 0], line[size, 1] = merged[k, 0], energy
+        if energy_min <= energy <= energy_max:
+            stored_energy[size, 0], stored_energy[size, 1] = merged[k, 0], energy
             size += 1
     return size
 
 
-def _evaluate(points: Floats, energy_value: float) -> tuple[float, float]:
+def _evaluate_breakpoints(breakpoints: Floats, energy_value: float) -> tuple[float, float]:
     """Return the net charging power and the value of power at a marginal value of energy."""
     k = 0
-    while k < len(points) and points[k, ENERGY_VALUE] < energy_value:
+    while k < len(breakpoints) and breakpoints[k, ENERGY_VALUE] < energy_value:
         k += 1
-    if k == 0 or k == len(points):
+    if k == 0 or k == len(breakpoints):
         k = max(k - 1, 0)
-        return float(points[k, POWER]), float(points[k, POWER_VALUE])
-    fraction = (energy_value - points[k - 1, ENERGY_VALUE]) / (
-        points[k, ENERGY_VALUE] - points[k - 1, ENERGY_VALUE]
+        return float(breakpoints[k, POWER]), float(breakpoints[k, POWER_VALUE])
+    fraction = (energy_value - breakpoints[k - 1, ENERGY_VALUE]) / (
+        breakpoints[k, ENERGY_VALUE] - breakpoints[k - 1, ENERGY_VALUE]
     )
-    power = points[k - 1, POWER] + fraction * (points[k, POWER] - points[k - 1, POWER])
-    value = points[k - 1, POWER_VALUE] + fraction * (
-        points[k, POWER_VALUE] - points[k - 1, POWER_VALUE]
+    power = breakpoints[k - 1, POWER] + fraction * (
+        breakpoints[k, POWER] - breakpoints[k - 1, POWER]
+    )
+    value = breakpoints[k - 1, POWER_VALUE] + fraction * (
+        breakpoints[k, POWER_VALUE] - breakpoints[k - 1, POWER_VALUE]
     )
     return float(power), float(value)
 
@@ -354,7 +387,7 @@ solve_storage = Kernel(
         _append_breakpoint,
         _add_functions,
         _clip_function,
-        _evaluate,
+        _evaluate_breakpoints,
     ),
     helper_options={"_nrt": False},  # They create no arrays, and counting references is slow.
     nogil=True,
@@ -364,7 +397,10 @@ solve_storage = Kernel(
 def compile_storage_kernel() -> None:
     """Compile the kernel now, so that compiling does not count against a protocol's timeout."""
     by_interval, by_generator = np.zeros((0, 1)), np.zeros((0, 1, 1))
-    stores = Stores(
-        *(by_generator if name.startswith("produce") else by_interval for name in Stores._fields)
+    stores = StorageParameters(
+        *(
+            by_generator if name.startswith("produce") else by_interval
+            for name in StorageParameters._fields
+        )
     )
     solve_storage.compiled(stores, by_interval, by_interval, by_interval)

@@ -2,8 +2,8 @@
 
 The storage device can be a battery, a car or flexible load with an energy requirement, or a heat
 pump with thermal storage. The site may also have generators and a contract with its own prices.
-:func:`form_of` determines whether a site qualifies. All other sites use the general QP solver
-(:mod:`veilgrid.coordination.site_step`).
+:func:`storage_form_of` determines whether a site qualifies. All other sites use the general QP
+solver (:mod:`veilgrid.coordination.site_step`).
 
 The *kernel* is the dynamic program in :mod:`veilgrid.coordination.storage_kernel`. A site's
 variables come in *groups*, one per device quantity with one variable per interval, and a
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.storage_kernel import Stores, solve_storage
+from veilgrid.coordination.storage_kernel import StorageParameters, solve_storage
 from veilgrid.grid.devices import (
     Battery,
     ElectricVehicleCharger,
@@ -29,14 +29,14 @@ from veilgrid.grid.devices import (
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site, Span
 
-SLOPE = 1e-7
+CURVATURE_MIN = 1e-7
 """The smallest quadratic cost, as a fraction of the penalty. It makes the solution unique."""
 
 RETENTION_MIN = 1e-4
 """The kernel is accurate only if the storage retains at least this fraction over the horizon."""
 
-PRODUCERS = (Generator.kind, Photovoltaic.kind, Wind.kind)
-WINDOWED = (ElectricVehicleCharger.kind, FlexibleLoad.kind)
+GENERATOR_KINDS = (Generator.kind, Photovoltaic.kind, Wind.kind)
+WINDOWED_KINDS = (ElectricVehicleCharger.kind, FlexibleLoad.kind)
 SUPPORTED_ROWS = (
     "stored energy",
     "stored heat",
@@ -48,64 +48,64 @@ SUPPORTED_ROWS = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class StoreForm:
+class StorageForm:
     """One site's problem in the form that the kernel takes, with the positions of its variables.
 
     Attributes
     ----------
-    stores
+    parameters
         The kernel's parameters, (interval,) or (generator, interval).
-    charge, discharge, energy, meter
+    charge_start, discharge_start, energy_start, meter_start
         The start index of each group of variables, or -1 if the site has no such group.
-    produce
+    generation_starts
         The start indices of the generators' groups.
     retention, inflow : (interval,)
         The fraction of the kernel's energy that remains after self-discharge, and the energy from
         the initial state and from inflows.
-    reactive
+    reactive_ratio
         The ratio of reactive to active power.
     cycling_threshold : (interval,), currency
         The value of power below which simultaneous charging and discharging would pay.
     """
 
     site: Site
-    stores: Stores
-    charge: int
-    discharge: int
-    energy: int
-    meter: int
-    produce: tuple[int, ...]
+    parameters: StorageParameters
+    charge_start: int
+    discharge_start: int
+    energy_start: int
+    meter_start: int
+    generation_starts: tuple[int, ...]
     retention: Floats
     inflow: Floats
-    reactive: float
+    reactive_ratio: float
     cycling_threshold: Floats
 
 
-class _Store(NamedTuple):
+class _Storage(NamedTuple):
     """The storage of a site, as (interval,) arrays. A site without storage gets an idle one."""
 
-    charge: int
-    discharge: int
-    energy: int
+    charge_start: int
+    discharge_start: int
+    energy_start: int
     charge_gain: Floats
     discharge_loss: Floats
-    floor: Floats
-    ceiling: Floats
+    energy_min: Floats
+    energy_max: Floats
     retention: Floats
     inflow: Floats
 
 
-def form_of(site: Site) -> StoreForm | None:
+def storage_form_of(site: Site) -> StorageForm | None:
     """Convert a site's problem for the storage kernel, or return ``None`` if impossible."""
     interval_count = site.interval_count
-    storage_spans = [span for span in site.spans if span.kind not in PRODUCERS]
-    generation_starts = tuple(span.start for span in site.spans if span.kind in PRODUCERS)
-    groups, reactive = {span.group for span in site.spans}, _reactive_share(site)
+    storage_spans = [span for span in site.spans if span.kind not in GENERATOR_KINDS]
+    generation_starts = tuple(span.start for span in site.spans if span.kind in GENERATOR_KINDS)
+    groups, reactive = {span.group for span in site.spans}, _reactive_ratio(site)
     if len({span.device for span in storage_spans}) > 1 or "q" in groups or reactive is None:
         return None
     if any(label not in SUPPORTED_ROWS for _, label, _ in site.row_names):
         return None
-    storage = _store_of(site, storage_spans)
+    storage = _storage_of(site, storage_spans)
     if storage is None:
         return None
 
@@ -118,50 +118,50 @@ def form_of(site: Site) -> StoreForm | None:
         )
 
     power_min, power_max = (
-        group_slice(site.lower, storage.charge),
-        group_slice(site.upper, storage.charge),
+        group_slice(site.lower, storage.charge_start),
+        group_slice(site.upper, storage.charge_start),
     )
-    if storage.discharge >= 0:
-        if power_min.any() or group_slice(site.lower, storage.discharge).any():
+    if storage.discharge_start >= 0:
+        if power_min.any() or group_slice(site.lower, storage.discharge_start).any():
             return None
-        power_min = -group_slice(site.upper, storage.discharge)
+        power_min = -group_slice(site.upper, storage.discharge_start)
     generation_min, generation_max = generator_slices(site.lower), generator_slices(site.upper)
     demand_min = site.load_p - generation_max.sum(axis=0) + power_min
     meter = _meter_of(site, demand_min, site.load_p - generation_min.sum(axis=0) + power_max)
     if meter is None:
         return None
-    parameters = Stores(
+    parameters = StorageParameters(
         load=site.load_p,
-        low=meter.low,
-        high=meter.high,
+        demand_min=meter.demand_min,
+        demand_max=meter.demand_max,
         import_cost=meter.import_cost,
         export_cost=meter.export_cost,
         power_min=power_min,
         power_max=power_max,
         charge_gain=storage.charge_gain,
         discharge_loss=storage.discharge_loss,
-        charge_linear=group_slice(site.linear, storage.charge),
-        charge_quadratic=group_slice(site.quadratic, storage.charge),
-        discharge_linear=group_slice(site.linear, storage.discharge),
-        discharge_quadratic=group_slice(site.quadratic, storage.discharge),
-        floor=storage.floor,
-        ceiling=storage.ceiling,
-        produce_low=generation_min,
-        produce_high=generation_max,
-        produce_linear=generator_slices(site.linear),
-        produce_quadratic=generator_slices(site.quadratic),
+        charge_linear=group_slice(site.linear, storage.charge_start),
+        charge_quadratic=group_slice(site.quadratic, storage.charge_start),
+        discharge_linear=group_slice(site.linear, storage.discharge_start),
+        discharge_quadratic=group_slice(site.quadratic, storage.discharge_start),
+        energy_min=storage.energy_min,
+        energy_max=storage.energy_max,
+        generation_min=generation_min,
+        generation_max=generation_max,
+        generation_linear=generator_slices(site.linear),
+        generation_quadratic=generator_slices(site.quadratic),
     )
-    return StoreForm(
+    return StorageForm(
         site=site,
-        stores=parameters,
-        charge=storage.charge,
-        discharge=storage.discharge,
-        energy=storage.energy,
-        meter=meter.start,
-        produce=generation_starts,
+        parameters=parameters,
+        charge_start=storage.charge_start,
+        discharge_start=storage.discharge_start,
+        energy_start=storage.energy_start,
+        meter_start=meter.start,
+        generation_starts=generation_starts,
         retention=storage.retention,
         inflow=storage.inflow,
-        reactive=reactive,
+        reactive_ratio=reactive,
         cycling_threshold=_cycling_threshold(parameters),
     )
 
@@ -170,8 +170,8 @@ class _Meter(NamedTuple):
     """The bounds of the net demand and the contract's surcharges, as (interval,) arrays."""
 
     start: int
-    low: Floats
-    high: Floats
+    demand_min: Floats
+    demand_max: Floats
     import_cost: Floats
     export_cost: Floats
 
@@ -200,7 +200,7 @@ def _meter_of(site: Site, low: Floats, high: Floats) -> _Meter | None:
     return _Meter(start, -export_max, import_max, import_cost, export_cost)
 
 
-def _reactive_share(site: Site) -> float | None:
+def _reactive_ratio(site: Site) -> float | None:
     """Return the ratio of reactive to active power, or ``None`` if it differs between variables."""
     active, reactive = site.inject_p, site.inject_q
     if not reactive.nnz:
@@ -211,20 +211,20 @@ def _reactive_share(site: Site) -> float | None:
     return float(ratio[0]) if (ratio == ratio[0]).all() else None
 
 
-def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
+def _storage_of(site: Site, spans: Sequence[Span]) -> _Storage | None:
     """Return the storage that the spans describe, or ``None`` if the kernel does not support it."""
     interval_count = site.interval_count
     zeros, ones = np.zeros(interval_count), np.ones(interval_count)
     unbounded = np.full(interval_count, np.inf)
     if not spans:
-        return _Store(-1, -1, -1, ones, ones, -unbounded, unbounded, ones, zeros)
+        return _Storage(-1, -1, -1, ones, ones, -unbounded, unbounded, ones, zeros)
     kind, start = spans[0].kind, {span.group: span.start for span in spans}
     first_row = length = 0
     for device, _, length in site.row_names:
         if device == spans[0].device:
             break
         first_row += length
-    if kind in WINDOWED:
+    if kind in WINDOWED_KINDS:
         if length > 1:
             return None
         charge = spans[0].start
@@ -233,7 +233,7 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
         energy_min[-1], energy_max[-1] = site.row_lower[first_row], site.row_upper[first_row]
         if (charge_gain[site.upper[charge : charge + interval_count] > 0.0] <= 0.0).any():
             return None
-        return _Store(
+        return _Storage(
             charge,
             -1,
             -1,
@@ -250,7 +250,7 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
     charge = start["charge"] if kind == Battery.kind else start["consumption"]
     discharge, energy = start.get("discharge", -1), start["energy"]
     retention, inflow = np.ones(interval_count), site.row_lower[rows].copy()
-    carry_over = -_coefficients(site, rows, energy, before=1)
+    carry_over = -_coefficients(site, rows, energy, lag=1)
     for t in range(1, interval_count):
         retention[t] = retention[t - 1] * carry_over[t]
         inflow[t] += inflow[t - 1] * carry_over[t]
@@ -262,7 +262,7 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
         (part[energy : energy + interval_count] - inflow) / retention
         for part in (site.lower, site.upper)
     ]
-    return _Store(
+    return _Storage(
         charge,
         discharge,
         energy,
@@ -275,32 +275,33 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
     )
 
 
-def _coefficients(site: Site, rows: slice, start: int, before: int = 0) -> Floats:
+def _coefficients(site: Site, rows: slice, start: int, lag: int = 0) -> Floats:
     """Return a variable group's coefficients in one row per interval, or in a single row."""
     interval_count, matrix = site.interval_count, site.matrix
     ends = matrix.indptr[start : start + interval_count + 1]
     row_offsets = matrix.indices[ends[0] : ends[-1]] - rows.start
     interval = np.repeat(np.arange(interval_count), np.diff(ends))
     expected_rows = (
-        interval + before if rows.stop - rows.start == interval_count else np.zeros_like(interval)
+        interval + lag if rows.stop - rows.start == interval_count else np.zeros_like(interval)
     )
     is_match = (row_offsets == expected_rows) & (row_offsets < rows.stop - rows.start)
     coefficients = np.zeros(interval_count)
-    coefficients[interval[is_match] + before] = matrix.data[ends[0] : ends[-1]][is_match]
+    coefficients[interval[is_match] + lag] = matrix.data[ends[0] : ends[-1]][is_match]
     return coefficients
 
 
-def _cycling_threshold(stores: Stores) -> Floats:
+def _cycling_threshold(parameters: StorageParameters) -> Floats:
     """Return the value of power below which simultaneous charging and discharging would pay."""
-    loss = stores.discharge_loss / stores.charge_gain - 1.0
+    loss = parameters.discharge_loss / parameters.charge_gain - 1.0
     cost = (
-        stores.discharge_linear + stores.charge_linear * stores.discharge_loss / stores.charge_gain
+        parameters.discharge_linear
+        + parameters.charge_linear * parameters.discharge_loss / parameters.charge_gain
     )
-    has_both = (stores.power_min < 0.0) & (stores.power_max > 0.0) & (loss > 0.0)
+    has_both = (parameters.power_min < 0.0) & (parameters.power_max > 0.0) & (loss > 0.0)
     return np.asarray(np.where(has_both, -cost / np.where(has_both, loss, 1.0), -np.inf))
 
 
-class StoreAnswer(NamedTuple):
+class StorageSolutions(NamedTuple):
     """The solutions of the storage kernel.
 
     Attributes
@@ -317,7 +318,7 @@ class StoreAnswer(NamedTuple):
     is_feasible: "np.typing.NDArray[np.bool_]"
 
 
-class StorageStep:
+class StorageSolver:
     """The proximal subproblem of sites that qualify for the storage kernel.
 
     Parameters
@@ -328,12 +329,12 @@ class StorageStep:
         The ADMM penalties. A penalty of zero gives the best response to the price.
     """
 
-    def __init__(self, forms: Sequence[StoreForm], penalty_p: Floats, penalty_q: Floats) -> None:
+    def __init__(self, forms: Sequence[StorageForm], penalty_p: Floats, penalty_q: Floats) -> None:
         self._forms, self._penalty_p, self._penalty_q = forms, penalty_p, penalty_q
-        self._reactive = np.array([form.reactive for form in forms])[:, np.newaxis]
+        self._reactive_ratio = np.array([form.reactive_ratio for form in forms])[:, np.newaxis]
         self._load_q = np.array([form.site.load_q for form in forms])
         self._cycling_threshold = np.array([form.cycling_threshold for form in forms])
-        generator_count = max(len(form.produce) for form in forms)
+        generator_count = max(len(form.generation_starts) for form in forms)
         interval_count = penalty_p.shape[1]
 
         def stack_padded(parts: Sequence[Floats]) -> Floats:
@@ -342,15 +343,15 @@ class StorageStep:
             zeros = np.zeros((generator_count, interval_count))
             return np.array([np.concatenate([part, zeros[len(part) :]]) for part in parts])
 
-        self._stores = Stores(
-            *(stack_padded(parts) for parts in zip(*(f.stores for f in forms), strict=True))
+        self._parameters = StorageParameters(
+            *(stack_padded(parts) for parts in zip(*(f.parameters for f in forms), strict=True))
         )
 
-    def answer(
+    def solve(
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
-    ) -> StoreAnswer:
+    ) -> StorageSolutions:
         """Solve the subproblems of all sites. Arrays are (site, interval)."""
-        parameters, ratio = self._stores, self._reactive
+        parameters, ratio = self._parameters, self._reactive_ratio
         # Reactive power is proportional to active power, so its price and penalty are added to
         # those of active power.
         reactive_offset = self._load_q - ratio * parameters.load
@@ -360,10 +361,10 @@ class StorageStep:
             target_q - reactive_offset
         )
         power_range = np.maximum(
-            (parameters.high - parameters.low).max(axis=1, keepdims=True), 1e-9
+            (parameters.demand_max - parameters.demand_min).max(axis=1, keepdims=True), 1e-9
         )
         price_max = np.abs(price).max(axis=1, keepdims=True)
-        penalty_min = SLOPE * np.maximum(price_max, 1e-9) / power_range
+        penalty_min = CURVATURE_MIN * np.maximum(price_max, 1e-9) / power_range
         is_proximal = penalty > 0.0
         target = np.where(
             is_proximal, weighted_target / np.where(is_proximal, penalty, 1.0), parameters.load
@@ -371,14 +372,15 @@ class StorageStep:
         penalty = np.maximum(penalty, penalty_min)
         # Generation is a difference of values divided by this term, so it must not be too small.
         quadratic = np.maximum(
-            parameters.produce_quadratic, np.maximum(SLOPE * penalty, penalty_min)[:, np.newaxis]
+            parameters.generation_quadratic,
+            np.maximum(CURVATURE_MIN * penalty, penalty_min)[:, np.newaxis],
         )
         power, power_value, is_feasible = solve_storage(
-            parameters._replace(produce_quadratic=quadratic), price, penalty, target
+            parameters._replace(generation_quadratic=quadratic), price, penalty, target
         )
         is_feasible &= (power_value >= self._cycling_threshold - 1e-9 * price_max).all(axis=1)
-        generation = (power_value[:, np.newaxis] - parameters.produce_linear) / quadratic
-        generation = np.clip(generation, parameters.produce_low, parameters.produce_high)
+        generation = (power_value[:, np.newaxis] - parameters.generation_linear) / quadratic
+        generation = np.clip(generation, parameters.generation_min, parameters.generation_max)
         demand = parameters.load + power - generation.sum(axis=1)
         energy = np.cumsum(
             np.where(power > 0.0, parameters.charge_gain, parameters.discharge_loss) * power, axis=1
@@ -387,23 +389,27 @@ class StorageStep:
             _setpoints(form, *parts)
             for form, *parts in zip(self._forms, power, energy, generation, demand, strict=True)
         ]
-        return StoreAnswer(setpoints, demand, reactive_offset + ratio * demand, is_feasible)
+        return StorageSolutions(setpoints, demand, reactive_offset + ratio * demand, is_feasible)
 
 
 def _setpoints(
-    form: StoreForm, power: Floats, energy: Floats, generation: Floats, demand: Floats
+    form: StorageForm, power: Floats, energy: Floats, generation: Floats, demand: Floats
 ) -> Floats:
     """Assemble a solution into the site's vector of variables, (variable,)."""
     interval_count, x = len(power), np.zeros(len(form.site.linear))
-    if form.charge >= 0:
-        x[form.charge : form.charge + interval_count] = np.maximum(power, 0.0)
-    if form.discharge >= 0:
-        x[form.discharge : form.discharge + interval_count] = np.maximum(-power, 0.0)
-    if form.energy >= 0:
-        x[form.energy : form.energy + interval_count] = form.inflow + form.retention * energy
-    for start, values in zip(form.produce, generation, strict=False):
+    if form.charge_start >= 0:
+        x[form.charge_start : form.charge_start + interval_count] = np.maximum(power, 0.0)
+    if form.discharge_start >= 0:
+        x[form.discharge_start : form.discharge_start + interval_count] = np.maximum(-power, 0.0)
+    if form.energy_start >= 0:
+        x[form.energy_start : form.energy_start + interval_count] = (
+            form.inflow + form.retention * energy
+        )
+    for start, values in zip(form.generation_starts, generation, strict=False):
         x[start : start + interval_count] = values
-    if form.meter >= 0:
-        x[form.meter : form.meter + interval_count] = np.maximum(demand, 0.0)
-        x[form.meter + interval_count : form.meter + 2 * interval_count] = np.maximum(-demand, 0.0)
+    if form.meter_start >= 0:
+        x[form.meter_start : form.meter_start + interval_count] = np.maximum(demand, 0.0)
+        x[form.meter_start + interval_count : form.meter_start + 2 * interval_count] = np.maximum(
+            -demand, 0.0
+        )
     return np.minimum(np.maximum(x, form.site.lower), form.site.upper)

@@ -10,17 +10,17 @@ from typing import Final, NamedTuple
 from veilgrid.attest.evidence import Provider
 from veilgrid.attest.policy import development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
-from veilgrid.ledger.day.attestation import Attested, AttestingValidator
-from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
+from veilgrid.ledger.day.attestation import AttestingParticipant, AttestingValidator
+from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.machine import Machine, NodeId
 from veilgrid.secret import SystemRandomness
 
-POLICY: Final = "attestation.toml"
-ROOT: Final = "software.root"
+POLICY_FILE: Final = "attestation.toml"
+SOFTWARE_ROOT_FILE: Final = "software.root"
 
 
-class Files(NamedTuple):
+class SoftwareAttestationFiles(NamedTuple):
     """The paths of a development root and its policy, and the measurement that it accepts."""
 
     root: Path
@@ -28,8 +28,8 @@ class Files(NamedTuple):
     measurement: bytes
 
 
-def attested(
-    machine: Machine, me: NodeId, agreement: LedgerAgreement, provider: Provider, policy: Path
+def with_attestation(
+    machine: Machine, me: NodeId, agreement: LedgerMembership, provider: Provider, policy: Path
 ) -> Machine:
     """Wrap a state machine so that it presents evidence and, if it is a validator, verifies it.
 
@@ -46,19 +46,21 @@ def attested(
     policy
         The policy file of a validator, which is reloaded when it changes.
     """
-    quote = quote_by(provider, time.time)
+    quote = make_quote_function(provider, time.time)
     if str(me) not in agreement.validators:
-        return Attested(machine, me, agreement, quote)
-    assessor = PolicyAssessor(policy, SystemRandomness(), time.time)
+        return AttestingParticipant(machine, me, agreement, quote)
+    assessor = PolicyVerifier(policy, SystemRandomness(), time.time)
     return AttestingValidator(machine, me, agreement, quote, assessor)
 
 
-def software_files(folder: Path) -> Files:
+def create_software_attestation(folder: Path) -> SoftwareAttestationFiles:
     """Create a development root, and a policy that accepts it and this program.
 
     This involves no hardware; [attestation 8.3] says what it proves.
     """
-    provider = SoftwareProvider.create(folder / ROOT)
+    provider = SoftwareProvider.create(folder / SOFTWARE_ROOT_FILE)
     text = development_policy(provider.root_key, provider.measurement, "veilgrid, as it runs here")
-    (folder / POLICY).write_text(text, encoding="utf-8")
-    return Files(folder / ROOT, folder / POLICY, provider.measurement)
+    (folder / POLICY_FILE).write_text(text, encoding="utf-8")
+    return SoftwareAttestationFiles(
+        folder / SOFTWARE_ROOT_FILE, folder / POLICY_FILE, provider.measurement
+    )

@@ -18,20 +18,20 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.calendar import (
     horizon_on,
     scenario_on,
     source_intervals,
     states_price_unit,
 )
-from veilgrid.deploy.gate_closure import Turn, day_before
+from veilgrid.deploy.daily.messages import OperatorInputs
+from veilgrid.deploy.gate_closure import PlanningRun, day_before
 from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.report_tables import (
     DeviceState,
+    find_table,
     read_reports,
     read_states,
-    table_in,
 )
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import apply_reports
@@ -39,22 +39,24 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, atomic_folder, write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.plan.carry_over import begun_with
-from veilgrid.scenario.for_date import tables_among
+from veilgrid.plan.carry_over import with_initial_energy
+from veilgrid.scenario.for_date import table_names_in
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
-ENERGY: Final = "energy.csv"
-_PLANS, _DATA, _MEASURED = "plans", "data", "measured.json"
-_STAMP: Final = ".inputs"
-_ERRORS: Final = ".forecast-errors"
+ENERGY_FILE: Final = "energy.csv"
+_PLANS_FOLDER, _SNAPSHOTS_FOLDER, _MEASURED_FILE = "plans", "data", "measured.json"
+_INPUTS_DIGEST_FILE: Final = ".inputs"
+_FORECAST_ERRORS_FILE: Final = ".forecast-errors"
 _DAY_MINUTES: Final = 1440
-_RECENT_S: Final = 3600.0
+_STATE_AGE_MAX_S: Final = 3600.0
 """A state that was reported longer than this before gate closure is not used."""
 _log = logging.getLogger("veilgrid.node")
 
 
-def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = None) -> Settings:
+def snapshot_at_gate_closure(
+    settings: Settings, planning_run: PlanningRun, inputs: OperatorInputs | None = None
+) -> Settings:
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
     ``inputs`` are the operator's daily inputs; they replace the horizon and the tariff.
@@ -66,64 +68,68 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
     SetupError
         The snapshot cannot be written.
     """
-    run_settings = replace(settings, turn=turn)
-    has_private_data = bool(settings.deployment.register)
+    run_settings = replace(settings, planning_run=planning_run)
+    has_private_data = bool(settings.deployment.public_parameters_file)
     if has_private_data and settings.me.role != "site":
         return run_settings
-    target = settings.state_folder / _DATA / turn.slug
+    target = settings.state_folder / _SNAPSHOTS_FOLDER / planning_run.run_id
     inputs_digest = (
         b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
     )
     if (
         inputs_digest
-        and (target / _STAMP).is_file()
-        and (target / _STAMP).read_bytes() != inputs_digest
+        and (target / _INPUTS_DIGEST_FILE).is_file()
+        and (target / _INPUTS_DIGEST_FILE).read_bytes() != inputs_digest
     ):
         shutil.rmtree(target)  # The operator failed before it had published these inputs.
     if not target.is_dir():
         data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
-        scenario, measured, errors = _prepare_bid(settings, data_folder, turn, inputs)
+        scenario, measured, errors = _prepare_bid(settings, data_folder, planning_run, inputs)
         for warning in scenario.remarks:
-            _log.info("%s: %s", turn.name, warning)
+            _log.info("%s: %s", planning_run.name, warning)
         try:
             target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             with atomic_folder(target, mode=PRIVATE_FOLDER) as staging_folder:
                 scenario.write(staging_folder)
-                (staging_folder / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
+                (staging_folder / _MEASURED_FILE).write_text(json.dumps(measured), encoding="utf-8")
                 if errors:
                     samples = {bus: values.tolist() for bus, values in errors.items()}
-                    (staging_folder / _ERRORS).write_text(json.dumps(samples), encoding="utf-8")
+                    (staging_folder / _FORECAST_ERRORS_FILE).write_text(
+                        json.dumps(samples), encoding="utf-8"
+                    )
                 if inputs_digest:
-                    (staging_folder / _STAMP).write_bytes(inputs_digest)
+                    (staging_folder / _INPUTS_DIGEST_FILE).write_bytes(inputs_digest)
         except OSError as error:
             raise SetupError(f"{target} cannot be written ({error.strerror})") from None
-    return replace(run_settings, day_folder=target)
+    return replace(run_settings, snapshot_folder=target)
 
 
 def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
     """Store the plan of a run, because the next day starts from its final stored energy."""
-    if settings.turn is None or settings.me.role != "site":
+    if settings.planning_run is None or settings.me.role != "site":
         return
 
-    folder = settings.state_folder / _PLANS
+    folder = settings.state_folder / _PLANS_FOLDER
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_file(folder / f"{settings.turn.slug}.json", json.dumps(sites), mode=PRIVATE_FILE)
+    write_file(
+        folder / f"{settings.planning_run.run_id}.json", json.dumps(sites), mode=PRIVATE_FILE
+    )
 
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
     """Return for each day the latest plan, and the folder with the data that it was made from."""
     state_folder = settings.state_folder
-    plans = sorted((state_folder / _PLANS).glob("*.json"), key=lambda path: path.stem)
-    return {path.stem[:10]: (path, state_folder / _DATA / path.stem) for path in plans}
+    plans = sorted((state_folder / _PLANS_FOLDER).glob("*.json"), key=lambda path: path.stem)
+    return {path.stem[:10]: (path, state_folder / _SNAPSHOTS_FOLDER / path.stem) for path in plans}
 
 
-def last_plan(settings: Settings, day: str, before: Turn) -> list[dict[str, Any]]:
+def last_plan(settings: Settings, day: str, before: PlanningRun) -> list[dict[str, Any]]:
     """Return a day's latest plan that was made before a run; empty if there is none."""
     paths = sorted(
         (
             path
-            for path in (settings.state_folder / _PLANS).glob(f"{day}*.json")
-            if path.stem < before.slug or day < before.day
+            for path in (settings.state_folder / _PLANS_FOLDER).glob(f"{day}*.json")
+            if path.stem < before.run_id or day < before.day
         ),
         key=lambda path: path.stem,
     )
@@ -131,12 +137,12 @@ def last_plan(settings: Settings, day: str, before: Turn) -> list[dict[str, Any]
     return sites
 
 
-def _carried_energy(settings: Settings, turn: Turn) -> dict[str, float]:
+def _carried_energy(settings: Settings, planning_run: PlanningRun) -> dict[str, float]:
     """Return the stored energy in MWh at the start of a day, from the plan of the day before.
 
     A re-plan also starts at the beginning of its day, because its elapsed intervals are fixed.
     """
-    sites = last_plan(settings, day_before(turn.day), turn)
+    sites = last_plan(settings, day_before(planning_run.day), planning_run)
     return {
         device["device"]: device["energy_mwh"][-1]
         for site in sites
@@ -146,58 +152,74 @@ def _carried_energy(settings: Settings, turn: Turn) -> dict[str, float]:
 
 
 def _prepare_bid(
-    settings: Settings, base: Path, turn: Turn, inputs: DayInputs | None
+    settings: Settings, data_folder: Path, planning_run: PlanningRun, inputs: OperatorInputs | None
 ) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
     """Return the scenario to submit, the measured energies in MWh, and the forecast errors."""
-    day_folder = base / turn.day
+    day_folder = data_folder / planning_run.day
     files = {path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()}
-    typical = open_member_data(base)
+    typical = open_member_data(data_folder)
     scenario = (
-        _on_day(settings, typical, turn, files)
+        _without_daily_inputs(settings, typical, planning_run, files)
         if inputs is None
-        else _with_inputs(inputs, typical, files)
+        else _with_daily_inputs(inputs, typical, files)
     )
     errors: dict[str, Floats] = {}
-    if inputs is not None and (settings.deployment.service_offset or (base / "history").is_dir()):
+    if inputs is not None and (
+        settings.deployment.service_offset or (data_folder / "history").is_dir()
+    ):
         from veilgrid.deploy.service.forecasts import forecast_bid
 
-        scenario, errors, warnings = forecast_bid(settings, scenario, tables_among(files))
+        scenario, errors, warnings = forecast_bid(settings, scenario, table_names_in(files))
         for warning in warnings:
-            _log.warning("%s: %s", turn.name, warning)
-    reports, notes = read_reports(reports_folder(settings), scenario.horizon), Notes()
-    supplied = read_states(table_in(day_folder, ENERGY, notes), notes, scenario.horizon)
-    if notes.findings:
-        raise InputError(notes.findings)
-    for name in [name for name, state in reports.states.items() if not _is_recent(state, turn)]:
-        notes.remark(f"reported state of {name}", "is not used: it is more than an hour old")
-    scenario = replace(scenario, remarks=(*scenario.remarks, *notes.remarks))
-    recent = {name: state for name, state in reports.states.items() if _is_recent(state, turn)}
-    carried = {} if "devices.csv" in tables_among(files) else _carried_energy(settings, turn)
+            _log.warning("%s: %s", planning_run.name, warning)
+    reports, diagnostics = read_reports(reports_folder(settings), scenario.horizon), Diagnostics()
+    supplied = read_states(
+        find_table(day_folder, ENERGY_FILE, diagnostics), diagnostics, scenario.horizon
+    )
+    if diagnostics.errors:
+        raise InputError(diagnostics.errors)
+    for name in [
+        name for name, state in reports.states.items() if not _is_recent(state, planning_run)
+    ]:
+        diagnostics.add_warning(
+            f"reported state of {name}", "is not used: it is more than an hour old"
+        )
+    scenario = replace(scenario, remarks=(*scenario.remarks, *diagnostics.warnings))
+    recent = {
+        name: state for name, state in reports.states.items() if _is_recent(state, planning_run)
+    }
+    carried = (
+        {} if "devices.csv" in table_names_in(files) else _carried_energy(settings, planning_run)
+    )
     # The plan predicts a battery's energy at midnight better than a measurement at noon does.
     initial_states = {
         name: state for name, state in recent.items() if name not in carried
     } | supplied
-    scenario = begun_with(scenario, carried, "the last plan leaves")
+    scenario = with_initial_energy(scenario, carried, "the last plan leaves")
     scenario = apply_reports(
-        scenario, replace(reports, states={} if turn.since else initial_states)
+        scenario, replace(reports, states={} if planning_run.replan_from else initial_states)
     )
     return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
 
 
-def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, bytes]) -> Scenario:
+def _without_daily_inputs(
+    settings: Settings, typical: Scenario, planning_run: PlanningRun, files: dict[str, bytes]
+) -> Scenario:
     """Return the day without daily inputs; fixed public parameters also fix its length."""
-    has_parameter_file = bool(settings.deployment.register)
+    has_parameter_file = bool(settings.deployment.public_parameters_file)
     zone = settings.deployment.zone
-    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_parameter_file)
+    horizon = horizon_on(typical.horizon, planning_run.day, zone, keep_length=has_parameter_file)
     scenario = scenario_on(typical, horizon, files)
-    if not has_parameter_file or "tariff.csv" in tables_among(files):
+    if not has_parameter_file or "tariff.csv" in table_names_in(files):
         return scenario
-    horizons = register_horizons(settings, turn, horizon.interval_count)
+    horizons = fixed_parameter_horizons(settings, planning_run, horizon.interval_count)
     index = source_intervals(*horizons) if horizons else slice(None)
     return replace(scenario, buy=typical.buy[index], sell=typical.sell[index])
 
 
-def _with_inputs(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) -> Scenario:
+def _with_daily_inputs(
+    inputs: OperatorInputs, typical: Scenario, files: dict[str, bytes]
+) -> Scenario:
     """Return the day with the operator's horizon and tariff."""
     local_grid, public_grid = (
         f"intervals of {horizon.interval_minutes} minutes from {horizon.local_time(0):%H:%M}"
@@ -209,7 +231,7 @@ def _with_inputs(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) 
         )
     scenario = scenario_on(typical, inputs.horizon, files)
     warnings = scenario.remarks
-    if "tariff.csv" in tables_among(files):
+    if "tariff.csv" in table_names_in(files):
         warnings += (
             Finding("tariff.csv", "is ignored, because the operator publishes the prices"),
         )
@@ -217,42 +239,54 @@ def _with_inputs(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) 
     return replace(scenario, name=inputs.name, buy=buy, sell=sell, remarks=warnings)
 
 
-def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horizon, Horizon] | None:
+def fixed_parameter_horizons(
+    settings: Settings, planning_run: PlanningRun, count: int
+) -> tuple[Horizon, Horizon] | None:
     """Return the horizon of fixed public parameters on an ordinary day and on the day of a run.
 
     Parties know only the number of intervals, so everybody assumes one day from midnight.
     """
-    if _DAY_MINUTES % count or settings.deployment.bulletin_port:
+    if _DAY_MINUTES % count or settings.deployment.daily_inputs_port:
         return None
     minutes = _DAY_MINUTES // count
     typical = Horizon(start="2000-01-01T00:00Z", interval_minutes=minutes, interval_count=count)
-    return typical, horizon_on(typical, turn.day, settings.deployment.zone, keep_length=True)
+    return typical, horizon_on(
+        typical, planning_run.day, settings.deployment.zone, keep_length=True
+    )
 
 
-def tariff_warnings(settings: Settings, turn: Turn) -> list[str]:
+def tariff_warnings(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return a warning if a day has no tariff of its own, or one that states no unit."""
-    if not settings.deployment.register:
-        day_folder = Path(settings.scenario) / turn.day
+    if not settings.deployment.public_parameters_file:
+        day_folder = Path(settings.scenario) / planning_run.day
         files = {
             path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()
         }
-        if "tariff.csv" in tables_among(files):
-            return _unit_warnings(settings, turn, files)
-    return [f"no prices were given for {turn.day}; the typical day's tariff is used instead"]
+        if "tariff.csv" in table_names_in(files):
+            return _unit_warnings(settings, planning_run, files)
+    return [
+        f"no prices were given for {planning_run.day}; the typical day's tariff is used instead"
+    ]
 
 
-def _unit_warnings(settings: Settings, turn: Turn, files: dict[str, bytes]) -> list[str]:
+def _unit_warnings(
+    settings: Settings, planning_run: PlanningRun, files: dict[str, bytes]
+) -> list[str]:
     typical = open_member_data(Path(settings.scenario))
-    horizon = horizon_on(typical.horizon, turn.day, settings.deployment.zone)
+    horizon = horizon_on(typical.horizon, planning_run.day, settings.deployment.zone)
     if states_price_unit(typical, horizon, files):
         return []
     advice = f'write the header as "buy [{typical.currency}/MWh]", or with the right unit'
-    return [f"the tariff of {turn.day} states no unit and is read per MWh; {advice}"]
+    return [f"the tariff of {planning_run.day} states no unit and is read per MWh; {advice}"]
 
 
-def _is_recent(state: DeviceState, turn: Turn) -> bool:
-    measured_s = datetime.fromisoformat(state.time).timestamp() if state.time else turn.begins_s
-    return measured_s >= turn.begins_s - _RECENT_S
+def _is_recent(state: DeviceState, planning_run: PlanningRun) -> bool:
+    measured_s = (
+        datetime.fromisoformat(state.time).timestamp()
+        if state.time
+        else planning_run.gate_closure_s
+    )
+    return measured_s >= planning_run.gate_closure_s - _STATE_AGE_MAX_S
 
 
 def reports_folder(settings: Settings) -> Path:
@@ -262,12 +296,12 @@ def reports_folder(settings: Settings) -> Path:
 
 def read_forecast_errors(folder: Path) -> dict[str, Floats]:
     """Return the error samples of the buses whose bid was a forecast, from a run's snapshot."""
-    path = folder / _ERRORS
+    path = folder / _FORECAST_ERRORS_FILE
     samples = json.loads(path.read_bytes()) if path.exists() else {}
     return {bus: np.array(values) for bus, values in samples.items()}
 
 
 def read_measured_energy(folder: Path) -> dict[str, float]:
     """Return the devices' stored energy at gate closure in MWh, from a run's snapshot."""
-    energies: dict[str, float] = json.loads((folder / _MEASURED).read_bytes())
+    energies: dict[str, float] = json.loads((folder / _MEASURED_FILE).read_bytes())
     return energies

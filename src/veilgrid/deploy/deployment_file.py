@@ -34,21 +34,21 @@ MPC_SCHEMES: Final = ("sealed", COMMITTEE)
 """The schemes that use MPC, listed here so that no numerical library has to be loaded."""
 Ledger = Literal["embedded", "cometbft"]
 LEDGERS: Final[tuple[Ledger, ...]] = ("embedded", "cometbft")
-ENGINE_PORT: Final = 500
+COMETBFT_PORT_OFFSET: Final = 500
 """Offset of a validator's CometBFT port from its own port."""
-BULLETIN_PORT: Final = 250
+DAILY_INPUTS_PORT_OFFSET: Final = 250
 """Default offset of the port for daily inputs from the operator's own port."""
 SERVICE_OFFSET: Final = 750
 """Default offset of a process's port for live sums and billing from its port for planning."""
 GROUP_SIZE_MIN: Final = 3
 FORMAT: Final = 1
-DEPLOYMENT: Final = "deployment.toml"
-INPUTS: Final = "inputs.toml"
-POLICY: Final = "attestation.toml"
+DEPLOYMENT_FILE: Final = "deployment.toml"
+INPUTS_FILE: Final = "inputs.toml"
+POLICY_FILE: Final = "attestation.toml"
 VALIDATORS_MIN: Final = 4
 PARTIES_MIN: Final = 3
 PARTIES_MAX: Final = 7
-PATIENCE_S: Final = 60.0
+DEFAULT_TIMEOUT_S: Final = 60.0
 _NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _HEX_KEY: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -87,7 +87,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     scenario
         A bundled day, or a folder relative to this file. It is unused if there is a file of public
         parameters. A committee has none.
-    closes
+    gate_closure_time
         The local time of the daily gate closure, such as 12:00. If empty, one day is planned.
     zone
         The time zone of local times, such as Europe/Berlin.
@@ -95,12 +95,12 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         Local times at which the rest of the day is planned again, from what has been measured.
     deviation_price
         The price of each MWh by which a site's meter differs from its plan.
-    register
+    public_parameters_file
         The file with the public parameters of a sealed day or the queries of a committee, relative
         to this one. If empty, every process reads the whole scenario.
-    register_sha256
+    public_parameters_sha256
         The hash of that file, in hexadecimal.
-    bulletin_port
+    daily_inputs_port
         Port on the operator's host that distributes each day's inputs and renews certificates; 0
         if every day is planned with the same parameters.
     ledger
@@ -115,7 +115,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     attested
         Whether evidence is required [attestation 8] of sites, workers and validators in a masked
         day, and of parties, sites and validators in a sealed one.
-    patience_s
+    timeout_s
         The timeout of the parties for sites and for each other; three times as long for a lost
         party. It must be longer than a process takes to restart.
     service_offset
@@ -136,7 +136,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         What one bill covers, and how long after its end it waits for missing readings.
     changing_sources
         Whether a committee's parties accept the sources that the coordinator adds and removes.
-    hosted_members
+    operator_run_members
         The buses of members that run no process of their own: the operator runs their sites, and
         they are billed.
     """
@@ -150,14 +150,14 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     degree_min: int | None = None
     run: int = 1
     attested: bool = False
-    patience_s: float = PATIENCE_S
-    closes: str = ""
+    timeout_s: float = msgspec.field(default=DEFAULT_TIMEOUT_S, name="patience_s")
+    gate_closure_time: str = msgspec.field(default="", name="closes")
     zone: str = "UTC"
     replans: tuple[str, ...] = ()
     deviation_price: float = 0.0
-    register: str = ""
-    register_sha256: str = ""
-    bulletin_port: int = 0
+    public_parameters_file: str = msgspec.field(default="", name="register")
+    public_parameters_sha256: str = msgspec.field(default="", name="register_sha256")
+    daily_inputs_port: int = msgspec.field(default=0, name="bulletin_port")
     service_offset: int = 0
     min_group_size: int = GROUP_SIZE_MIN
     member_power_max_kw: float = 1000.0
@@ -171,7 +171,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     currency: str = ""
     billing_period: Literal["month", "week", "day"] = "month"
     billing_wait_hours: float = 48.0
-    hosted_members: tuple[str, ...] = ()
+    operator_run_members: tuple[str, ...] = msgspec.field(default=(), name="hosted_members")
     changing_sources: bool = False
     process: tuple[ProcessEntry, ...]
 
@@ -198,7 +198,7 @@ def parties_needed(deployment: DeploymentFile) -> int:
     return count - is_four
 
 
-def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
+def check_role_counts(counts: dict[str, int], where: str) -> Iterator[Finding]:
     """Yield the errors in the number of processes of each role."""
     validators, parties = counts.get("validator", 0), counts.get("party", 0)
     if validators and (validators < VALIDATORS_MIN or validators % 3 != 1):
@@ -215,20 +215,22 @@ def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
         yield Finding(where, f"{operators} operators", "exactly one is needed")
 
 
-def engine_findings(processes: Sequence[ProcessEntry], where: str) -> Iterator[Finding]:
+def check_cometbft_ports(processes: Sequence[ProcessEntry], where: str) -> Iterator[Finding]:
     """Yield the errors that keep the validators from running a CometBFT each."""
     validators = [entry for entry in processes if entry.role == "validator"]
     if not validators:
         yield Finding(where, "is cometbft, but there are no validators", f"use {VALIDATORS_MIN}")
     taken = {(entry.host, entry.port) for entry in processes}
     for entry in validators:
-        port = (entry.port or 0) + ENGINE_PORT
+        port = (entry.port or 0) + COMETBFT_PORT_OFFSET
         if entry.port is None or port > 65535 or (entry.host, port) in taken:
             problem = f"the CometBFT of {entry.node} has no port"
-            yield Finding(where, problem, f"keep the port free that is {ENGINE_PORT} above its own")
+            yield Finding(
+                where, problem, f"keep the port free that is {COMETBFT_PORT_OFFSET} above its own"
+            )
 
 
-def committee_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
+def check_committee_roles(counts: dict[str, int], where: str) -> Iterator[Finding]:
     """Yield the errors in the number of a committee's processes of each role."""
     parties, coordinators = counts.get("party", 0), counts.get("coordinator", 0)
     if not PARTIES_MIN <= parties <= PARTIES_MAX:
@@ -242,25 +244,31 @@ def committee_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
 
 def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
     if deployment.format != FORMAT:
-        yield format_finding(where, deployment.format)
+        yield unsupported_format(where, deployment.format)
     yield from _check_processes(deployment, where)
     counts = dict(Counter(str(entry.role) for entry in deployment.process))
     if deployment.scheme == COMMITTEE:
-        yield from committee_findings(counts, where)
+        yield from check_committee_roles(counts, where)
     else:
-        yield from count_findings(counts, where)
+        yield from check_role_counts(counts, where)
         if not deployment.scenario:
             yield Finding(f"{where}, key scenario", "is missing")
-    yield from _check_register(deployment, where)
+    yield from _check_parameter_file(deployment, where)
     if deployment.ledger == "cometbft":
-        yield from engine_findings(deployment.process, f"{where}, key ledger")
-    yield from gate_closure.findings(deployment, where)
-    can_publish = deployment.closes and deployment.register and counts.get("operator")
-    if deployment.bulletin_port and not (can_publish and 0 < deployment.bulletin_port < 65_536):
+        yield from check_cometbft_ports(deployment.process, f"{where}, key ledger")
+    yield from gate_closure.check_schedule(deployment, where)
+    can_publish = (
+        deployment.gate_closure_time
+        and deployment.public_parameters_file
+        and counts.get("operator")
+    )
+    if deployment.daily_inputs_port and not (
+        can_publish and 0 < deployment.daily_inputs_port < 65_536
+    ):
         problem = "must be a port, and needs an operator and the keys closes and register"
         yield Finding(f"{where}, key bulletin_port", problem)
-    if not 1 <= deployment.patience_s <= 3600:
-        problem = f"is {deployment.patience_s:g}"
+    if not 1 <= deployment.timeout_s <= 3600:
+        problem = f"is {deployment.timeout_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")
     yield from _check_degree(deployment, counts.get("party", 0), where)
     if not 0 <= deployment.absent_reserve_kw <= 100_000:
@@ -274,7 +282,7 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
 
 def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
     location, offset = f"{where}, key service_offset", deployment.service_offset
-    if not (deployment.bulletin_port and deployment.community_price):
+    if not (deployment.daily_inputs_port and deployment.community_price):
         yield Finding(location, "needs bulletin_port and community_price")
     if (deployment.degree or 0) > (parties - 1) // 2:
         yield Finding(location, "needs a degree below half of the number of parties")
@@ -345,8 +353,8 @@ def _check_processes(deployment: DeploymentFile, where: str) -> Iterator[Finding
             addresses.add((entry.host, entry.port))
 
 
-def _check_register(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
-    if not deployment.register:
+def _check_parameter_file(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    if not deployment.public_parameters_file:
         if deployment.scheme == COMMITTEE:
             yield Finding(
                 f"{where}, key register", "is missing", "it names the file with the queries"
@@ -355,12 +363,12 @@ def _check_register(deployment: DeploymentFile, where: str) -> Iterator[Finding]
     if deployment.scheme not in MPC_SCHEMES:
         problem = f"is for sealed days and committees, scheme is {deployment.scheme!r}"
         yield Finding(f"{where}, key register", problem, "remove it")
-    if not _HEX_KEY.fullmatch(deployment.register_sha256):
+    if not _HEX_KEY.fullmatch(deployment.public_parameters_sha256):
         advice = "`sha256sum` of the file of public parameters prints it"
         yield Finding(f"{where}, key register_sha256", "is not 64 hexadecimal digits", advice)
 
 
-def format_finding(where: str, number: int) -> Finding:
+def unsupported_format(where: str, number: int) -> Finding:
     problem = f"is {number}; this version of veilgrid reads {FORMAT}"
     return Finding(f"{where}, key format", problem, "create the folder again with `veilgrid init`")
 

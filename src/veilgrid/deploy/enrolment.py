@@ -22,11 +22,11 @@ import msgspec
 
 from veilgrid.config import load
 from veilgrid.deploy.deployment_file import MPC_SCHEMES
-from veilgrid.deploy.member_data import DATA, offered_folder, write_template
-from veilgrid.deploy.next_day import QUESTION, REGISTER
+from veilgrid.deploy.member_data import SITES_FOLDER, newer_template_folder, write_template
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, QUERIES_FILE
 from veilgrid.deploy.settings import (
-    DEPLOYMENT,
-    POLICY,
+    DEPLOYMENT_FILE,
+    POLICY_FILE,
     DeploymentFile,
     NodeFile,
     ProcessEntry,
@@ -34,16 +34,22 @@ from veilgrid.deploy.settings import (
     read_deployment,
 )
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
-from veilgrid.pki import check_name, is_pair, request_for, write_private, write_public
+from veilgrid.pki import (
+    check_name,
+    create_signing_request,
+    matches_key_file,
+    write_private,
+    write_public,
+)
 from veilgrid.runtime.audit_log import fresh_signer, load_signer, save_signer
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import KEY_LENGTH, verify
 
 FORMAT: Final = 1
-REQUEST: Final = ".request"
-BUNDLE: Final = ".bundle"
-REQUESTS: Final = "requests"
-BUNDLES: Final = "bundles"
+REQUEST_SUFFIX: Final = ".request"
+BUNDLE_SUFFIX: Final = ".bundle"
+REQUESTS_FOLDER: Final = "requests"
+BUNDLES_FOLDER: Final = "bundles"
 _DOMAIN: Final = "join/1"
 _BUNDLE_BYTES_MAX: Final = 256 << 20
 _ARCHIVE_ERRORS: Final = (
@@ -51,11 +57,17 @@ _ARCHIVE_ERRORS: Final = (
     *(zipfile.BadZipFile, zlib.error, lzma.LZMAError),
 )
 """The exceptions that `zipfile` raises for a damaged archive."""
-_SHARED_FILES: Final = (DEPLOYMENT, POLICY, REGISTER, QUESTION, "shares.csv")
+_SHARED_FILES: Final = (
+    DEPLOYMENT_FILE,
+    POLICY_FILE,
+    PUBLIC_PARAMETERS_FILE,
+    QUERIES_FILE,
+    "shares.csv",
+)
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
     rf"{'|'.join(_SHARED_FILES)}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"
-    rf"|{DATA}/{_NAME}/{_NAME}"
+    rf"|{SITES_FOLDER}/{_NAME}/{_NAME}"
 )
 
 
@@ -114,7 +126,7 @@ def make_request(
     """
     check_name("organisation", organisation)
     findings = []
-    if (folder / DEPLOYMENT).exists():
+    if (folder / DEPLOYMENT_FILE).exists():
         advice = "choose another folder"
         findings.append(Finding(str(folder), "takes part in a deployment already", advice))
     if not roles and not buses:
@@ -131,8 +143,8 @@ def make_request(
     for number, role in enumerate(all_roles):
         node, signer = f"{organisation}-{role}", fresh_signer()
         save_signer(signer, keys / f"{node}.seed")
-        write_private(keys / f"{node}.journal-key", SystemRandomness().octets(KEY_LENGTH))
-        csr = request_for(keys, node)
+        write_private(keys / f"{node}.journal-key", SystemRandomness().random_bytes(KEY_LENGTH))
+        csr = create_signing_request(keys, node)
         entry = ProcessEntry(
             node=node,
             role=role,
@@ -144,7 +156,7 @@ def make_request(
         proof = signer.sign(_DOMAIN, csr).hex()
         processes.append(RequestedProcess(entry=entry, request=csr.decode(), proof=proof))
     request = SigningRequest(format=FORMAT, organisation=organisation, processes=tuple(processes))
-    path = folder / f"{organisation}{REQUEST}"
+    path = folder / f"{organisation}{REQUEST_SUFFIX}"
     write_public(path, encode_request(request))
     return path
 
@@ -196,27 +208,29 @@ def decode_request(content: bytes, where: str) -> SigningRequest:
     return request
 
 
-def requests_in(folder: Path) -> list[SigningRequest]:
+def approved_requests(folder: Path) -> list[SigningRequest]:
     """Return the requests that the operator has approved."""
-    return [read_request(path) for path in sorted((folder / REQUESTS).glob(f"*{REQUEST}"))]
+    return [
+        read_request(path) for path in sorted((folder / REQUESTS_FOLDER).glob(f"*{REQUEST_SUFFIX}"))
+    ]
 
 
 def write_bundles(folder: Path) -> list[Path]:
     """Write a bundle for each organisation that has its own keys, and return the paths."""
     paths = []
-    (folder / BUNDLES).mkdir(mode=0o700, exist_ok=True)
-    members = {entry.node for entry in read_deployment(folder / DEPLOYMENT).process}
-    for request in requests_in(folder):
+    (folder / BUNDLES_FOLDER).mkdir(mode=0o700, exist_ok=True)
+    members = {entry.node for entry in read_deployment(folder / DEPLOYMENT_FILE).process}
+    for request in approved_requests(folder):
         files: dict[str, Path] = {}
         for node in members & {process.entry.node for process in request.processes}:
             names = [f"nodes/{node}.toml", f"keys/{node}.pem", f"keys/{node}.ca.pem"]
             files |= {name: folder / name for name in names}
-            data = folder / DATA / node
-            template = offered_folder(data) if offered_folder(data).is_dir() else data
-            files |= {f"{DATA}/{node}/{path.name}": path for path in template.glob("[!.]*")}
+            data = folder / SITES_FOLDER / node
+            template = newer_template_folder(data) if newer_template_folder(data).is_dir() else data
+            files |= {f"{SITES_FOLDER}/{node}/{path.name}": path for path in template.glob("[!.]*")}
         if files:
             contents = {name: path.read_bytes() for name, path in files.items() if path.is_file()}
-            paths.append(folder / BUNDLES / f"{request.organisation}{BUNDLE}")
+            paths.append(folder / BUNDLES_FOLDER / f"{request.organisation}{BUNDLE_SUFFIX}")
             write_private(paths[-1], pack_bundle(folder, contents))
     return paths
 
@@ -263,8 +277,8 @@ def install_bundle(
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
-    offered = load(files[DEPLOYMENT].decode(errors="replace"), DeploymentFile, where)
-    if requires_sealed and not (offered.scheme == "sealed" and offered.register):
+    offered = load(files[DEPLOYMENT_FILE].decode(errors="replace"), DeploymentFile, where)
+    if requires_sealed and not (offered.scheme == "sealed" and offered.public_parameters_file):
         raise SetupError(f"{where} is not for the scheme sealed, which keeps your data private")
     if not accepts_weaker_privacy and (changes := _privacy_losses(folder, offered)):
         raise SetupError(
@@ -278,23 +292,29 @@ def install_bundle(
         template = {
             name.rpartition("/")[2]: content
             for name, content in files.items()
-            if name.startswith(f"{DATA}/{node}/")
+            if name.startswith(f"{SITES_FOLDER}/{node}/")
         }
         if template:
             write_template(folder, node, template)
-    others = [name for name in files if not name.startswith(f"{DATA}/") and name != DEPLOYMENT]
-    for name in (*others, DEPLOYMENT):
+    others = [
+        name
+        for name in files
+        if not name.startswith(f"{SITES_FOLDER}/") and name != DEPLOYMENT_FILE
+    ]
+    for name in (*others, DEPLOYMENT_FILE):
         if name.startswith("nodes/") and (folder / name).exists():
             continue
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
-    return [entry for entry in read_deployment(folder / DEPLOYMENT).process if entry.node in nodes]
+    return [
+        entry for entry in read_deployment(folder / DEPLOYMENT_FILE).process if entry.node in nodes
+    ]
 
 
 def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
     """Describe each way in which a membership file protects less than the installed one."""
     try:
-        installed = read_deployment(folder / DEPLOYMENT)
+        installed = read_deployment(folder / DEPLOYMENT_FILE)
     except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
         return []
 
@@ -306,7 +326,8 @@ def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
         f"the scheme changes from {installed.scheme} to {offered.scheme}": (
             installed.scheme in MPC_SCHEMES and offered.scheme != installed.scheme
         ),
-        "every process would read the whole scenario": installed.register and not offered.register,
+        "every process would read the whole scenario": installed.public_parameters_file
+        and not offered.public_parameters_file,
         "fewer colluding parties could read your data": (
             lowest_degree(offered) < lowest_degree(installed)
         ),
@@ -331,7 +352,7 @@ def _check_node_file(node: str, content: bytes, where: str) -> None:
         "hardware",
     )
     changed = [key for key in keys if getattr(file, key) != getattr(default, key)]
-    if file.data not in ("", f"../{DATA}/{node}"):
+    if file.data not in ("", f"../{SITES_FOLDER}/{node}"):
         changed.append("data")
     if file.status and not file.status.startswith("127.0.0.1:"):
         changed.append("status")
@@ -344,9 +365,9 @@ def _check_node_file(node: str, content: bytes, where: str) -> None:
 
 def party_keys(folder: Path) -> dict[str, str]:
     """Return the signing keys of the parties that a folder trusts; empty before it has joined."""
-    if not (folder / DEPLOYMENT).is_file():
+    if not (folder / DEPLOYMENT_FILE).is_file():
         return {}
-    processes = read_deployment(folder / DEPLOYMENT).process
+    processes = read_deployment(folder / DEPLOYMENT_FILE).process
     return {entry.node: entry.verify_key for entry in processes if entry.role == "party"}
 
 
@@ -360,15 +381,15 @@ def _unpack(bundle: Path | io.BytesIO, where: str) -> dict[str, bytes]:
     except _ARCHIVE_ERRORS as error:
         raise SetupError(f"{where} is not a bundle of a deployment ({error})") from None
     unexpected = [name for name in files if not _ALLOWED_PATHS.fullmatch(name)]
-    if unexpected or DEPLOYMENT not in files:
-        problem = f"holds {unexpected[0][:80]!r}" if unexpected else f"holds no {DEPLOYMENT}"
+    if unexpected or DEPLOYMENT_FILE not in files:
+        problem = f"holds {unexpected[0][:80]!r}" if unexpected else f"holds no {DEPLOYMENT_FILE}"
         raise SetupError(f"{where} is not a bundle of a deployment: it {problem}")
     return files
 
 
 def _key_mismatches(folder: Path, files: dict[str, bytes], nodes: Sequence[str]) -> Iterator[str]:
     """Yield the reasons why a bundle does not match the keys in a folder."""
-    membership = files[DEPLOYMENT].decode(errors="replace")
+    membership = files[DEPLOYMENT_FILE].decode(errors="replace")
     if not nodes:
         yield "it names no process"
     for node in nodes:
@@ -377,6 +398,6 @@ def _key_mismatches(folder: Path, files: dict[str, bytes], nodes: Sequence[str])
             yield f"the keys of {node} were not made here"
             continue
         if load_signer(seed).verify_key.hex() not in membership:
-            yield f"its {DEPLOYMENT} names another signing key for {node}"
-        if not is_pair(files.get(f"keys/{node}.pem", b""), key):
+            yield f"its {DEPLOYMENT_FILE} names another signing key for {node}"
+        if not matches_key_file(files.get(f"keys/{node}.pem", b""), key):
             yield f"its certificate of {node} is for another key"

@@ -10,7 +10,7 @@ from veilgrid.errors import SetupError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder, write_file
 
 PORT_MAX: Final = 65_535
-STATUS_PORT: Final = 1000
+STATUS_PORT_OFFSET: Final = 1000
 """The offset of a process's port for health and metrics from its own port."""
 
 T = TypeVar("T")
@@ -116,7 +116,7 @@ Scenario: {scenario}.
 - `authority/` signs and renews certificates. It belongs on the operator's host only.
 - `attestation.toml` is the policy against which the evidence of other processes is checked.
 - `state/` holds encrypted journals and audit logs. The processes create it when they start.
-{_PRIVATE_DATA if has_private_data else _SHARED_DATA}
+{_PRIVATE_DATA_NOTE if has_private_data else _SHARED_DATA_NOTE}
 ## Next steps
 
 1. `veilgrid up .` starts all processes whose keys are here. `veilgrid node nodes/NODE.toml` starts
@@ -134,10 +134,10 @@ can issue a certificate for any name. Attestation by software, if the policy acc
 """
 
 
-_SHARED_DATA: Final = """\
+_SHARED_DATA_NOTE: Final = """\
 - Every process reads the whole scenario, so give it to nobody who must not see the bids.
 """
-_PRIVATE_DATA: Final = """\
+_PRIVATE_DATA_NOTE: Final = """\
 - `register.day` holds the public parameters: the network, the tariff, and the kinds and power range
   of the devices at each bus. Copy it to every host.
 - `sites/NODE/` is a scenario folder with the devices, forecasts, costs and loads of one process's

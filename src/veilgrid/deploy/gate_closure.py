@@ -15,11 +15,11 @@ from veilgrid.errors import Finding
 _TIME: Final = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 
 
-class Times(Protocol):
+class ScheduleSettings(Protocol):
     """The schedule keys of :class:`~veilgrid.deploy.settings.DeploymentFile`."""
 
     @property
-    def closes(self) -> str:
+    def gate_closure_time(self) -> str:
         """The local time of gate closure."""
         ...
 
@@ -40,62 +40,64 @@ class Times(Protocol):
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Turn:
+class PlanningRun:
     """One planning run.
 
     Attributes
     ----------
-    begins_s : seconds since 1970
+    gate_closure_s : seconds since 1970
         The gate closure: the time at which the sites' data are read.
     day
         The day that is planned, such as 2026-06-01.
-    since
+    replan_from
         For a re-plan, the local time from which it applies, such as 14:00; otherwise empty.
     """
 
-    begins_s: float
+    gate_closure_s: float
     day: str
-    since: str = ""
+    replan_from: str = ""
 
     @property
     def name(self) -> str:
         """The name of the run in journals and logs."""
-        return f"{self.day} from {self.since}" if self.since else self.day
+        return f"{self.day} from {self.replan_from}" if self.replan_from else self.day
 
     @property
-    def slug(self) -> str:
+    def run_id(self) -> str:
         """The ID of the run in file names and messages, such as 2026-06-01-1400."""
         return self.name.replace(" from ", "-").replace(":", "")
 
 
-def findings(times: Times, where: str) -> Iterator[Finding]:
+def check_schedule(schedule: ScheduleSettings, where: str) -> Iterator[Finding]:
     """Yield the errors in the schedule keys and the deviation price of a membership file."""
-    if not 0 <= times.deviation_price < float("inf"):
-        problem = f"is {times.deviation_price}"
+    if not 0 <= schedule.deviation_price < float("inf"):
+        problem = f"is {schedule.deviation_price}"
         yield Finding(f"{where}, key deviation_price", problem, "0 or more, for each MWh")
-    for key, texts in (("closes", (times.closes,)), ("replans", times.replans)):
+    for key, texts in (("closes", (schedule.gate_closure_time,)), ("replans", schedule.replans)):
         for text in texts:
             if text and not _TIME.fullmatch(text):
                 yield Finding(
                     f"{where}, key {key}", f"{text!r} is not a time of day", "such as 12:00"
                 )
-    if times.replans and not times.closes:
+    if schedule.replans and not schedule.gate_closure_time:
         yield Finding(f"{where}, key replans", "needs closes", "such as 12:00")
     try:
-        ZoneInfo(times.zone)
+        ZoneInfo(schedule.zone)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         advice = "for example Europe/Berlin"
-        yield Finding(f"{where}, key zone", f"{times.zone!r} is not a time zone", advice)
+        yield Finding(f"{where}, key zone", f"{schedule.zone!r} is not a time zone", advice)
 
 
-def present(times: Times, now_s: float) -> Turn:
+def current_run(schedule: ScheduleSettings, now_s: float) -> PlanningRun:
     """Return the run that has begun most recently."""
-    return max(run for run in _runs_around(times, now_s) if run.begins_s <= now_s)
+    return max(run for run in _runs_around(schedule, now_s) if run.gate_closure_s <= now_s)
 
 
-def following(times: Times, turn: Turn) -> Turn:
+def next_run(schedule: ScheduleSettings, planning_run: PlanningRun) -> PlanningRun:
     """Return the run that follows another."""
-    return min(run for run in _runs_around(times, turn.begins_s) if run > turn)
+    return min(
+        run for run in _runs_around(schedule, planning_run.gate_closure_s) if run > planning_run
+    )
 
 
 def day_before(day: str) -> str:
@@ -103,16 +105,18 @@ def day_before(day: str) -> str:
     return (date.fromisoformat(day) - timedelta(days=1)).isoformat()
 
 
-def _runs_around(times: Times, now_s: float) -> Iterator[Turn]:
+def _runs_around(schedule: ScheduleSettings, now_s: float) -> Iterator[PlanningRun]:
     """Yield all runs within a few days of a time."""
-    zone = ZoneInfo(times.zone)
+    zone = ZoneInfo(schedule.zone)
     today = datetime.fromtimestamp(now_s, UTC).astimezone(zone).date()
     for day_offset in range(-2, 4):
         day = today + timedelta(days=day_offset)
         previous_day = day - timedelta(days=1)
-        yield Turn(_timestamp(previous_day, times.closes, zone), day.isoformat())
-        for replan_from in times.replans:
-            yield Turn(_timestamp(day, replan_from, zone), day.isoformat(), replan_from)
+        yield PlanningRun(
+            _timestamp(previous_day, schedule.gate_closure_time, zone), day.isoformat()
+        )
+        for replan_from in schedule.replans:
+            yield PlanningRun(_timestamp(day, replan_from, zone), day.isoformat(), replan_from)
 
 
 def _timestamp(day: date, text: str, zone: ZoneInfo) -> float:

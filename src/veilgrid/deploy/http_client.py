@@ -13,7 +13,7 @@ from veilgrid.errors import SetupError, TransportError
 LENGTH_MAX: Final = 1 << 24
 
 
-def tls_context(authority: Path | None) -> ssl.SSLContext:
+def tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Return TLS settings that trust a CA certificate, or the system's if there is none.
 
     Raises
@@ -22,9 +22,9 @@ def tls_context(authority: Path | None) -> ssl.SSLContext:
         The certificate cannot be read.
     """
     try:
-        return ssl.create_default_context(cafile=authority)
+        return ssl.create_default_context(cafile=ca_file)
     except OSError as error:
-        raise SetupError(f"{authority} is not a valid CA certificate ({error})") from None
+        raise SetupError(f"{ca_file} is not a valid CA certificate ({error})") from None
 
 
 def fetch(

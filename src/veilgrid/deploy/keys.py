@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from veilgrid.deploy.enrolment import RequestedProcess, SigningRequest, requests_in
+from veilgrid.deploy.enrolment import RequestedProcess, SigningRequest, approved_requests
 from veilgrid.deploy.settings import (
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     DeploymentFile,
     ProcessEntry,
     node_files,
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from veilgrid.attest.software import SoftwareProvider
 
 
-Step = Literal["introduce", "switch", "retire"]
+RotationStep = Literal["introduce", "switch", "retire"]
 RENEW_DAYS: Final = 7.0
 _DAY_S: Final = 86_400
-_CURRENT, _NEXT, _FORMER = "authority", "authority-next", "authority-former"
+_CURRENT_CA, _NEXT_CA, _FORMER_CA = "authority", "authority-next", "authority-former"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,21 +81,21 @@ class KeyFolder:
     @classmethod
     def open(cls, folder: Path) -> "KeyFolder":
         """Return the keys of an existing deployment; sealed ones are opened with its root."""
-        if not (folder / DEPLOYMENT).is_file():
+        if not (folder / DEPLOYMENT_FILE).is_file():
             advice = "`veilgrid init` makes such a folder"
-            raise InputError([Finding(str(folder), f"holds no {DEPLOYMENT}", advice)])
+            raise InputError([Finding(str(folder), f"holds no {DEPLOYMENT_FILE}", advice)])
         files = node_files(folder)
         settings = read_settings(files[0]) if files else None
         is_sealed = settings is not None and settings.file.sealed
-        return cls(folder, settings.provider() if settings and is_sealed else None)
+        return cls(folder, settings.software_provider() if settings and is_sealed else None)
 
     def deployment(self) -> DeploymentFile:
         """Return the membership file."""
-        return read_deployment(self.folder / DEPLOYMENT)
+        return read_deployment(self.folder / DEPLOYMENT_FILE)
 
-    def make(self, node: str, role: str, valid_days: float = VALID_DAYS) -> str:
+    def generate_keys(self, node: str, role: str, valid_days: float = VALID_DAYS) -> str:
         """Generate all keys of a process, and return its public signing key in hexadecimal."""
-        authority = Authority.load(self.folder / _CURRENT)
+        authority = Authority.load(self.folder / _CURRENT_CA)
         signer = fresh_signer()
         self.keys.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._write_secret(self.keys / f"{node}.seed", signer.seed)
@@ -120,7 +120,7 @@ class KeyFolder:
 
     def certificate_files(self, request: SigningRequest, valid_days: float) -> dict[str, bytes]:
         """Return the certificates and trusted authorities for a request, by path in a bundle."""
-        authority, files = Authority.load(self.folder / _CURRENT), {}
+        authority, files = Authority.load(self.folder / _CURRENT_CA), {}
         for process in request.processes:
             entry = process.entry
             files[f"keys/{entry.node}.pem"] = authority.sign(
@@ -148,13 +148,15 @@ class KeyFolder:
         list of str
             The processes that must reload their files (SIGHUP).
         """
-        authority = Authority.load(self.folder / _CURRENT)
+        authority = Authority.load(self.folder / _CURRENT_CA)
         selected = self._select(nodes)
         for entry in selected:
             self._issue(authority, entry, valid_days)
         return [entry.node for entry in selected]
 
-    def rotate_signatures(self, nodes: Sequence[str], valid_days: float = VALID_DAYS) -> list[str]:
+    def rotate_signing_keys(
+        self, nodes: Sequence[str], valid_days: float = VALID_DAYS
+    ) -> list[str]:
         """Give processes new signing keys and certificates, and update the membership file.
 
         Raises
@@ -181,8 +183,8 @@ class KeyFolder:
         ]
         if findings:
             raise InputError(findings)
-        authority = Authority.load(self.folder / _CURRENT)
-        path = self.folder / DEPLOYMENT
+        authority = Authority.load(self.folder / _CURRENT_CA)
+        path = self.folder / DEPLOYMENT_FILE
         text = path.read_text(encoding="utf-8")
         for entry in selected:
             signer = fresh_signer()
@@ -200,7 +202,7 @@ class KeyFolder:
         write_public(path, text.encode())
         return [entry.node for entry in selected]
 
-    def replace_authority(self, step: Step) -> list[str]:
+    def replace_authority(self, step: RotationStep) -> list[str]:
         """Take one of the three steps that replace the authority while all processes run.
 
         After ``introduce`` everybody trusts both authorities. After ``switch`` the new one signs
@@ -208,16 +210,16 @@ class KeyFolder:
         reload its files between two steps.
         """
         entries = list(self.deployment().process)
-        former_ca, next_ca = self.folder / _FORMER, self.folder / _NEXT
+        former_ca, next_ca = self.folder / _FORMER_CA, self.folder / _NEXT_CA
         if step == "introduce":
             self._require(not next_ca.exists() and not former_ca.exists(), "is under way already")
             Authority.create().save(next_ca)
         elif step == "switch":
             self._require(next_ca.exists(), "was not introduced")
             self._require(not former_ca.exists(), "is not retired yet")
-            (self.folder / _CURRENT).rename(former_ca)
-            next_ca.rename(self.folder / _CURRENT)
-            authority = Authority.load(self.folder / _CURRENT)
+            (self.folder / _CURRENT_CA).rename(former_ca)
+            next_ca.rename(self.folder / _CURRENT_CA)
+            authority = Authority.load(self.folder / _CURRENT_CA)
             for entry in entries:
                 self._issue(authority, entry, VALID_DAYS)
         else:
@@ -238,7 +240,7 @@ class KeyFolder:
         names = list(nodes) or list(entries)
         known = ", ".join(entries)
         findings = [
-            Finding(node, f"is not in {self.folder / DEPLOYMENT}", f"known: {known}")
+            Finding(node, f"is not in {self.folder / DEPLOYMENT_FILE}", f"known: {known}")
             for node in names
             if node not in entries
         ]
@@ -271,7 +273,7 @@ class KeyFolder:
 
     def _remote_processes(self) -> dict[str, RequestedProcess]:
         """Return the processes whose keys were generated on other hosts."""
-        requests = requests_in(self.folder)
+        requests = approved_requests(self.folder)
         return {process.entry.node: process for r in requests for process in r.processes}
 
     def _password(self, node: str) -> Secret[bytes] | None:
@@ -279,7 +281,7 @@ class KeyFolder:
 
     def _trusted_authorities(self) -> bytes:
         """Return the certificates of all trusted authorities, in PEM."""
-        folders = (self.folder / name for name in (_CURRENT, _NEXT, _FORMER))
+        folders = (self.folder / name for name in (_CURRENT_CA, _NEXT_CA, _FORMER_CA))
         return b"".join(
             (folder / "ca.pem").read_bytes() for folder in folders if (folder / "ca.pem").exists()
         )
@@ -301,7 +303,7 @@ class KeyFolder:
         problems, days_left, fingerprint = [], None, ""
         certificate = _read_certificate(self.keys / f"{entry.node}.pem")
         is_remote = entry.node in self._remote_processes()
-        if is_remote and self.deployment().bulletin_port:
+        if is_remote and self.deployment().daily_inputs_port:
             pass  # The member renews its certificate, so a copy here says nothing about it.
         elif certificate is None:
             problems.append("certificate is missing or unreadable")
@@ -319,7 +321,7 @@ class KeyFolder:
         seed = self.keys / f"{entry.node}.seed"
         sealed = is_sealed(seed)
         if seed.is_file() and not sealed and not _is_seed_of(seed, entry.verify_key):
-            problems.append(f"{seed.name} is not the key that {DEPLOYMENT} names")
+            problems.append(f"{seed.name} is not the key that {DEPLOYMENT_FILE} names")
         address = "outgoing only" if entry.port is None else f"{entry.host}:{entry.port}"
         return KeyState(
             node=entry.node,

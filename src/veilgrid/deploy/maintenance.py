@@ -13,10 +13,10 @@ from veilgrid.deploy.settings import ProcessEntry, Settings
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.pki import Authority, has_same_key, validity_of, write_mounted
 
-JOURNAL_DAYS: Final = 14
-BILLING_DAYS: Final = 100
+JOURNAL_RETENTION_DAYS: Final = 14
+BILLING_RETENTION_DAYS: Final = 100
 """Daily inputs hold the prices and members of a billing period, which corrections need too."""
-HISTORY_DAYS: Final = 400
+HISTORY_RETENTION_DAYS: Final = 400
 """Plans and their data are needed to settle meter readings, which may come months later."""
 _DAY_S: Final = 86_400.0
 _POLL_S: Final = 5.0
@@ -43,10 +43,10 @@ def renew_certificate(settings: Settings, now_s: float) -> bool:
     if expires_s - now_s > lifetime_days * _DAY_S / 3:
         return False
     has_authority = (_authority_folder(settings) / "ca.key").is_file()
-    if has_authority or not settings.deployment.bulletin_port or settings.me.role == "operator":
-        renewed = renewed_certificate(settings, settings.me, current)
+    if has_authority or not settings.deployment.daily_inputs_port or settings.me.role == "operator":
+        renewed = reissue_certificate(settings, settings.me, current)
     else:
-        from veilgrid.deploy.daily.bulletin import Request
+        from veilgrid.deploy.daily.messages import Request
         from veilgrid.deploy.daily.transport import call_operator
 
         response = call_operator(settings, Request(kind="renew", certificate=current))
@@ -60,7 +60,7 @@ def renew_certificate(settings: Settings, now_s: float) -> bool:
     return True
 
 
-def renewed_certificate(settings: Settings, holder: ProcessEntry, certificate: bytes) -> bytes:
+def reissue_certificate(settings: Settings, holder: ProcessEntry, certificate: bytes) -> bytes:
     """Certify a member's TLS key again, for the lifetime of this process's own certificate."""
     return Authority.load(_authority_folder(settings)).renew(
         certificate,
@@ -87,13 +87,15 @@ def prune(settings: Settings, now_s: float) -> list[Path]:
 
     Only a deployment that plans every day is pruned, and never a member's files or ``plans/``.
     """
-    if not settings.deployment.closes:
+    if not settings.deployment.gate_closure_time:
         return []
     # The folder "bulletins" holds the operator's daily inputs.
-    retention_days = {"*.journal": JOURNAL_DAYS, "bulletins/*": JOURNAL_DAYS}
-    retention_days |= dict.fromkeys(("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_DAYS)
+    retention_days = {"*.journal": JOURNAL_RETENTION_DAYS, "bulletins/*": JOURNAL_RETENTION_DAYS}
+    retention_days |= dict.fromkeys(
+        ("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_RETENTION_DAYS
+    )
     if settings.deployment.service_offset:
-        retention_days["bulletins/*"] = BILLING_DAYS
+        retention_days["bulletins/*"] = BILLING_RETENTION_DAYS
     old = [
         path
         for pattern, days in retention_days.items()

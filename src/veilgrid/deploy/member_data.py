@@ -19,13 +19,13 @@ from veilgrid.pki import write_private
 if TYPE_CHECKING:
     from veilgrid.scenario.scenario import Scenario
 
-DATA: Final = "sites"
-_OFFERED: Final = ".offered"
+SITES_FOLDER: Final = "sites"
+_TEMPLATE_SUFFIX: Final = ".offered"
 
 
 def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
     """Install the operator's template for a site process without touching the member's data."""
-    sites_folder = folder / DATA
+    sites_folder = folder / SITES_FOLDER
     sites_folder.mkdir(mode=0o700, exist_ok=True)
     data_folder, digest_file = sites_folder / node, folder / "nodes" / f".{node}.template"
     digest = _digest(files)
@@ -34,25 +34,25 @@ def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
     if current_digest in (None, installed_digest, digest):
         if current_digest != digest:
             _replace_folder(data_folder, files)
-        shutil.rmtree(offered_folder(data_folder), ignore_errors=True)
+        shutil.rmtree(newer_template_folder(data_folder), ignore_errors=True)
         digest_file.parent.mkdir(exist_ok=True)
         write_private(digest_file, digest.encode())
-    elif digest != installed_digest or offered_folder(data_folder).exists():
-        _replace_folder(offered_folder(data_folder), files)
+    elif digest != installed_digest or newer_template_folder(data_folder).exists():
+        _replace_folder(newer_template_folder(data_folder), files)
 
 
-def kept_notices(folder: Path) -> list[str]:
+def unchanged_folder_notices(folder: Path) -> list[str]:
     """Return a line for each member's folder that a newer template has not replaced."""
     return [
         f"{path.with_suffix('')} holds your own data and was not changed. The operator's template "
         f"is in {path}; only its name, start and tariff are used."
-        for path in sorted((folder / DATA).glob(f"*{_OFFERED}"))
+        for path in sorted((folder / SITES_FOLDER).glob(f"*{_TEMPLATE_SUFFIX}"))
     ]
 
 
-def offered_folder(data_folder: Path) -> Path:
+def newer_template_folder(data_folder: Path) -> Path:
     """Return the folder that holds the operator's newest template beside a member's own."""
-    return data_folder.with_name(data_folder.name + _OFFERED)
+    return data_folder.with_name(data_folder.name + _TEMPLATE_SUFFIX)
 
 
 def open_member_data(data_folder: Path) -> "Scenario":
@@ -65,7 +65,7 @@ def open_member_data(data_folder: Path) -> "Scenario":
     """
     from veilgrid.scenario.folders import open_scenario
 
-    scenario, template_folder = open_scenario(data_folder), offered_folder(data_folder)
+    scenario, template_folder = open_scenario(data_folder), newer_template_folder(data_folder)
     if not template_folder.is_dir():
         return scenario
     public = open_scenario(template_folder)

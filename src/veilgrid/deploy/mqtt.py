@@ -9,8 +9,8 @@ from typing import Any, Final
 from veilgrid.deploy.http_client import connection_problem
 from veilgrid.errors import Finding, InputError, SetupError
 
-PREFIX: Final = "veilgrid"
-DISCOVERY: Final = "homeassistant"
+TOPIC_PREFIX: Final = "veilgrid"
+DISCOVERY_PREFIX: Final = "homeassistant"
 _PORT: Final = 1883
 _TLS_PORT: Final = 8883
 
@@ -21,7 +21,7 @@ class Broker:
 
     Attributes
     ----------
-    authority
+    ca_file
         The broker's CA certificate; None turns TLS off.
     prefix, discovery
         The prefixes of veilgrid's own topics and of Home Assistant's discovery topics.
@@ -31,9 +31,9 @@ class Broker:
     port: int
     user: str | None = None
     password: str | None = field(default=None, repr=False)
-    authority: Path | None = None
-    prefix: str = PREFIX
-    discovery: str = DISCOVERY
+    ca_file: Path | None = None
+    prefix: str = TOPIC_PREFIX
+    discovery: str = DISCOVERY_PREFIX
 
     @property
     def address(self) -> str:
@@ -41,15 +41,15 @@ class Broker:
         return f"{self.host}:{self.port}"
 
 
-def broker_at(
+def parse_broker(
     address: str,
     user: str | None,
     password_file: Path | None,
-    authority: Path | None,
+    ca_file: Path | None,
     *,
     where: str = "--mqtt",
-    prefix: str = PREFIX,
-    discovery: str = DISCOVERY,
+    prefix: str = TOPIC_PREFIX,
+    discovery: str = DISCOVERY_PREFIX,
 ) -> Broker:
     """Return the broker at ``HOST[:PORT]``; ``where`` names the address in error messages.
 
@@ -62,7 +62,7 @@ def broker_at(
     """
     host, colon, port = address.rpartition(":")
     if not colon or address.endswith("]"):
-        host, port = address, str(_PORT if authority is None else _TLS_PORT)
+        host, port = address, str(_PORT if ca_file is None else _TLS_PORT)
     if not (port.isdecimal() and 0 < int(port) < 65_536 and host):
         raise InputError([Finding(where, f"is {address!r}", "e.g. homeassistant.local:1883")])
     password = None
@@ -76,13 +76,13 @@ def broker_at(
         port=int(port),
         user=user,
         password=password,
-        authority=authority,
+        ca_file=ca_file,
         prefix=prefix,
         discovery=discovery,
     )
 
 
-def connect_failure() -> str:
+def describe_connect_failure() -> str:
     """Describe why a connection failed; call it from paho's ``on_connect_fail`` callback.
 
     The callback gets no reason, but it runs while the exception is being handled.
@@ -92,7 +92,7 @@ def connect_failure() -> str:
     return connection_problem(error) if is_untrusted else "does not answer"
 
 
-def client_of(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -> Any:
+def make_client(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -> Any:
     """Return a paho-mqtt client that is not connected yet.
 
     Raises
@@ -111,11 +111,9 @@ def client_of(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -
     )
     if broker.user is not None:
         client.username_pw_set(broker.user, broker.password)
-    if broker.authority is not None:
+    if broker.ca_file is not None:
         try:
-            client.tls_set(str(broker.authority), tls_version=ssl.PROTOCOL_TLS_CLIENT)
+            client.tls_set(str(broker.ca_file), tls_version=ssl.PROTOCOL_TLS_CLIENT)
         except OSError as error:
-            raise SetupError(
-                f"{broker.authority} is not a valid CA certificate ({error})"
-            ) from None
+            raise SetupError(f"{broker.ca_file} is not a valid CA certificate ({error})") from None
     return client

@@ -10,9 +10,9 @@ from typing import Final
 from veilgrid.deploy.folder_files import toml_string
 from veilgrid.deploy.member_data import write_template
 from veilgrid.deploy.settings import (
-    BULLETIN_PORT,
-    DEPLOYMENT,
-    INPUTS,
+    DAILY_INPUTS_PORT_OFFSET,
+    DEPLOYMENT_FILE,
+    INPUTS_FILE,
     DeploymentFile,
     read_deployment,
 )
@@ -20,11 +20,11 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import atomic_folder
 from veilgrid.pki import write_private, write_public
 
-REGISTER: Final = "register.day"
+PUBLIC_PARAMETERS_FILE: Final = "register.day"
 """The file with the public parameters of a day that is planned under MPC (scheme ``sealed``)."""
-PUBLIC: Final = "public"
+PUBLIC_SCENARIO_FOLDER: Final = "public"
 """The operator's scenario folder without any device or load: network, horizon and tariff."""
-QUESTION: Final = "committee.toml"
+QUERIES_FILE: Final = "committee.toml"
 """The file with the queries and data sources of a long-running MPC service (a *committee*)."""
 
 
@@ -38,19 +38,19 @@ class NextDay:
         Its name or path, as written in the membership file.
     buses
         All its sites.
-    register
+    encoded_parameters
         The encoded public parameters; empty unless the day is planned under MPC.
-    data_of
+    scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
-    inputs
-        The text of a new ``inputs.toml``, which turns daily inputs on; empty changes nothing.
+    inputs_text
+        The text of a new ``inputs_text.toml``, which turns daily inputs on; empty changes nothing.
     """
 
     scenario: str
     buses: tuple[str, ...]
-    register: bytes = b""
-    data_of: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
-    inputs: str = ""
+    encoded_parameters: bytes = b""
+    scenario_files_for: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
+    inputs_text: str = ""
 
 
 def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
@@ -69,31 +69,36 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
     SetupError
         A file cannot be written.
     """
-    path = folder / DEPLOYMENT
+    path = folder / DEPLOYMENT_FILE
     deployment = read_deployment(path)
     findings = list(_bus_mismatches(deployment, day, str(path)))
     if findings:
         raise InputError(findings)
     keys = {"scenario": toml_string(day.scenario), "run": str(deployment.run + 1)}
-    if day.register:
-        digest = hashlib.sha256(day.register).hexdigest()
-        keys |= {"register": toml_string(REGISTER), "register_sha256": toml_string(digest)}
+    if day.encoded_parameters:
+        digest = hashlib.sha256(day.encoded_parameters).hexdigest()
+        keys |= {
+            "register": toml_string(PUBLIC_PARAMETERS_FILE),
+            "register_sha256": toml_string(digest),
+        }
     operator = next((entry for entry in deployment.process if entry.role == "operator"), None)
-    if day.inputs and not deployment.bulletin_port:
-        if not (day.register and deployment.closes and operator and operator.port):
+    if day.inputs_text and not deployment.daily_inputs_port:
+        if not (
+            day.encoded_parameters and deployment.gate_closure_time and operator and operator.port
+        ):
             raise InputError([Finding("--prices", "needs a sealed deployment with --closes")])
-        keys["bulletin_port"] = str(operator.port + BULLETIN_PORT)
-    if day.inputs and (folder / INPUTS).exists():
-        raise InputError([Finding("--prices", f"{folder / INPUTS} exists already", "edit it")])
+        keys["bulletin_port"] = str(operator.port + DAILY_INPUTS_PORT_OFFSET)
+    if day.inputs_text and (folder / INPUTS_FILE).exists():
+        raise InputError([Finding("--prices", f"{folder / INPUTS_FILE} exists already", "edit it")])
     try:
-        if day.register and day.data_of is not None:
-            if day.inputs or deployment.bulletin_port:
-                write_public_scenario(folder, day.data_of(()), day.inputs)
+        if day.encoded_parameters and day.scenario_files_for is not None:
+            if day.inputs_text or deployment.daily_inputs_port:
+                write_public_scenario(folder, day.scenario_files_for(()), day.inputs_text)
             for entry in deployment.process:
                 if entry.buses:
-                    write_template(folder, entry.node, day.data_of(entry.buses))
-            write_public(folder / REGISTER, day.register)
-        text = with_keys(path.read_text(encoding="utf-8"), keys)
+                    write_template(folder, entry.node, day.scenario_files_for(entry.buses))
+            write_public(folder / PUBLIC_PARAMETERS_FILE, day.encoded_parameters)
+        text = set_toml_keys(path.read_text(encoding="utf-8"), keys)
         write_public(path, text.encode())
     except OSError as error:
         raise SetupError(f"{folder} cannot be written: {error.strerror or error}") from error
@@ -102,16 +107,16 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
 
 def write_public_scenario(folder: Path, files: Mapping[str, bytes], inputs: str) -> None:
     """Write the operator's files for daily inputs; an empty ``inputs`` keeps ``inputs.toml``."""
-    with atomic_folder(folder / PUBLIC, overwrite=True) as temporary:
+    with atomic_folder(folder / PUBLIC_SCENARIO_FOLDER, overwrite=True) as temporary:
         for name, content in files.items():
             write_public(temporary / name, content)
     if inputs:
-        write_private(folder / INPUTS, inputs.encode())
+        write_private(folder / INPUTS_FILE, inputs.encode())
         (folder / "inputs").mkdir(mode=0o700, exist_ok=True)
 
 
-def _bus_mismatches(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:
-    owned = {bus for entry in before.process for bus in entry.buses}
+def _bus_mismatches(deployment: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:
+    owned = {bus for entry in deployment.process for bus in entry.buses}
     for bus in (bus for bus in day.buses if bus not in owned):
         problem = f"no process runs the edge device of bus {bus}"
         yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
@@ -120,7 +125,7 @@ def _bus_mismatches(before: DeploymentFile, day: NextDay, where: str) -> Iterato
         yield Finding(f"{where}, key buses", problem, "remove it from the process's list")
 
 
-def with_keys(text: str, keys: Mapping[str, str]) -> str:
+def set_toml_keys(text: str, keys: Mapping[str, str]) -> str:
     """Set top-level keys of a membership file, and keep all other text, including comments."""
     head, mark, rest = text.partition("[[process]]")
     for key, value in keys.items():

@@ -35,7 +35,7 @@ def _missing_files(settings: Settings, now_s: float) -> Iterator[str]:
     if not (settings.keys_folder / f"{settings.me.node}.ca.pem").is_file():
         yield f"{settings.me.node}.ca.pem is missing"
     deployment = settings.deployment
-    if deployment.register:
+    if deployment.public_parameters_file:
         try:
             settings.read_public_parameters()
         except SetupError as error:
@@ -55,6 +55,6 @@ def _evidence_problems(settings: Settings, now_s: float) -> Iterator[str]:
         if hardware is not None:
             hardware.self_test(now_s)
         else:
-            settings.provider()
+            settings.software_provider()
     except SetupError as error:
         yield f"{error}; without it, no other process accepts this one"

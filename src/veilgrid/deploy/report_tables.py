@@ -17,26 +17,26 @@ import numpy as np
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.discovery import File, match_files, may_be_input, refers_to_table
-from veilgrid.scenario.downloads.time_columns import ALIASES, on_clock, zone_named
-from veilgrid.scenario.timestamps import parse_times, times_of
+from veilgrid.scenario.discovery import InputFile, match_files, may_be_input, refers_to_table
+from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, in_time_zone, parse_zone
+from veilgrid.scenario.timestamps import parse_time, parse_times
 from veilgrid.tables.reader import (
+    Diagnostics,
     HeaderMatcher,
-    Notes,
     Row,
     Table,
     TableSchema,
     check_unknown_columns,
     csv_text,
     merge_repeated_findings,
-    number,
+    parse_number,
+    parse_table,
     read_sheet,
-    table_of,
 )
 
-STATES: Final = "states.csv"
-FORECASTS: Final = "forecasts.csv"
-ENERGY: Final = "energy.csv"
+STATES_FILE: Final = "states.csv"
+FORECASTS_FILE: Final = "forecasts.csv"
+ENERGY_FILE: Final = "energy.csv"
 """The name that the table of states has in a deployment's folder for one day."""
 
 
@@ -49,7 +49,7 @@ class DeviceState:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ForecastStep:
     """The power that a device can feed in for some minutes from ``time`` on."""
 
     time: str
@@ -62,8 +62,8 @@ class Reports:
     """The latest reports by device, and the warnings from reading them."""
 
     states: Mapping[str, DeviceState] = field(default_factory=dict)
-    forecasts: Mapping[str, Sequence[Step]] = field(default_factory=dict)
-    remarks: Sequence[Finding] = field(default=(), compare=False)
+    forecasts: Mapping[str, Sequence[ForecastStep]] = field(default_factory=dict)
+    warnings: Sequence[Finding] = field(default=(), compare=False)
 
 
 def read_reports(folder: Path, horizon: Horizon | None = None) -> Reports:
@@ -76,9 +76,9 @@ def read_reports(folder: Path, horizon: Horizon | None = None) -> Reports:
     InputError
         With every error of both tables.
     """
-    notes = Notes()
-    tables = [table_in(folder, name, notes) for name in (STATES, FORECASTS)]
-    return parse_reports(tables[0], tables[1], horizon, notes)
+    diagnostics = Diagnostics()
+    tables = [find_table(folder, name, diagnostics) for name in (STATES_FILE, FORECASTS_FILE)]
+    return parse_reports(tables[0], tables[1], horizon, diagnostics)
 
 
 def report_files(path: Path) -> dict[str, bytes]:
@@ -98,35 +98,38 @@ def report_files(path: Path) -> dict[str, bytes]:
 
 
 def parse_reports(
-    states_file: File | None, forecasts_file: File | None, horizon: Horizon | None, notes: Notes
+    states_file: InputFile | None,
+    forecasts_file: InputFile | None,
+    horizon: Horizon | None,
+    diagnostics: Diagnostics,
 ) -> Reports:
     """Parse both tables; either may be None."""
-    states = read_states(states_file, notes, horizon)
-    forecasts: dict[str, list[Step]] = {}
+    states = read_states(states_file, diagnostics, horizon)
+    forecasts: dict[str, list[ForecastStep]] = {}
     units = {"available_mw": forecasts_file.unit} if forecasts_file and forecasts_file.unit else {}
-    schema = TableSchema(required=("device", "time", "minutes", "available_mw"), written=units)
-    for table, row, time in _rows(forecasts_file, schema, horizon, notes):
-        minutes, power = (_number(table, row, name, notes) for name in schema.required[2:])
+    schema = TableSchema(required=("device", "time", "minutes", "available_mw"), file_units=units)
+    for table, row, time in _rows(forecasts_file, schema, horizon, diagnostics):
+        minutes, power = (_number(table, row, name, diagnostics) for name in schema.required[2:])
         if minutes == 0.0:
-            notes.fault(table.at(row.line, "minutes"), "is 0, must be > 0")
-        forecasts.setdefault(row.cells["device"], []).append(Step(time, minutes, power))
-    if notes.findings:
-        raise InputError(merge_repeated_findings(notes.findings))
-    return Reports(states, forecasts, merge_repeated_findings(notes.remarks))
+            diagnostics.add_error(table.cell_location(row.line, "minutes"), "is 0, must be > 0")
+        forecasts.setdefault(row.cells["device"], []).append(ForecastStep(time, minutes, power))
+    if diagnostics.errors:
+        raise InputError(merge_repeated_findings(diagnostics.errors))
+    return Reports(states, forecasts, merge_repeated_findings(diagnostics.warnings))
 
 
 def read_states(
-    file: File | None, notes: Notes, horizon: Horizon | None = None
+    file: InputFile | None, diagnostics: Diagnostics, horizon: Horizon | None = None
 ) -> dict[str, DeviceState]:
     """Read a table of stored energy. Of several rows for one device, the latest is used."""
     units = {"energy_mwh": file.unit} if file and file.unit else {}
-    schema = TableSchema(required=("device", "energy_mwh"), optional=("time",), written=units)
+    schema = TableSchema(required=("device", "energy_mwh"), optional=("time",), file_units=units)
     states: dict[str, DeviceState] = {}
     lines: dict[str, int] = {}
-    for table, row, time in _rows(file, schema, horizon, notes):
+    for table, row, time in _rows(file, schema, horizon, diagnostics):
         name, state = (
             row.cells["device"],
-            DeviceState(_number(table, row, "energy_mwh", notes), time),
+            DeviceState(_number(table, row, "energy_mwh", diagnostics), time),
         )
         other = states.get(name)
         is_older = (
@@ -138,13 +141,13 @@ def read_states(
         if other:
             used = lines[name] if is_older else row.line
             problem = f"{name} is also in row {lines[name]}; the later report, row {used}, is used"
-            notes.remark(table.at(row.line, "device"), problem)
+            diagnostics.add_warning(table.cell_location(row.line, "device"), problem)
         if not is_older:
             states[name], lines[name] = state, row.line
     return states
 
 
-def table_in(folder: Path, name: str, notes: Notes) -> File | None:
+def find_table(folder: Path, name: str, diagnostics: Diagnostics) -> InputFile | None:
     """Return the file of a folder that holds a table, however it is named and saved."""
     files = {}
     for path in folder.glob("[!.~]*"):
@@ -152,56 +155,60 @@ def table_in(folder: Path, name: str, notes: Notes) -> File | None:
             if refers_to_table(path.name, (name,)):
                 files[path.name] = path.read_bytes()
         except OSError as error:
-            notes.fault(path.name, f"cannot be read: {error.strerror}")
-    return match_files(files, (name,), notes).get(name)
+            diagnostics.add_error(path.name, f"cannot be read: {error.strerror}")
+    return match_files(files, (name,), diagnostics).get(name)
 
 
 def _rows(
-    file: File | None, schema: TableSchema, horizon: Horizon | None, notes: Notes
+    file: InputFile | None, schema: TableSchema, horizon: Horizon | None, diagnostics: Diagnostics
 ) -> Iterator[tuple[Table, Row, str]]:
     """Yield each row with its time in ISO 8601, or with nothing if an optional time is absent."""
-    sheet = read_sheet(file.name, file.data, HeaderMatcher(schema), notes) if file else None
+    sheet = read_sheet(file.name, file.data, HeaderMatcher(schema), diagnostics) if file else None
     if file is None or sheet is None:
         return
-    header = sheet.rows[HeaderMatcher(schema).header_row(sheet.rows)[0]][1]
-    zones = {label: zone for label in header if (zone := zone_named(label))}
-    matcher = HeaderMatcher(replace(schema, also={"time": (*ALIASES["time"], *zones)}))
-    table = table_of(file.name, sheet, matcher, notes)
+    header = sheet.rows[HeaderMatcher(schema).find_header_row(sheet.rows)[0]][1]
+    zones = {label: zone for label in header if (zone := parse_zone(label))}
+    matcher = HeaderMatcher(replace(schema, aliases={"time": (*TIME_ALIASES["time"], *zones)}))
+    table = parse_table(file.name, sheet, matcher, diagnostics)
     if table is None:
         return
-    check_unknown_columns(table, (*schema.required, *schema.optional), notes)
-    zoned_horizon = horizon and on_clock(horizon, next(iter(zones.values()), None))
+    check_unknown_columns(table, (*schema.required, *schema.optional), diagnostics)
+    zoned_horizon = horizon and in_time_zone(horizon, next(iter(zones.values()), None))
     groups: dict[str, list[Row]] = {}
     for row in table.rows:
         groups.setdefault(row.cells["device"], []).append(row)
     times: dict[int, str] = {}
-    time_diagnostics = Notes()
+    time_diagnostics = Diagnostics()
     for rows in groups.values():
         dated = [row for row in rows if row.cells.get("time") or "time" in schema.required]
         times |= _times(table, dated, zoned_horizon, time_diagnostics)
     for row in table.rows:
         yield table, row, times.get(row.line, "")
-    notes.findings += time_diagnostics.findings
+    diagnostics.errors += time_diagnostics.errors
 
 
 def _times(
-    table: Table, rows: Sequence[Row], horizon: Horizon | None, notes: Notes
+    table: Table, rows: Sequence[Row], horizon: Horizon | None, diagnostics: Diagnostics
 ) -> dict[int, str]:
     """Return the readable times of one device's rows by row number, and report the others."""
     texts = [row.cells["time"] for row in rows]
     if horizon is None:
         times = {}
         for row, text in zip(rows, texts, strict=True):
-            first, second = times_of(text, date.min)
+            first, second = parse_time(text, date.min)
             if first is not None and first == second and first.tzinfo and first.year > 1:
                 times[row.line] = first.isoformat()
             else:
                 problem = f"is {text!r}, not a time with a UTC offset" if text else "is empty"
-                notes.fault(table.at(row.line, "time"), problem, "e.g. 2026-05-04T21:45:00+02:00")
+                diagnostics.add_error(
+                    table.cell_location(row.line, "time"), problem, "e.g. 2026-05-04T21:45:00+02:00"
+                )
         return times
     minutes, errors = parse_times(texts, horizon)
     for error in errors:
-        notes.fault(table.at(rows[error.positions[0]].line, "time"), error.problem, error.advice)
+        diagnostics.add_error(
+            table.cell_location(rows[error.positions[0]].line, "time"), error.problem, error.advice
+        )
     return {
         row.line: (
             datetime.fromisoformat(horizon.start) + timedelta(minutes=offset_minutes)
@@ -211,11 +218,11 @@ def _times(
     }
 
 
-def _number(table: Table, row: Row, column: str, notes: Notes) -> float:
-    value, problem = number(row.cells[column])
+def _number(table: Table, row: Row, column: str, diagnostics: Diagnostics) -> float:
+    value, problem = parse_number(row.cells[column])
     if problem or value < 0.0:
-        problem = problem or f"is {row.cells.written(column)}, must be >= 0"
-        notes.fault(table.at(row.line, column), problem)
+        problem = problem or f"is {row.cells.original(column)}, must be >= 0"
+        diagnostics.add_error(table.cell_location(row.line, column), problem)
     return value
 
 
@@ -227,22 +234,24 @@ def write_reports(folder: Path, reports: Reports) -> None:
     SetupError
         They cannot be written.
     """
-    states = [(name, _kilo(state.energy_mwh), state.time) for name, state in reports.states.items()]
+    states = [
+        (name, _format_kilo(state.energy_mwh), state.time) for name, state in reports.states.items()
+    ]
     steps = [
-        (name, step.time, f"{step.minutes:g}", _kilo(step.available_mw))
+        (name, step.time, f"{step.minutes:g}", _format_kilo(step.available_mw))
         for name, series in reports.forecasts.items()
         for step in series
     ]
     try:
         folder.mkdir(parents=True, exist_ok=True)
         write_file(
-            folder / STATES, csv_text(("device", "energy_kwh", "time"), states), durable=True
+            folder / STATES_FILE, csv_text(("device", "energy_kwh", "time"), states), durable=True
         )
         header = ("device", "time", "minutes", "available_kw")
-        write_file(folder / FORECASTS, csv_text(header, steps), durable=True)
+        write_file(folder / FORECASTS_FILE, csv_text(header, steps), durable=True)
     except OSError as error:
         raise SetupError(f"{folder} cannot be written: {error.strerror or error}") from error
 
 
-def _kilo(value: float) -> str:
+def _format_kilo(value: float) -> str:
     return f"{1000.0 * value:.10g}"

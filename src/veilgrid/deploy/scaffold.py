@@ -12,13 +12,13 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.attest.policy import POLICY_HEAD, development_policy
+from veilgrid.attest.policy import POLICY_HEADER, development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import HERE
-from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
+from veilgrid.deploy.attestation import DEVELOPMENT_SUFFIX
+from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.folder_files import (
     PORT_MAX,
-    STATUS_PORT,
+    STATUS_PORT_OFFSET,
     create_folder,
     entry_text,
     node_text,
@@ -27,32 +27,32 @@ from veilgrid.deploy.folder_files import (
     write_new,
 )
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.member_data import DATA, write_template
-from veilgrid.deploy.next_day import REGISTER, write_public_scenario
+from veilgrid.deploy.member_data import SITES_FOLDER, write_template
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, write_public_scenario
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
-    BULLETIN_PORT,
-    DEPLOYMENT,
+    DAILY_INPUTS_PORT_OFFSET,
+    DEPLOYMENT_FILE,
     FORMAT,
-    POLICY,
+    POLICY_FILE,
     SERVICE_OFFSET,
     Ledger,
     NodeFile,
     ProcessEntry,
     Role,
-    count_findings,
-    engine_findings,
+    check_cometbft_ports,
+    check_role_counts,
     read_settings,
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
-from veilgrid.plan.schemes import MPC_SCHEME, scheme_named
+from veilgrid.plan.schemes import MPC_SCHEME, get_scheme
 
-_ROOT: Final = "keys/software.root"
+_SOFTWARE_ROOT_PATH: Final = "keys/software.root"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DeploymentPlan:
+class DeploymentSpec:
     """The settings of a new deployment.
 
     Attributes
@@ -73,18 +73,18 @@ class DeploymentPlan:
     scheme
         ``masked`` (workers solve transformed subproblems) or ``sealed`` (MPC). If it is empty, the
         roles of the processes decide.
-    register
+    encoded_parameters
         The public parameters of a sealed day. If empty, every process reads the whole scenario.
-    data_of
+    scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
     requests
         The request files of organisations with their own keys; their processes add to ``counts``.
-    inputs
-        The text of ``inputs.toml``; empty if every day is planned with the same parameters.
+    inputs_text
+        The text of ``inputs_text.toml``; empty if every day is planned with the same parameters.
     services
         The keys of ``deployment.toml`` that turn real-time control and billing on, with their
         values.
-    closes
+    gate_closure_time
         The local time of the daily gate closure; if empty, one day is planned.
     zone, ledger
         The time zone, and the consensus engine of the ledger.
@@ -101,22 +101,22 @@ class DeploymentPlan:
     software_root: Path | None = None
     is_sealed: bool = False
     scheme: str = ""
-    register: bytes = b""
-    data_of: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
+    encoded_parameters: bytes = b""
+    scenario_files_for: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
     requests: tuple[Path, ...] = ()
-    inputs: str = ""
+    inputs_text: str = ""
     services: Mapping[str, object] = field(default_factory=dict)
-    closes: str = ""
+    gate_closure_time: str = ""
     zone: str = "UTC"
     ledger: Ledger = "embedded"
 
     @property
-    def planned_by(self) -> str:
+    def effective_scheme(self) -> str:
         """The name of the scheme, inferred from the processes if none is given."""
         return self.scheme or ("masked" if self.counts.get("validator") else MPC_SCHEME)
 
 
-def create(folder: Path, plan: DeploymentPlan) -> list[ProcessEntry]:
+def create(folder: Path, spec: DeploymentSpec) -> list[ProcessEntry]:
     """Write a new deployment folder, completely or not at all; return its processes.
 
     Raises
@@ -126,11 +126,13 @@ def create(folder: Path, plan: DeploymentPlan) -> list[ProcessEntry]:
     SetupError
         The folder exists and is not empty, or cannot be written.
     """
-    requests = [read_request(path) for path in plan.requests]
-    _check(plan, requests)
+    requests = [read_request(path) for path in spec.requests]
+    _check(spec, requests)
     return create_folder(
         folder,
-        lambda staging_folder, final_folder: _fill(staging_folder, plan, requests, final_folder),
+        lambda staging_folder, final_folder: _write_files(
+            staging_folder, spec, requests, final_folder
+        ),
     )
 
 
@@ -160,7 +162,7 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
         findings.append(Finding("--role", f"{entry.role} cannot be added alone", advice))
     if findings:
         raise InputError(findings)
-    verify_key = keys.make(entry.node, entry.role, valid_days)
+    verify_key = keys.generate_keys(entry.node, entry.role, valid_days)
     added = ProcessEntry(
         node=entry.node,
         role=entry.role,
@@ -171,154 +173,162 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
     )
     template = read_settings(folder / "nodes" / f"{existing[0].node}.toml").file
     state = f"../state/{added.node}"
-    is_owner = bool(added.buses and keys.deployment().register)
-    data = f"../{DATA}/{added.node}" if is_owner else ""
+    is_owner = bool(added.buses and keys.deployment().public_parameters_file)
+    data = f"../{SITES_FOLDER}/{added.node}" if is_owner else ""
     file = msgspec.structs.replace(
         template, node=added.node, state=state, data=data, listen_host="", status=""
     )
     write_new(folder / "nodes" / f"{added.node}.toml", node_text(file))
-    with (folder / DEPLOYMENT).open("a", encoding="utf-8") as membership:
+    with (folder / DEPLOYMENT_FILE).open("a", encoding="utf-8") as membership:
         membership.write("\n" + entry_text(added))
     return added
 
 
-def _check(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> None:
+def _check(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> None:
     requested_entries = [requested.entry for request in requests for requested in request.processes]
-    totals = Counter({str(role): count for role, count in plan.counts.items()})
+    totals = Counter({str(role): count for role, count in spec.counts.items()})
     totals.update(process.role for process in requested_entries)
-    findings = list(count_findings(totals, "processes"))
-    findings += _request_conflicts(plan, requested_entries)
+    findings = list(check_role_counts(totals, "processes"))
+    findings += _request_conflicts(spec, requested_entries)
     findings += [
         Finding(f"--{role}s", f"is {count}", "0 or more")
-        for role, count in plan.counts.items()
+        for role, count in spec.counts.items()
         if count < 0
     ]
     taken = {bus for process in requested_entries for bus in process.buses}
-    sites, buses = plan.counts.get("site", 0), len([b for b in plan.buses if b not in taken])
+    sites, buses = spec.counts.get("site", 0), len([b for b in spec.buses if b not in taken])
     if sites > buses:
-        problem = f"{sites} processes for the {buses} sites of {plan.scenario}"
+        problem = f"{sites} processes for the {buses} sites of {spec.scenario}"
         findings.append(Finding("--sites", problem, f"use {buses} or fewer"))
-    is_masked = scheme_named(plan.planned_by).uses_masking
-    if is_masked and plan.counts.get("validator") and not plan.counts.get("worker"):
+    is_masked = get_scheme(spec.effective_scheme).uses_masking
+    if is_masked and spec.counts.get("validator") and not spec.counts.get("worker"):
         findings.append(
             Finding("--workers", "no worker solves the masked problems", "use 1 or more")
         )
-    if plan.counts.get("worker") and not plan.counts.get("validator"):
+    if spec.counts.get("worker") and not spec.counts.get("validator"):
         findings.append(
             Finding("--validators", "no validator checks the workers' solutions", "use 4")
         )
     needed: Role = "validator" if is_masked else "party"
-    if plan.scheme and not totals[needed]:
-        findings.append(Finding("--scheme", f"{plan.scheme} without processes of role {needed}"))
+    if spec.scheme and not totals[needed]:
+        findings.append(Finding("--scheme", f"{spec.scheme} without processes of role {needed}"))
     if not totals["party"] and not totals["validator"]:
         findings.append(Finding("processes", "neither parties nor validators", "use 3 parties"))
-    listening = sum(count for role, count in plan.counts.items() if role != "site")
-    listening = max(listening, BULLETIN_PORT if plan.inputs else 0)
-    listening += SERVICE_OFFSET if plan.services else 0
-    if not 1024 <= plan.base_port <= PORT_MAX - listening:
+    listening = sum(count for role, count in spec.counts.items() if role != "site")
+    listening = max(listening, DAILY_INPUTS_PORT_OFFSET if spec.inputs_text else 0)
+    listening += SERVICE_OFFSET if spec.services else 0
+    if not 1024 <= spec.base_port <= PORT_MAX - listening:
         allowed = f"1024 … {PORT_MAX - listening}"
-        findings.append(Finding("--base-port", f"is {plan.base_port}, must be in {allowed}"))
-    if not 0 < plan.valid_days <= 3650:
-        findings.append(Finding("--valid-days", f"is {plan.valid_days:g}, must be in 1 … 3650"))
-    if plan.ledger == "cometbft" and not findings:
-        findings += engine_findings(
-            [*_local_entries(plan, requests), *requested_entries], "--ledger"
+        findings.append(Finding("--base-port", f"is {spec.base_port}, must be in {allowed}"))
+    if not 0 < spec.valid_days <= 3650:
+        findings.append(Finding("--valid-days", f"is {spec.valid_days:g}, must be in 1 … 3650"))
+    if spec.ledger == "cometbft" and not findings:
+        findings += check_cometbft_ports(
+            [*_local_entries(spec, requests), *requested_entries], "--ledger"
         )
     if findings:
         raise InputError(findings)
 
 
-def _request_conflicts(plan: DeploymentPlan, others: Sequence[ProcessEntry]) -> Iterator[Finding]:
+def _request_conflicts(
+    spec: DeploymentSpec, requested_entries: Sequence[ProcessEntry]
+) -> Iterator[Finding]:
     """Yield the conflicts between the requests, and between them and the scenario."""
-    if others and not scheme_named(plan.planned_by).uses_mpc:
+    if requested_entries and not get_scheme(spec.effective_scheme).uses_mpc:
         problem = "every process of a masked day reads the whole scenario"
         yield Finding("--request", problem, "use --scheme sealed")
-    for node, count in Counter(process.node for process in others).items():
+    for node, count in Counter(process.node for process in requested_entries).items():
         if count > 1:
             yield Finding("--request", f"{node} is asked for {count} times")
-    for (host, port), count in Counter((process.host, process.port) for process in others).items():
+    for (host, port), count in Counter(
+        (process.host, process.port) for process in requested_entries
+    ).items():
         if port is not None and count > 1:
             advice = "one of them must ask again with another --base-port"
             yield Finding("--request", f"{count} processes listen at {host}:{port}", advice)
-    owners = Counter(bus for process in others for bus in process.buses)
+    owners = Counter(bus for process in requested_entries for bus in process.buses)
     for bus, count in owners.items():
-        if bus not in plan.buses:
-            advice = f"its buses: {', '.join(plan.buses)}"
-            yield Finding("--request", f"bus {bus} is not in scenario {plan.scenario}", advice)
+        if bus not in spec.buses:
+            advice = f"its buses: {', '.join(spec.buses)}"
+            yield Finding("--request", f"bus {bus} is not in scenario {spec.scenario}", advice)
         if count > 1:
             yield Finding("--request", f"bus {bus} is asked for {count} times")
 
 
-def _fill(
-    folder: Path, plan: DeploymentPlan, requests: Sequence[SigningRequest], home: Path
+def _write_files(
+    folder: Path, spec: DeploymentSpec, requests: Sequence[SigningRequest], final_folder: Path
 ) -> list[ProcessEntry]:
     """Write all files into ``folder``, which is later renamed to ``final_folder``."""
-    Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
-    has_root = plan.is_software_accepted or plan.is_sealed
-    provider = _software_root(folder, plan) if has_root else None
-    keys = KeyFolder(folder, provider if plan.is_sealed else None)
+    Authority.create(f"{spec.name} development authority"[:64]).save(folder / "authority")
+    has_root = spec.is_software_accepted or spec.is_sealed
+    provider = _software_root(folder, spec) if has_root else None
+    keys = KeyFolder(folder, provider if spec.is_sealed else None)
     processes = [
         ProcessEntry(
             node=process.node,
             role=process.role,
-            verify_key=keys.make(process.node, process.role, plan.valid_days),
+            verify_key=keys.generate_keys(process.node, process.role, spec.valid_days),
             host=process.host,
             port=process.port,
             buses=process.buses,
         )
-        for process in _local_entries(plan, requests)
+        for process in _local_entries(spec, requests)
     ]
     local_nodes = [process.node for process in processes]
-    for path in plan.requests:
-        (folder / REQUESTS).mkdir(exist_ok=True)
-        write_public(folder / REQUESTS / path.name, path.read_bytes())
+    for path in spec.requests:
+        (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+        write_public(folder / REQUESTS_FOLDER / path.name, path.read_bytes())
     processes += [requested.entry for request in requests for requested in request.processes]
-    keys.certify(requests, plan.valid_days)
-    write_new(folder / DEPLOYMENT, _deployment_text(plan, processes))
-    write_new(folder / POLICY, _policy_text(plan, provider))
+    keys.certify(requests, spec.valid_days)
+    write_new(folder / DEPLOYMENT_FILE, _deployment_text(spec, processes))
+    write_new(folder / POLICY_FILE, _policy_text(spec, provider))
     for number, process in enumerate(processes):
-        port = process.port or plan.base_port + number
-        status = f"127.0.0.1:{port + STATUS_PORT if port + STATUS_PORT <= PORT_MAX else 0}"
-        write_new(
-            folder / "nodes" / f"{process.node}.toml", node_text(_node_file(process, plan, status))
+        port = process.port or spec.base_port + number
+        status = (
+            f"127.0.0.1:{port + STATUS_PORT_OFFSET if port + STATUS_PORT_OFFSET <= PORT_MAX else 0}"
         )
-        if process.buses and plan.register and plan.data_of is not None:
-            write_template(folder, process.node, plan.data_of(process.buses))
-    if plan.register:
-        write_public(folder / REGISTER, plan.register)
-    if plan.inputs and plan.data_of is not None:
-        write_public_scenario(folder, plan.data_of(()), plan.inputs)
+        write_new(
+            folder / "nodes" / f"{process.node}.toml", node_text(_node_file(process, spec, status))
+        )
+        if process.buses and spec.encoded_parameters and spec.scenario_files_for is not None:
+            write_template(folder, process.node, spec.scenario_files_for(process.buses))
+    if spec.encoded_parameters:
+        write_public(folder / PUBLIC_PARAMETERS_FILE, spec.encoded_parameters)
+    if spec.inputs_text and spec.scenario_files_for is not None:
+        write_public_scenario(folder, spec.scenario_files_for(()), spec.inputs_text)
     write_private(
         folder / ".gitignore", b"inputs*\nkeys/\nauthority*/\nsites/\nstate/\nbundles/\nplans/\n"
     )
     write_new(
         folder / "README.md",
-        readme_text(plan.name, plan.scenario, processes, has_private_data=bool(plan.register)),
+        readme_text(
+            spec.name, spec.scenario, processes, has_private_data=bool(spec.encoded_parameters)
+        ),
     )
-    write_services(folder, local_nodes, home)
+    write_services(folder, local_nodes, final_folder)
     if requests:
         write_bundles(folder)
     return processes
 
 
-def _local_entries(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> list[ProcessEntry]:
-    entries, port = [], plan.base_port
+def _local_entries(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> list[ProcessEntry]:
+    entries, port = [], spec.base_port
     listening: tuple[Role, ...] = ("operator", "validator", "worker", "party")
     for role in listening:
-        for number in range(1, plan.counts.get(role, 0) + 1):
+        for number in range(1, spec.counts.get(role, 0) + 1):
             node = role if role == "operator" else f"{role}-{number}"
             entries.append(
-                ProcessEntry(node=node, role=role, verify_key="", host=plan.host, port=port)
+                ProcessEntry(node=node, role=role, verify_key="", host=spec.host, port=port)
             )
             port += 1
-    sites = plan.counts.get("site", 0)
+    sites = spec.counts.get("site", 0)
     taken = {
         bus
         for request in requests
         for requested in request.processes
         for bus in requested.entry.buses
     }
-    vacant = [bus for bus in plan.buses if bus not in taken]
+    vacant = [bus for bus in spec.buses if bus not in taken]
     for number, buses in enumerate(_split_evenly(vacant, sites), 1):
         entries.append(ProcessEntry(node=f"site-{number}", role="site", verify_key="", buses=buses))
     return entries
@@ -331,57 +341,67 @@ def _split_evenly(buses: Sequence[str], count: int) -> list[tuple[str, ...]]:
     return [tuple(buses[a:b]) for a, b in pairwise(edges)]
 
 
-def _deployment_text(plan: DeploymentPlan, processes: Sequence[ProcessEntry]) -> str:
+def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) -> str:
     parties = len([process for process in processes if process.role == "party"])
     lines = [
         "# The members. This file is the same on all hosts and not secret; see docs/deploy.md.",
         f"format = {FORMAT}",
-        f"name = {toml_string(plan.name)}",
-        f"scenario = {toml_string(plan.scenario)}",
-        f"scheme = {toml_string(plan.planned_by)}",
+        f"name = {toml_string(spec.name)}",
+        f"scenario = {toml_string(spec.scenario)}",
+        f"scheme = {toml_string(spec.effective_scheme)}",
     ]
-    if plan.register:
-        digest = hashlib.sha256(plan.register).hexdigest()
-        lines.append(f"register = {toml_string(REGISTER)}  # read instead of the scenario")
+    if spec.encoded_parameters:
+        digest = hashlib.sha256(spec.encoded_parameters).hexdigest()
+        lines.append(
+            f"register = {toml_string(PUBLIC_PARAMETERS_FILE)}  # read instead of the scenario"
+        )
         lines.append(f"register_sha256 = {toml_string(digest)}")
-    if plan.is_software_accepted:
+    if spec.is_software_accepted:
         lines.append("attested = true  # in software only; see docs/protocols/attestation.md")
-    if plan.ledger != "embedded":
-        lines.append(f"ledger = {toml_string(plan.ledger)}")
-    if plan.closes:
-        lines.append(f"closes = {toml_string(plan.closes)}  # gate closure for the next day")
-        lines.append(f"zone = {toml_string(plan.zone)}")
-    if plan.inputs:
-        lines.append(f"bulletin_port = {plan.base_port + BULLETIN_PORT}  # daily inputs, renewals")
-    lines += [f"{key} = {json.dumps(v, ensure_ascii=False)}" for key, v in plan.services.items()]
+    if spec.ledger != "embedded":
+        lines.append(f"ledger = {toml_string(spec.ledger)}")
+    if spec.gate_closure_time:
+        lines.append(
+            f"closes = {toml_string(spec.gate_closure_time)}  # gate closure for the next day"
+        )
+        lines.append(f"zone = {toml_string(spec.zone)}")
+    if spec.inputs_text:
+        lines.append(
+            f"bulletin_port = {spec.base_port + DAILY_INPUTS_PORT_OFFSET}  # daily inputs, renewals"
+        )
+    lines += [f"{key} = {json.dumps(v, ensure_ascii=False)}" for key, v in spec.services.items()]
     if parties:
         lines.append(f"degree = {(parties - 1) // 2}  # this many parties together learn nothing")
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(process) for process in processes)
 
 
-def _node_file(process: ProcessEntry, plan: DeploymentPlan, status: str) -> NodeFile:
+def _node_file(process: ProcessEntry, spec: DeploymentSpec, status: str) -> NodeFile:
     node, root = process.node, ""
-    if plan.is_software_accepted or plan.is_sealed:
-        root = f"../{_ROOT}" if plan.software_root is None else str(plan.software_root.absolute())
+    if spec.is_software_accepted or spec.is_sealed:
+        root = (
+            f"../{_SOFTWARE_ROOT_PATH}"
+            if spec.software_root is None
+            else str(spec.software_root.absolute())
+        )
     state = f"../state/{node}"
     return NodeFile(
         format=FORMAT,
         node=node,
         state=state,
-        data=f"../{DATA}/{node}" if process.buses and plan.register else "",
+        data=f"../{SITES_FOLDER}/{node}" if process.buses and spec.encoded_parameters else "",
         software_root=root,
-        sealed=plan.is_sealed,
+        sealed=spec.is_sealed,
         status=status,
     )
 
 
-def _software_root(folder: Path, plan: DeploymentPlan) -> SoftwareProvider:
-    path = plan.software_root or folder / _ROOT
+def _software_root(folder: Path, spec: DeploymentSpec) -> SoftwareProvider:
+    path = spec.software_root or folder / _SOFTWARE_ROOT_PATH
     return SoftwareProvider.load(path) if path.exists() else SoftwareProvider.create(path)
 
 
-def _policy_text(plan: DeploymentPlan, provider: SoftwareProvider | None) -> str:
-    if not plan.is_software_accepted or provider is None:
-        return POLICY_HEAD + "accept_software = false\n"
-    name = f"veilgrid {version('veilgrid')}, {HERE}"
+def _policy_text(spec: DeploymentSpec, provider: SoftwareProvider | None) -> str:
+    if not spec.is_software_accepted or provider is None:
+        return POLICY_HEADER + "accept_software = false\n"
+    name = f"veilgrid {version('veilgrid')}, {DEVELOPMENT_SUFFIX}"
     return development_policy(provider.root_key, provider.measurement, name)

@@ -9,12 +9,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from veilgrid.deploy.enrolment import REQUESTS
-from veilgrid.deploy.settings import COMMITTEE, DEPLOYMENT, POLICY, Settings, read_settings
+from veilgrid.deploy.enrolment import REQUESTS_FOLDER
+from veilgrid.deploy.settings import (
+    COMMITTEE,
+    DEPLOYMENT_FILE,
+    POLICY_FILE,
+    Settings,
+    read_settings,
+)
 from veilgrid.pki import write_public
 
-UNIT: Final = "veilgrid.service"
-COMPOSE: Final = "compose.yaml"
+UNIT_FILE: Final = "veilgrid.service"
+COMPOSE_FILE: Final = "compose.yaml"
 _HARDENING: Final = """\
 UMask=0077
 NoNewPrivileges=true
@@ -43,7 +49,7 @@ SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM"""
 
 
-def write_services(folder: Path, nodes: Sequence[str], home: Path) -> None:
+def write_services(folder: Path, nodes: Sequence[str], final_folder: Path) -> None:
     """Write both files for the processes of one host.
 
     Parameters
@@ -52,21 +58,21 @@ def write_services(folder: Path, nodes: Sequence[str], home: Path) -> None:
         The deployment folder, which holds the files of these processes.
     nodes
         The processes whose keys are on this host.
-    home
+    final_folder
         The location of the folder when they start.
     """
-    write_public(folder / UNIT, _unit(home).encode())
-    write_public(folder / COMPOSE, _compose(folder.resolve(), nodes).encode())
+    write_public(folder / UNIT_FILE, _unit_text(final_folder).encode())
+    write_public(folder / COMPOSE_FILE, _compose_text(folder.resolve(), nodes).encode())
 
 
-def _unit(home: Path) -> str:
+def _unit_text(final_folder: Path) -> str:
     program = shutil.which("veilgrid")
     command = " ".join(
         map(_quote_word, [program] if program else [sys.executable, "-m", "veilgrid"])
     )
-    quoted_folder = shlex.quote(str(home)).replace("\n", " ")
+    quoted_folder = shlex.quote(str(final_folder)).replace("\n", " ")
     return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}
-# sudo cp {quoted_folder}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
+# sudo cp {quoted_folder}/{UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
 Description=veilgrid, all processes of one deployment on this host
 Wants=network-online.target time-sync.target
@@ -75,7 +81,7 @@ StartLimitIntervalSec=0
 
 [Service]
 User=veilgrid
-ExecStart={command} up {_quote_word(str(home)).replace("$", "$$")}
+ExecStart={command} up {_quote_word(str(final_folder)).replace("$", "$$")}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
 RestartSec=10
@@ -83,7 +89,7 @@ RestartSec=10
 RestartPreventExitStatus=1 2 5
 KillMode=mixed
 TimeoutStopSec=30
-ReadWritePaths={_quote_word(str(home))}
+ReadWritePaths={_quote_word(str(final_folder))}
 CacheDirectory=veilgrid
 Environment=NUMBA_CACHE_DIR=%C/veilgrid XDG_CACHE_HOME=%C/veilgrid
 {_HARDENING}
@@ -98,7 +104,7 @@ def _quote_word(word: str) -> str:
     return json.dumps(word, ensure_ascii=False).replace("%", "%%")
 
 
-def _compose(folder: Path, nodes: Sequence[str]) -> str:
+def _compose_text(folder: Path, nodes: Sequence[str]) -> str:
     """Return one service for each process; the image is any in which veilgrid is installed."""
     lines = ["# VEILGRID_IMAGE names an image in which veilgrid is installed.", "services:"]
     for node in nodes:
@@ -129,7 +135,7 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     # A committee (a long-running MPC service) writes its statistics to the folder "figures".
     results = "figures" if deployment.scheme == COMMITTEE else "plans"
     writable = [f"keys/{node}.pem", f"state/{node}", results]
-    readable = [f"nodes/{node}.toml", POLICY, deployment.register]
+    readable = [f"nodes/{node}.toml", POLICY_FILE, deployment.public_parameters_file]
     readable += [f"keys/{node}.{kind}" for kind in ("key", "ca.pem", "seed", "journal-key")]
     mqtt = settings.file.mqtt
     configured = [
@@ -138,12 +144,12 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     ]
     readable += [posixpath.normpath(posixpath.join("nodes", path)) for path in configured if path]
     readable += [f"sites/{node}", f"sites/{node}.offered", "shares.csv"]
-    readable += [] if deployment.register else [deployment.scenario]
-    if settings.me.role == "operator" and deployment.bulletin_port:
-        writable += [DEPLOYMENT, REQUESTS]
+    readable += [] if deployment.public_parameters_file else [deployment.scenario]
+    if settings.me.role == "operator" and deployment.daily_inputs_port:
+        writable += [DEPLOYMENT_FILE, REQUESTS_FOLDER]
         readable += ["authority", "public", "inputs.toml", "inputs"]
     else:
-        readable.append(DEPLOYMENT)
+        readable.append(DEPLOYMENT_FILE)
     existing = [name for name in readable if name and (folder / name).exists()]
     return [_volume(name) for name in writable] + [f"{_volume(name)}:ro" for name in existing]
 

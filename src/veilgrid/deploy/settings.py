@@ -15,15 +15,15 @@ import msgspec
 
 from veilgrid.attest.hardware import HardwareProvider, HardwareSettings
 from veilgrid.deploy.deployment_file import (
-    BULLETIN_PORT,
+    COMETBFT_PORT_OFFSET,
     COMMITTEE,
-    DEPLOYMENT,
-    ENGINE_PORT,
+    DAILY_INPUTS_PORT_OFFSET,
+    DEPLOYMENT_FILE,
     FORMAT,
-    INPUTS,
+    INPUTS_FILE,
     LEDGERS,
     MPC_SCHEMES,
-    POLICY,
+    POLICY_FILE,
     ROLES,
     SCHEMES,
     SERVICE_OFFSET,
@@ -31,16 +31,16 @@ from veilgrid.deploy.deployment_file import (
     Ledger,
     ProcessEntry,
     Role,
-    committee_findings,
-    count_findings,
-    engine_findings,
-    format_finding,
+    check_cometbft_ports,
+    check_committee_roles,
+    check_role_counts,
     parties_needed,
     read_deployment,
     read_toml,
+    unsupported_format,
 )
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.mqtt import DISCOVERY, PREFIX, Broker, broker_at
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, Broker, parse_broker
 from veilgrid.errors import ConfigError, Finding, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.pki import Credentials
@@ -53,14 +53,14 @@ if TYPE_CHECKING:
     from veilgrid.attest.software import SoftwareProvider
 
 __all__ = [
-    "BULLETIN_PORT",
+    "COMETBFT_PORT_OFFSET",
     "COMMITTEE",
-    "DEPLOYMENT",
-    "ENGINE_PORT",
+    "DAILY_INPUTS_PORT_OFFSET",
+    "DEPLOYMENT_FILE",
     "FORMAT",
-    "INPUTS",
+    "INPUTS_FILE",
     "LEDGERS",
-    "POLICY",
+    "POLICY_FILE",
     "ROLES",
     "SCHEMES",
     "SERVICE_OFFSET",
@@ -71,9 +71,9 @@ __all__ = [
     "ProcessEntry",
     "Role",
     "Settings",
-    "committee_findings",
-    "count_findings",
-    "engine_findings",
+    "check_cometbft_ports",
+    "check_committee_roles",
+    "check_role_counts",
     "node_files",
     "parties_needed",
     "read_deployment",
@@ -98,8 +98,8 @@ class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
     user: str | None = None
     password_file: str = ""
     authority: str = ""
-    prefix: str = PREFIX
-    discovery: str = DISCOVERY
+    prefix: str = TOPIC_PREFIX
+    discovery: str = DISCOVERY_PREFIX
 
 
 class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,10 +133,10 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
 
     format: int
     node: str
-    deployment: str = f"../{DEPLOYMENT}"
+    deployment: str = f"../{DEPLOYMENT_FILE}"
     keys: str = "../keys"
     state: str
-    attestation: str = f"../{POLICY}"
+    attestation: str = f"../{POLICY_FILE}"
     listen_host: str = ""
     data: str = ""
     software_root: str = ""
@@ -156,9 +156,9 @@ class Settings:
         Its own entry in the membership file.
     path
         The file that it was read from.
-    turn
+    planning_run
         In a deployment that plans every day: the present planning run.
-    day_folder
+    snapshot_folder
         The snapshot of the scenario at that run's gate closure; None for the configured folder.
     revision
         For a committee: the encoded changes of its sources, which all its processes must share.
@@ -169,14 +169,14 @@ class Settings:
     deployment: DeploymentFile
     deployment_path: Path
     file: NodeFile
-    turn: Turn | None = None
-    day_folder: Path | None = None
+    planning_run: PlanningRun | None = None
+    snapshot_folder: Path | None = None
     revision: bytes = b""
 
     @property
     def state_folder(self) -> Path:
         """The folder with the state that survives a restart."""
-        return _beside(self.path, self.file.state)
+        return _resolve_relative(self.path, self.file.state)
 
     @property
     def node(self) -> NodeId:
@@ -188,7 +188,7 @@ class Settings:
         """The paths of its certificate, its key and the trusted CA certificates."""
         keys = self.keys_folder
         node = self.me.node
-        provider = self._provider()
+        provider = self._sealing_provider()
         password = provider.password(node) if provider is not None else None
         return Credentials(
             keys / f"{node}.pem", keys / f"{node}.key", keys / f"{node}.ca.pem", password
@@ -197,12 +197,12 @@ class Settings:
     @property
     def keys_folder(self) -> Path:
         """The folder of its keys."""
-        return _beside(self.path, self.file.keys)
+        return _resolve_relative(self.path, self.file.keys)
 
     @property
     def policy_path(self) -> Path:
         """The attestation policy."""
-        return _beside(self.path, self.file.attestation)
+        return _resolve_relative(self.path, self.file.attestation)
 
     @property
     def journal_path(self) -> Path:
@@ -222,27 +222,27 @@ class Settings:
     @property
     def scenario(self) -> str:
         """The name of a bundled scenario, or the path of a folder."""
-        if self.day_folder is not None:
-            return str(self.day_folder)
+        if self.snapshot_folder is not None:
+            return str(self.snapshot_folder)
         folder = self.deployment_path.parent / self.deployment.scenario
         return str(folder) if folder.is_dir() else self.deployment.scenario
 
     @property
     def data_folder(self) -> Path:
         """The scenario folder of its own sites."""
-        return self.day_folder or _beside(self.path, self.file.data)
+        return self.snapshot_folder or _resolve_relative(self.path, self.file.data)
 
     @property
-    def own_folder(self) -> Path:
+    def owner_folder(self) -> Path:
         """The folder in which the owner of this process's sites keeps its data."""
         if self.file.data:
-            return _beside(self.path, self.file.data)
+            return _resolve_relative(self.path, self.file.data)
         return self.deployment_path.parent / self.deployment.scenario
 
     @property
-    def register_path(self) -> Path:
+    def public_parameters_path(self) -> Path:
         """The file with the public parameters of a sealed day, or a committee's queries."""
-        return _beside(self.deployment_path, self.deployment.register)
+        return _resolve_relative(self.deployment_path, self.deployment.public_parameters_file)
 
     @property
     def broker(self) -> Broker | None:
@@ -251,12 +251,12 @@ class Settings:
         if mqtt is None:
             return None
         password, ca_file = (
-            _beside(self.path, name) if name else None
+            _resolve_relative(self.path, name) if name else None
             for name in (mqtt.password_file, mqtt.authority)
         )
         where = f"{self.path}, key mqtt"
         names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
-        return broker_at(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
+        return parse_broker(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
 
     def read_public_parameters(self) -> bytes:
         """Return the public parameters, checked against their hash in the membership file.
@@ -266,13 +266,13 @@ class Settings:
         SetupError
             The file cannot be read, or differs from that of the other processes.
         """
-        path = self.register_path
+        path = self.public_parameters_path
         try:
             content = path.read_bytes()
         except OSError as error:
             advice = "copy it from the operator"
             raise SetupError(f"{path} cannot be read ({error.strerror}); {advice}") from None
-        if hashlib.sha256(content).hexdigest() != self.deployment.register_sha256:
+        if hashlib.sha256(content).hexdigest() != self.deployment.public_parameters_sha256:
             raise SetupError(
                 f"{path} does not hold the public parameters that {self.deployment_path} names; "
                 "copy the current file here"
@@ -298,23 +298,23 @@ class Settings:
     def signer(self) -> Signer:
         """Return its signing key, checked against the membership file."""
         path = self.keys_folder / f"{self.me.node}.seed"
-        signer = Signer(self._secret(path)) if self.file.sealed else load_signer(path)
+        signer = Signer(self._read_secret(path)) if self.file.sealed else load_signer(path)
         if signer.verify_key.hex() != self.me.verify_key:
             raise SetupError(
                 f"signature key {path} is not the one that {self.deployment_path} names for "
-                f"{self.me.node}; copy the present {DEPLOYMENT} here"
+                f"{self.me.node}; copy the present {DEPLOYMENT_FILE} here"
             )
         return signer
 
     def journal_key(self) -> Secret[bytes]:
         """Return the key that encrypts its journal at rest."""
         path = self.keys_folder / f"{self.me.node}.journal-key"
-        key = self._secret(path)
+        key = self._read_secret(path)
         if len(key.reveal_to("length check")) != KEY_LENGTH:
             raise SetupError(f"{path} must be {KEY_LENGTH} bytes long")
         return key
 
-    def peers(self, among: frozenset[str] = frozenset(ROLES)) -> tuple[Peer, ...]:
+    def peers(self, roles: frozenset[str] = frozenset(ROLES)) -> tuple[Peer, ...]:
         """Return the other processes of these roles to which a connection is possible."""
         return tuple(
             Peer(
@@ -326,12 +326,12 @@ class Settings:
             )
             for entry in self.deployment.process
             if entry.node != self.me.node
-            and entry.role in among
+            and entry.role in roles
             and not (entry.port is None and self.me.port is None)
         )
 
-    def _secret(self, path: Path) -> Secret[bytes]:
-        provider = self._provider()
+    def _read_secret(self, path: Path) -> Secret[bytes]:
+        provider = self._sealing_provider()
         if provider is not None:
             return provider.unseal_file(path)
         try:
@@ -339,21 +339,21 @@ class Settings:
         except OSError as error:
             raise SetupError(f"key {path} cannot be read ({error.strerror})") from None
 
-    def _provider(self) -> "SoftwareProvider | None":
-        return self.provider() if self.file.sealed else None
+    def _sealing_provider(self) -> "SoftwareProvider | None":
+        return self.software_provider() if self.file.sealed else None
 
     def hardware_provider(self) -> HardwareProvider | None:
         """Return the source of hardware evidence, or None if the node's file configures none."""
         hardware = self.file.hardware
         return None if hardware is None else HardwareProvider(hardware, self.path.parent)
 
-    def provider(self) -> "SoftwareProvider | None":
+    def software_provider(self) -> "SoftwareProvider | None":
         """Return the software root that attests and seals for this process, if it has one."""
         if not self.file.software_root:
             return None
         from veilgrid.attest.software import SoftwareProvider
 
-        return SoftwareProvider.load(_beside(self.path, self.file.software_root))
+        return SoftwareProvider.load(_resolve_relative(self.path, self.file.software_root))
 
 
 def read_settings(path: Path) -> Settings:
@@ -367,19 +367,19 @@ def read_settings(path: Path) -> Settings:
     file = read_toml(path, NodeFile)
     findings = []
     if file.format != FORMAT:
-        findings.append(format_finding(str(path), file.format))
+        findings.append(unsupported_format(str(path), file.format))
     if file.sealed and not file.software_root:
         problem = "is true, but software_root is empty"
         findings.append(Finding(f"{path}, key sealed", problem, "name the root"))
     if findings:
         raise ConfigError(findings)
-    membership_path = _beside(path, file.deployment)
+    membership_path = _resolve_relative(path, file.deployment)
     deployment = read_deployment(membership_path)
     matching_entries = [entry for entry in deployment.process if entry.node == file.node]
     if not matching_entries:
         problem = f"is {file.node!r}, which {membership_path} does not list"
         raise ConfigError([Finding(f"{path}, key node", problem, "add it with `veilgrid key new`")])
-    has_devices = matching_entries[0].role == "site" and bool(deployment.closes)
+    has_devices = matching_entries[0].role == "site" and bool(deployment.gate_closure_time)
     if file.mqtt is not None and deployment.scheme != COMMITTEE and not has_devices:
         advice = "`veilgrid devices` publishes plans"
         problem = "is for a committee, or for a site process that plans every day"
@@ -395,11 +395,11 @@ def read_settings(path: Path) -> Settings:
 
 def node_files(folder: Path) -> list[Path]:
     """Return the process files in a deployment folder, without those of former members."""
-    deployment = read_deployment(folder / DEPLOYMENT)
+    deployment = read_deployment(folder / DEPLOYMENT_FILE)
     members = {entry.node for entry in deployment.process}
     files = sorted((folder / "nodes").glob("*.toml"))
-    return [path for path in files if path.stem in members or not deployment.bulletin_port]
+    return [path for path in files if path.stem in members or not deployment.daily_inputs_port]
 
 
-def _beside(path: Path, name: str) -> Path:
+def _resolve_relative(path: Path, name: str) -> Path:
     return (path.parent / name).resolve()

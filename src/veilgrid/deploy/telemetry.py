@@ -11,12 +11,12 @@ from typing import Final, TypeVar
 import numpy as np
 
 from veilgrid.deploy.report_tables import (
-    ENERGY,
-    FORECASTS,
-    STATES,
+    ENERGY_FILE,
+    FORECASTS_FILE,
+    STATES_FILE,
     DeviceState,
+    ForecastStep,
     Reports,
-    Step,
     parse_reports,
     read_reports,
     report_files,
@@ -26,14 +26,14 @@ from veilgrid.errors import Finding
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.plan.carry_over import begun_with
+from veilgrid.plan.carry_over import with_initial_energy
 from veilgrid.scenario.discovery import match_files, unused_files
 from veilgrid.scenario.downloads.uneven import overlaps
 from veilgrid.scenario.plausibility import power_ceiling
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     format_names,
     suggest_name,
 )
@@ -41,8 +41,8 @@ from veilgrid.tables.units import format_power
 
 __all__ = [
     "DeviceState",
+    "ForecastStep",
     "Reports",
-    "Step",
     "apply_reports",
     "read_reports",
     "report_files",
@@ -53,7 +53,7 @@ __all__ = [
 STATE_AGE_MAX: Final = timedelta(hours=24)
 """A state that was measured longer before or after the start of the plan is not used."""
 _STATE_AGE_WITHOUT_WARNING: Final = timedelta(hours=1)
-_ROUNDING: Final = 1.01
+_ROUNDING_ALLOWANCE: Final = 1.01
 """Reports may exceed a limit by this factor, as devices round."""
 _Report = TypeVar("_Report")
 
@@ -66,18 +66,22 @@ def with_reports(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
     InputError
         With every error of the tables.
     """
-    notes, known = Notes(), (STATES, FORECASTS, ENERGY)
+    diagnostics, known = Diagnostics(), (STATES_FILE, FORECASTS_FILE, ENERGY_FILE)
     unused = unused_files(files, known)
-    tables = match_files({name: files[name] for name in files if name not in unused}, known, notes)
-    if STATES in tables and ENERGY in tables:
-        unused.append(tables[ENERGY].name)
+    tables = match_files(
+        {name: files[name] for name in files if name not in unused}, known, diagnostics
+    )
+    if STATES_FILE in tables and ENERGY_FILE in tables:
+        unused.append(tables[ENERGY_FILE].name)
     for name in unused:
-        notes.remark(name, "is not read", f"reports are called {STATES} and {FORECASTS}")
-    states = tables.get(STATES) or tables.get(ENERGY)
-    reports = parse_reports(states, tables.get(FORECASTS), scenario.horizon, notes)
+        diagnostics.add_warning(
+            name, "is not read", f"reports are called {STATES_FILE} and {FORECASTS_FILE}"
+        )
+    states = tables.get(STATES_FILE) or tables.get(ENERGY_FILE)
+    reports = parse_reports(states, tables.get(FORECASTS_FILE), scenario.horizon, diagnostics)
     if not reports.states and not reports.forecasts:
-        problem = f"has no row in a {STATES} or {FORECASTS}, so nothing is taken from it"
-        reports = replace(reports, remarks=(*reports.remarks, Finding("--reported", problem)))
+        problem = f"has no row in a {STATES_FILE} or {FORECASTS_FILE}, so nothing is taken from it"
+        reports = replace(reports, warnings=(*reports.warnings, Finding("--reported", problem)))
     return apply_reports(scenario, reports)
 
 
@@ -86,28 +90,28 @@ def apply_reports(scenario: Scenario, reports: Reports) -> Scenario:
 
     Its warnings say which reports were used, and why the others were not.
     """
-    notes = Notes()
-    states = _by_device(reports.states, scenario, notes)
-    forecasts = _by_device(reports.forecasts, scenario, notes)
+    diagnostics = Diagnostics()
+    states = _by_device(reports.states, scenario, diagnostics)
+    forecasts = _by_device(reports.forecasts, scenario, diagnostics)
     devices, stored, updated = [], {}, []
     for device in scenario.devices:
         state, forecast = states.get(device.name), None
-        if state and _is_usable(device, state, scenario.horizon, notes):
+        if state and _is_usable(device, state, scenario.horizon, diagnostics):
             stored[device.name] = state.energy_mwh
         if forecasts.get(device.name):
-            forecast = _forecast(device, forecasts[device.name], scenario, notes)
+            forecast = _merge_forecast(device, forecasts[device.name], scenario, diagnostics)
         if forecast is not None:
             updated.append(device.name)
         devices.append(device if forecast is None else replace(device, available_mw=forecast))  # type: ignore[type-var]
     if updated:
-        notes.remark("forecasts", f"are those that {', '.join(updated)} reported")
-    warnings = (*scenario.remarks, *reports.remarks, *dict.fromkeys(notes.remarks))
+        diagnostics.add_warning("forecasts", f"are those that {', '.join(updated)} reported")
+    warnings = (*scenario.remarks, *reports.warnings, *dict.fromkeys(diagnostics.warnings))
     result = replace(scenario, devices=tuple(devices), remarks=warnings)
-    return begun_with(result, stored, "devices reported") if stored else result
+    return with_initial_energy(result, stored, "devices reported") if stored else result
 
 
 def _by_device(
-    reports: Mapping[str, _Report], scenario: Scenario, notes: Notes
+    reports: Mapping[str, _Report], scenario: Scenario, diagnostics: Diagnostics
 ) -> dict[str, _Report]:
     """Match reported names to devices, ignoring letter case, spaces and hyphens."""
     names = [device.name for device in scenario.devices]
@@ -123,30 +127,34 @@ def _by_device(
             continue
         name = spelling if spelling in similar else similar[0]
         if name in matched:
-            notes.remark(f"report of {name}", f"exists in two spellings; {spelling!r} is used")
+            diagnostics.add_warning(
+                f"report of {name}", f"exists in two spellings; {spelling!r} is used"
+            )
         matched[name] = report
     if unknown:
         problem = (
             f"reported for {format_names(sorted(unknown))}, which {scenario.name} does not have"
         )
-        notes.remark("reports of devices", problem, suggest_name(unknown[0], names))
+        diagnostics.add_warning("reports of devices", problem, suggest_name(unknown[0], names))
     return matched
 
 
-def _is_usable(device: Device, state: DeviceState, horizon: Horizon, notes: Notes) -> bool:
+def _is_usable(
+    device: Device, state: DeviceState, horizon: Horizon, diagnostics: Diagnostics
+) -> bool:
     where, energy = f"reported state of {device.name}", f"{format_power(state.energy_mwh)}h"
     if not hasattr(device, "energy_initial_mwh"):
         advice = "lower energy_required_kwh instead" * hasattr(device, "energy_required_mwh")
-        notes.remark(
+        diagnostics.add_warning(
             where, f"is not used: a device of kind {device.kind} has no initial energy", advice
         )
         return False
     capacity = float(getattr(device, "energy_max_mwh", 0.0))
-    if state.energy_mwh > _ROUNDING * capacity:
+    if state.energy_mwh > _ROUNDING_ALLOWANCE * capacity:
         problem = (
             f"is not used: it is {energy}, but the device holds {format_power(capacity)}h at most"
         )
-        notes.remark(where, problem, "is it in per cent or in another unit?")
+        diagnostics.add_warning(where, problem, "is it in per cent or in another unit?")
         return False
     age = (
         datetime.fromisoformat(horizon.start) - datetime.fromisoformat(state.time)
@@ -157,35 +165,39 @@ def _is_usable(device: Device, state: DeviceState, horizon: Horizon, notes: Note
         side = "before" if age > timedelta(0) else "after"
         when = f"was measured {abs(age) / timedelta(hours=1):.3g} hours {side} the plan starts"
         is_usable = abs(age) <= STATE_AGE_MAX
-        notes.remark(
+        diagnostics.add_warning(
             where, f"is used, though it {when}" if is_usable else f"is not used: it {when}"
         )
         return is_usable
     return True
 
 
-def _forecast(
-    device: Device, steps: Sequence[Step], scenario: Scenario, notes: Notes
+def _merge_forecast(
+    device: Device, steps: Sequence[ForecastStep], scenario: Scenario, diagnostics: Diagnostics
 ) -> Floats | None:
     """Return a device's forecast with the reported means in the intervals that they cover."""
     where, horizon = f"reported forecast of {device.name}", scenario.horizon
     scheduled = getattr(device, "available_mw", None)
     if scheduled is None:
-        notes.remark(where, f"is not used: a device of kind {device.kind} has no forecast")
+        diagnostics.add_warning(
+            where, f"is not used: a device of kind {device.kind} has no forecast"
+        )
         return None
-    edges, powers = _timeline(where, steps, horizon, notes)
+    edges, powers = _timeline(where, steps, horizon, diagnostics)
     if np.isnan(powers).all():
         first, last = (
             f(steps, key=lambda step: datetime.fromisoformat(step.time)).time for f in (min, max)
         )
-        notes.remark(where, f"is not used: it is for {first} to {last}, outside the horizon")
+        diagnostics.add_warning(
+            where, f"is not used: it is for {first} to {last}, outside the horizon"
+        )
         return None
     length = horizon.interval_minutes
     overlap = overlaps(edges[:-1], edges[1:], length, horizon.interval_count)
     covered = overlap @ np.isfinite(powers).astype(np.float64)
     is_covered, means = np.isclose(covered, length), overlap @ np.nan_to_num(powers) / length
     if partial_count := np.count_nonzero(~is_covered & (covered > 0.0)):
-        notes.remark(
+        diagnostics.add_warning(
             where, f"is not used in {partial_count} interval(s) that it covers only in part"
         )
     if not is_covered.any():
@@ -197,15 +209,15 @@ def _forecast(
         limit = f"p_max is {format_power(rating)}"
     problem = f"peaks at {format_power(peak)}, but {limit}"
     if peak > ceiling:
-        notes.remark(where, f"is not used: it {problem}", "is the unit right?")
+        diagnostics.add_warning(where, f"is not used: it {problem}", "is the unit right?")
         return None
-    if peak > _ROUNDING * rating > 0.0:
-        notes.remark(where, problem, "the forecast is used and is not clipped to p_max")
+    if peak > _ROUNDING_ALLOWANCE * rating > 0.0:
+        diagnostics.add_warning(where, problem, "the forecast is used and is not clipped to p_max")
     return np.asarray(np.where(is_covered, means, scheduled))
 
 
 def _timeline(
-    where: str, steps: Sequence[Step], horizon: Horizon, notes: Notes
+    where: str, steps: Sequence[ForecastStep], horizon: Horizon, diagnostics: Diagnostics
 ) -> tuple[Floats, Floats]:
     """Return edges in minutes and the power between them, NaN if unknown. Later steps win."""
     start = datetime.fromisoformat(horizon.start)
@@ -220,7 +232,7 @@ def _timeline(
             replaced.append(f"{datetime.fromisoformat(step.time).astimezone(horizon.zone):%H:%M}")
         powers[low:high] = step.available_mw
     if replaced:
-        notes.remark(
+        diagnostics.add_warning(
             where, f"has rows that overlap at {format_names(replaced)}; the later rows are used"
         )
     return edges, powers

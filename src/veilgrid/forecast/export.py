@@ -14,23 +14,23 @@ import numpy as np
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history, parse_date
-from veilgrid.forecast.outlook import (
-    Outlook,
-    SeriesKey,
-    forecast_scenario,
-    measured_series,
-    with_series,
-)
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.forecast.rolling import (
     LOOK_AHEAD_HOURS,
-    cut,
     expand_sessions,
-    extend,
+    extend_scenario,
     has_daily_windows,
     has_window,
     horizon_end,
     relax_unreachable,
+    slice_scenario,
+)
+from veilgrid.forecast.scenario_forecast import (
+    ScenarioForecast,
+    SeriesKey,
+    forecast_scenario,
+    measured_series,
+    with_series,
 )
 from veilgrid.grid.network import Floats
 from veilgrid.grid.windows import Window, windows_in
@@ -47,15 +47,15 @@ class DayForecast:
     """The forecast from the start of a day, with its warnings."""
 
     day: date
-    outlook: Outlook = field(repr=False)
+    scenario_forecast: ScenarioForecast = field(repr=False)
     warnings: tuple[Finding, ...] = ()
 
     def files(self) -> dict[str, bytes]:
         """Return the scenario folder of the expected values, and the table of quantiles."""
-        scenario = self.outlook.scenario
+        scenario = self.scenario_forecast.scenario
         times = [time.isoformat() for time in scenario.horizon.local_times()]
         rows = []
-        for (table, name), forecast in self.outlook.series.items():
+        for (table, name), forecast in self.scenario_forecast.series.items():
             if forecast.mean.any() or forecast.errors.any():
                 values = np.vstack([forecast.mean, forecast.quantiles(QUANTILES)])
                 values = values if table == "load_q_mvar" else np.maximum(values, 0.0)
@@ -115,12 +115,12 @@ def forecast_day(
         return {key: np.append(values, missing) for key, values in series.items()}
 
     readings = pad(measured_series(history.scenario))
-    recorded = with_series(extend(history.scenario, stop), readings)
+    recorded = with_series(extend_scenario(history.scenario, stop), readings)
     forecast = forecast_scenario(
         recorded,
         start,
         stop,
-        horizon=planned,
+        horizon_scenario=planned,
         external=pad(history.external),
         prices_until=recorded_count,
     )
@@ -135,7 +135,7 @@ def forecast_day(
     expected = replace(expected, name=f"{expected.name}-{first}")
     return DayForecast(
         day=first,
-        outlook=replace(forecast, scenario=expected),
+        scenario_forecast=replace(forecast, scenario=expected),
         warnings=(*history.scenario.remarks, *warnings),
     )
 
@@ -153,7 +153,9 @@ def _cut_with_windows(
         replace(device, window_start=start, window_end=stop) if has_window(device) else device
         for device in originals
     )
-    scenario = cut(extend(replace(recorded, devices=always_open), stop), start, stop)
+    scenario = slice_scenario(
+        extend_scenario(replace(recorded, devices=always_open), stop), start, stop
+    )
     sliced: tuple[Any, ...] = scenario.devices
     are_all_daily, devices, left_out = has_daily_windows(recorded), [], []
     for original, device in zip(originals, sliced, strict=True):
@@ -171,7 +173,7 @@ def _cut_with_windows(
             continue
         is_daily = windows != (Window(begin, end),)
         devices.append(replace(device, window_start=begin, window_end=end, window_daily=is_daily))
-        if any(window.before or window.after for window in windows):
+        if any(window.length_before or window.length_after for window in windows):
             problem = "the horizon cuts its daily window, so the plan splits its demand at the cut"
             advice = "a horizon that starts and ends outside the window plans it as a whole"
             warnings.append(Finding(f"device {device.name}", problem, advice))

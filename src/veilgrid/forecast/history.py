@@ -9,15 +9,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError, ScenarioError
-from veilgrid.forecast.outlook import SeriesKey, measured_series, with_series
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
+from veilgrid.forecast.scenario_forecast import SeriesKey, measured_series, with_series
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import may_be_input
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
 from veilgrid.scenario.recording import Recording, read_forecast_tables, read_recording
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, format_names
+from veilgrid.tables.reader import Diagnostics, format_names
 
 SHORT_HISTORY_DAYS = 7
 """A history of fewer days gets a warning."""
@@ -59,28 +59,28 @@ class History:
         """Return the first interval of a day, which begins at the scenario's time of day."""
         return self.scenario.horizon.days_later(0, (day - self.first_day).days)
 
-    def check_history(self, day: date, least_days: int, option: str) -> list[Finding]:
+    def check_history(self, day: date, min_days: int, option: str) -> list[Finding]:
         """Return warnings about the history before a day.
 
         Raises
         ------
         InputError
-            If a series has readings of fewer than ``least_days`` days in the two weeks before.
+            If a series has readings of fewer than ``min_days`` days in the two weeks before.
         """
         horizon, start = self.scenario.horizon, self.start_of(day)
         per_day, days = MINUTES_PER_DAY // horizon.interval_minutes, (day - self.first_day).days
-        if days < least_days:
+        if days < min_days:
             problem = (
                 f"is {day}, but the tables begin on {self.first_day} and forecasts need a history "
-                f"of at least {least_days} day{'s' * (least_days > 1)}"
+                f"of at least {min_days} day{'s' * (min_days > 1)}"
             )
-            earliest = self.first_day + timedelta(least_days)
+            earliest = self.first_day + timedelta(min_days)
             advice = f"choose {earliest} or later, or add earlier days to the tables"
             raise InputError([Finding(option, problem, advice)])
         first, errors, warnings = max(start - HISTORY_DAYS * per_day, 0), [], []
         for where, is_missing in self.gaps(first, start).items():
             problem = f"has no readings {describe_gaps(horizon, first, is_missing)}"
-            if (~is_missing).sum() < (least_days - 0.5) * per_day:
+            if (~is_missing).sum() < (min_days - 0.5) * per_day:
                 advice = f"add readings of the {HISTORY_DAYS} days before {day}, or change {option}"
                 errors.append(Finding(where, f"{problem}, which leaves too little history", advice))
             warnings.append(Finding(where, f"{problem}; forecasts use the other days"))
@@ -164,12 +164,13 @@ def open_history(
         if not (files and path and (path.is_dir() or path.suffix.lower() == ".xlsx")):
             open_scenario(source)  # This reports what is wrong with the path.
         recording = read_recording(files, days_ahead)
-    scenario, external, notes = recording.scenario, {}, Notes()
+    scenario, external, diagnostics = recording.scenario, {}, Diagnostics()
     series = measured_series(scenario)
     if forecasts is not None:
-        external = read_forecast_tables(_read_files(Path(forecasts)), scenario, series, notes)
+        external = read_forecast_tables(_read_files(Path(forecasts)), scenario, series, diagnostics)
         warnings = [
-            replace(warning, where=f"--forecasts {warning.where}") for warning in notes.remarks
+            replace(warning, where=f"--forecasts {warning.where}")
+            for warning in diagnostics.warnings
         ]
         scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
     gaps = {key: mask for key, mask in recording.gaps.items() if key in series}

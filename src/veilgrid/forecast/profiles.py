@@ -21,7 +21,7 @@ HISTORY_DAYS: Final = 14
 HALF_LIFE_DAYS: Final = 10.0
 """A day counts half as much as one that is this many days more recent."""
 
-OTHER_DAY_TYPE: Final = 0.4
+OTHER_DAY_TYPE_WEIGHT: Final = 0.4
 """Weight of a weekend day in the load forecast of a working day, and vice versa."""
 
 MINUTES_PER_DAY: Final = 1440
@@ -104,7 +104,7 @@ def forecast_series(
     weights = 0.5 ** (np.arange(HISTORY_DAYS)[:, np.newaxis] / HALF_LIFE_DAYS) * ~np.isnan(samples)
     if follows_clock:
         is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[future]
-        weights = weights * np.where(is_similar, 1.0, OTHER_DAY_TYPE)
+        weights = weights * np.where(is_similar, 1.0, OTHER_DAY_TYPE_WEIGHT)
     total = weights.sum(axis=0)
     if not total.any():
         mean = np.full(len(future), np.nan)
@@ -136,14 +136,18 @@ def estimate_prices(published: Floats, calendar: Calendar) -> Floats:
     return np.concatenate([published, published[np.where(source < 0, history_length - 1, source)]])
 
 
-def _same_time_on_past_days(known: int, calendar: Calendar, follows_clock: bool) -> Integers:
+def _same_time_on_past_days(
+    history_length: int, calendar: Calendar, follows_clock: bool
+) -> Integers:
     """Return history indices, (day, future interval); negative before the history begins."""
-    future = np.arange(known, len(calendar.offset))
-    days_back = (future - known) // calendar.per_day + 1 + np.arange(HISTORY_DAYS)[:, np.newaxis]
+    future = np.arange(history_length, len(calendar.offset))
+    days_back = (
+        (future - history_length) // calendar.per_day + 1 + np.arange(HISTORY_DAYS)[:, np.newaxis]
+    )
     past = future - days_back * calendar.per_day
     if follows_clock:
         past = past + calendar.offset[future] - calendar.offset[np.maximum(past, 0)]
-    return np.asarray(np.where(past >= known, past - calendar.per_day, past))
+    return np.asarray(np.where(past >= history_length, past - calendar.per_day, past))
 
 
 def _take(values: Floats, indices: Integers) -> Floats:

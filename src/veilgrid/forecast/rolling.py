@@ -20,7 +20,7 @@ from veilgrid.scenario.scenario import Scenario
 LOOK_AHEAD_HOURS: Final = 12
 """A plan extends this many hours beyond the end of its day."""
 
-SESSION_MARK: Final = "\x1f"
+SESSION_SEPARATOR: Final = "\x1f"
 """Separates the name of a device from the number of its session."""
 
 _Record = TypeVar("_Record")
@@ -28,7 +28,7 @@ _Record = TypeVar("_Record")
 
 def device_name(session_name: str) -> str:
     """Return the name of the device that a session belongs to."""
-    return session_name.partition(SESSION_MARK)[0]
+    return session_name.partition(SESSION_SEPARATOR)[0]
 
 
 def has_window(device: object) -> bool:
@@ -70,7 +70,7 @@ def expand_sessions(scenario: Scenario, start: int, stop: int) -> Scenario:
             begin = horizon.days_later(original.window_start, day)
             end = horizon.days_later(original.window_end, day)
             if start <= begin < end <= stop:
-                name = f"{device.name}{SESSION_MARK}{day}"
+                name = f"{device.name}{SESSION_SEPARATOR}{day}"
                 devices.append(replace(original, name=name, window_start=begin, window_end=end))
     return replace(scenario, devices=tuple(devices))
 
@@ -82,7 +82,7 @@ def horizon_end(sessions: Scenario, day_end: int, look_ahead_hours: float) -> in
     return int(max([day_end + round(look_ahead_hours / sessions.horizon.hours), *ends]))
 
 
-def cut(
+def slice_scenario(
     scenario: Scenario,
     start: int,
     stop: int,
@@ -113,19 +113,19 @@ def cut(
                 continue
             first = max(device.window_start - start, 0)
             device = replace(device, window_start=first, window_end=device.window_end - start)
-        device = _select(device, count, slice(start, stop))
+        device = _index_time_axis(device, count, slice(start, stop))
         if device.name in energy_mwh:
             device = _resume(device, energy_mwh[device.name], horizon)
         devices.append(device)
     contracts = [
         replace(
-            _select(contract, count, slice(start, stop)),
+            _index_time_axis(contract, count, slice(start, stop)),
             peak_reached_mw=max(contract.peak_reached_mw, peak_mw.get(contract.bus, 0.0)),
         )
         for contract in scenario.contracts
     ]
     return replace(
-        _select(scenario, count, slice(start, stop)),
+        _index_time_axis(scenario, count, slice(start, stop)),
         horizon=horizon,
         devices=tuple(devices),
         contracts=tuple(contracts),
@@ -133,17 +133,21 @@ def cut(
     )
 
 
-def extend(scenario: Scenario, count: int) -> Scenario:
+def extend_scenario(scenario: Scenario, count: int) -> Scenario:
     """Lengthen the time axis to ``count`` intervals by repeating the last value of each series."""
     current_count = scenario.horizon.interval_count
     if count <= current_count:
         return scenario
     index = np.minimum(np.arange(count), current_count - 1)
     return replace(
-        _select(scenario, current_count, index),
+        _index_time_axis(scenario, current_count, index),
         horizon=replace(scenario.horizon, interval_count=count),
-        devices=tuple(_select(device, current_count, index) for device in scenario.devices),
-        contracts=tuple(_select(contract, current_count, index) for contract in scenario.contracts),
+        devices=tuple(
+            _index_time_axis(device, current_count, index) for device in scenario.devices
+        ),
+        contracts=tuple(
+            _index_time_axis(contract, current_count, index) for contract in scenario.contracts
+        ),
     )
 
 
@@ -164,7 +168,7 @@ def relax_unreachable(scenario: Scenario) -> tuple[Scenario, list[str]]:
 
 
 def _can_meet_targets(device: Device, horizon: Horizon) -> bool:
-    return next(device.unmet(horizon), None) is None
+    return next(device.unmet_requirements(horizon), None) is None
 
 
 def _lower_targets(device: Any, horizon: Horizon) -> Any:
@@ -185,7 +189,7 @@ def _lower_targets(device: Any, horizon: Horizon) -> Any:
     return device
 
 
-def _select(record: _Record, count: int, index: slice | Integers) -> _Record:
+def _index_time_axis(record: _Record, count: int, index: slice | Integers) -> _Record:
     """Index every field of a dataclass whose last axis is the time axis."""
     source: Any = record
     series = {

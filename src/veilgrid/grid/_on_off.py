@@ -10,51 +10,54 @@ import numpy as np
 
 from veilgrid.grid.network import Floats
 
-ROUNDING = 1e-12
+ROUNDING_TOLERANCE = 1e-12
 """The relative tolerance for rounding errors in sums of powers."""
 
 
-class Runs(NamedTuple):
+class OnOffEnergy(NamedTuple):
     """The energy consumption of an on/off device within a window.
 
     Attributes
     ----------
-    least, highest : MWh
+    min_energy, max_energy : MWh
         The energy of one interval at the minimum and at the maximum power.
-    intervals
+    window_length
         The number of intervals in which the device may run.
-    shortest
+    min_run
         The minimum run time in intervals.
     """
 
-    least: float
-    highest: float
-    intervals: int
-    shortest: int = 0
+    min_energy: float
+    max_energy: float
+    window_length: int
+    min_run: int = 0
 
-    def needed(self, energy: float) -> int:
+    def count_running_intervals(self, energy: float) -> int:
         """Return the minimum number of running intervals that can deliver ``energy``."""
         if energy <= 0.0:
             return 0
-        if self.highest <= 0.0:
-            return self.intervals + 1
-        return max(math.ceil(energy / self.highest * (1.0 - ROUNDING)), self.shortest)
+        if self.max_energy <= 0.0:
+            return self.window_length + 1
+        return max(math.ceil(energy / self.max_energy * (1.0 - ROUNDING_TOLERANCE)), self.min_run)
 
-    def smallest(self, energy: float) -> float:
+    def smallest_attainable(self, energy: float) -> float:
         """Return the smallest attainable energy that is at least ``energy``."""
-        return max(energy, self.needed(energy) * self.least)
+        return max(energy, self.count_running_intervals(energy) * self.min_energy)
 
-    def at_once(self, energy: float) -> Floats:
+    def earliest_profile(self, energy: float) -> Floats:
         """Return the energy of each interval if ``energy`` is consumed as early as possible.
 
         If the energy is not attainable, every interval runs at the maximum.
         """
-        energies, running_count = np.zeros(self.intervals), min(self.needed(energy), self.intervals)
-        energies[:running_count] = np.clip(
-            energy - self.highest * np.arange(running_count), 0.0, self.highest
+        energies, running_count = (
+            np.zeros(self.window_length),
+            min(self.count_running_intervals(energy), self.window_length),
         )
-        if running_count and energies[running_count - 1] < self.least:
-            energies[:running_count] = max(energy / running_count, self.least)
+        energies[:running_count] = np.clip(
+            energy - self.max_energy * np.arange(running_count), 0.0, self.max_energy
+        )
+        if running_count and energies[running_count - 1] < self.min_energy:
+            energies[:running_count] = max(energy / running_count, self.min_energy)
         return energies
 
 
@@ -63,23 +66,23 @@ EnergySet = list[tuple[float, float]]
 
 
 def find_viable_energies(
-    source: Floats,
+    demands: Floats,
     retention: float,
-    least: Floats,
-    highest: Floats,
-    store: tuple[float, float, float],
+    min_energy: Floats,
+    max_energy: Floats,
+    storage_bounds: tuple[float, float, float],
 ) -> list[EnergySet]:
     """Return the stored energies from which a device can still serve its demand.
 
     Parameters
     ----------
-    source : (interval,)
+    demands : (interval,)
         The energy that the demand draws from the storage.
     retention
         The fraction of the stored energy that remains after one interval.
-    least, highest : (interval,)
+    min_energy, max_energy : (interval,)
         The energy stored in one interval at the minimum and at the maximum power, while on.
-    store
+    storage_bounds
         The minimum energy, the minimum final energy and the maximum energy.
 
     Returns
@@ -87,10 +90,12 @@ def find_viable_energies(
     list of EnergySet
         The viable set before each interval and at the end.
     """
-    low, final, high = store
-    tolerance = ROUNDING * max(high, float(highest.max()))
+    low, final, high = storage_bounds
+    tolerance = ROUNDING_TOLERANCE * max(high, float(max_energy.max()))
     viable_sets: list[EnergySet] = [[(final, high)]]
-    for demand, smallest, largest in np.column_stack([source, least, highest])[::-1].tolist():
+    for demand, smallest, largest in np.column_stack([demands, min_energy, max_energy])[
+        ::-1
+    ].tolist():
         predecessors: EnergySet = []
         for start, stop in viable_sets[-1]:
             off_and_on = ((start, stop), (start - largest, stop - smallest))
@@ -113,7 +118,7 @@ def find_viable_energies(
 def nearest_energy(target: float, allowed: EnergySet, reachable: EnergySet) -> float | None:
     """Return the energy in both sets that is nearest to ``target``, or ``None``."""
     pairs = [(max(a, c), min(b, d)) for a, b in allowed for c, d in reachable]
-    tolerance = ROUNDING * max((abs(end) for pair in pairs for end in pair), default=0.0)
+    tolerance = ROUNDING_TOLERANCE * max((abs(end) for pair in pairs for end in pair), default=0.0)
     intersection = [(start, max(start, stop)) for start, stop in pairs if start <= stop + tolerance]
     candidates = [min(max(target, start), stop) for start, stop in intersection]
     return min(candidates, key=lambda energy: abs(energy - target), default=None)

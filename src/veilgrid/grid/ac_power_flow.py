@@ -21,7 +21,7 @@ Complexes = NDArray[np.complex128]
 
 TOLERANCE_PU = 1e-13
 """The convergence tolerance on the voltage change between two sweeps, in per-unit."""
-STALLED_PU = 1e-10
+STALL_TOLERANCE_PU = 1e-10
 """The largest final change at which an interval that stalls on rounding errors counts as converged.
 """
 ITERATION_COUNT_MAX = 200
@@ -154,7 +154,7 @@ def ac_flow(
         *(real, imaginary, current_re, current_im, change),
     )
     voltage, current = real + 1j * imaginary, current_re + 1j * current_im
-    is_converged = change <= max(tolerance_pu, STALLED_PU)
+    is_converged = change <= max(tolerance_pu, STALL_TOLERANCE_PU)
     return _build_state(
         tree, active + 1j * reactive, voltage, current, is_converged, iteration_count
     )
@@ -274,7 +274,7 @@ def _build_state(
     )
 
 
-def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> ElectricalCheck:
+def check_ac_limits(network: Network, demand_p: Floats, demand_q: Floats) -> ElectricalCheck:
     """Check net demands (bus, interval), in per-unit, against the network's limits under AC.
 
     The network's actual limits apply, without the safety margin that planning adds. The
@@ -306,8 +306,8 @@ def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> El
             mismatch_pu=0.0,
         )
     loading = state.loading[:, is_converged]
-    violations.extend(_voltage_findings(network, names, magnitude, intervals))
-    violations.extend(_loading_findings(network, names, loading, intervals))
+    violations.extend(_voltage_violations(network, names, magnitude, intervals))
+    violations.extend(_loading_violations(network, names, loading, intervals))
     is_rated = bool(np.isfinite(tree.rating_pu).any())
     return ElectricalCheck(
         passed=not violations,
@@ -319,7 +319,7 @@ def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> El
     )
 
 
-def _voltage_findings(
+def _voltage_violations(
     network: Network, names: list[str], magnitude: Floats, intervals: Integers
 ) -> Iterator[Finding]:
     low, high = network.voltage_limits_pu
@@ -336,7 +336,7 @@ def _voltage_findings(
                 yield Finding(location, problem)
 
 
-def _loading_findings(
+def _loading_violations(
     network: Network, names: list[str], loading: Floats, intervals: Integers
 ) -> Iterator[Finding]:
     tree = network.tree

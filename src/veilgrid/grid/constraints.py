@@ -35,9 +35,9 @@ class Block:
     rows : names of the row groups with their lengths
     inject_p, inject_q : (interval, variable)
         Injection of active and reactive power per-unit of each variable.
-    least : (variable,), per-unit
+    min_when_on : (variable,), per-unit
         The minimum of a semi-continuous variable, which is either zero or at least this value.
-    either : pairs of groups
+    exclusive_pairs : pairs of groups
         Exclusive pairs, of which at most one is positive in each interval.
     min_runs : pairs of a group and a number of intervals
         Minimum run times: once the group is positive, it stays so for that many intervals.
@@ -54,26 +54,26 @@ class Block:
     rows: tuple[tuple[str, int], ...]
     inject_p: sparse.csr_matrix
     inject_q: sparse.csr_matrix
-    least: Floats
-    either: tuple[tuple[str, str], ...] = ()
+    min_when_on: Floats
+    exclusive_pairs: tuple[tuple[str, str], ...] = ()
     min_runs: tuple[tuple[str, int], ...] = ()
 
 
-class Builder:
+class BlockBuilder:
     """A builder for the variables and constraints of one device, given in MW and MWh."""
 
     def __init__(self, horizon: Horizon, base_mva: float) -> None:
-        self.count = horizon.interval_count
-        self.hours, self.base = horizon.hours, base_mva
+        self.interval_count = horizon.interval_count
+        self.hours, self.base_mva = horizon.hours, base_mva
         self.groups: list[str] = []
         names = ("quadratic", "linear", "low", "high", "min_when_on")
-        self.parts: dict[str, list[Floats]] = {name: [] for name in names}
-        self.either: list[tuple[str, str]] = []
+        self.variable_data: dict[str, list[Floats]] = {name: [] for name in names}
+        self.exclusive_pairs: list[tuple[str, str]] = []
         self.min_runs: list[tuple[str, int]] = []
-        self.signs: list[tuple[float, float]] = []
+        self.injection_signs: list[tuple[float, float]] = []
         self.rows: list[tuple[str, dict[str, sparse.spmatrix], Floats, Floats]] = []
 
-    def variable(
+    def add_variable(
         self,
         group: str,
         lower_mw: float | Floats,
@@ -81,7 +81,7 @@ class Builder:
         *,
         cost: tuple[float, float] = (0.0, 0.0),
         inject: tuple[float, float] = (0.0, 0.0),
-        least_mw: float = 0.0,
+        min_when_on_mw: float = 0.0,
     ) -> None:
         """Add a group of variables, one for each interval.
 
@@ -90,16 +90,16 @@ class Builder:
         makes the variable semi-continuous.
         """
         linear, quadratic = cost
-        ones = np.ones(self.count)
+        ones = np.ones(self.interval_count)
         self.groups.append(group)
-        self.parts["linear"].append(ones * (linear * self.hours * self.base))
-        self.parts["quadratic"].append(ones * (quadratic * self.hours * self.base**2))
-        self.parts["low"].append(ones * (np.asarray(lower_mw) / self.base))
-        self.parts["high"].append(ones * (np.asarray(upper_mw) / self.base))
-        self.parts["min_when_on"].append(ones * (least_mw / self.base))
-        self.signs.append(inject)
+        self.variable_data["linear"].append(ones * (linear * self.hours * self.base_mva))
+        self.variable_data["quadratic"].append(ones * (quadratic * self.hours * self.base_mva**2))
+        self.variable_data["low"].append(ones * (np.asarray(lower_mw) / self.base_mva))
+        self.variable_data["high"].append(ones * (np.asarray(upper_mw) / self.base_mva))
+        self.variable_data["min_when_on"].append(ones * (min_when_on_mw / self.base_mva))
+        self.injection_signs.append(inject)
 
-    def row(
+    def add_rows(
         self,
         name: str,
         terms: dict[str, sparse.spmatrix],
@@ -109,19 +109,19 @@ class Builder:
         """Add rows ``lower <= sum of matrix @ group <= upper``."""
         length = next(iter(terms.values())).shape[0]
         ones = np.ones(length)
-        low = ones * (np.asarray(lower_mw) / self.base)
-        self.rows.append((name, terms, low, ones * (np.asarray(upper_mw) / self.base)))
+        low = ones * (np.asarray(lower_mw) / self.base_mva)
+        self.rows.append((name, terms, low, ones * (np.asarray(upper_mw) / self.base_mva)))
 
-    def capability(
-        self, active: dict[str, float], rating_mva: float, present: float | Floats = 1.0
+    def add_capability_curve(
+        self, active: dict[str, float], rating_mva: float, connected: float | Floats = 1.0
     ) -> None:
         """Add reactive power ``q``, limited by the polygon of an inverter's rating.
 
         ``active`` maps the active power groups to their signs. With only one group, half of the
-        sides suffice. ``present`` is zero in the intervals in which the device is disconnected.
+        sides suffice. ``connected`` is zero in the intervals in which the device is disconnected.
         """
-        self.variable("q", -rating_mva * present, rating_mva * present, inject=(0.0, 1.0))
-        identity = sparse.identity(self.count, format="csc")
+        self.add_variable("q", -rating_mva * connected, rating_mva * connected, inject=(0.0, 1.0))
+        identity = sparse.identity(self.interval_count, format="csc")
         apothem = rating_mva * math.cos(math.pi / CAPABILITY_SIDES)
         for side in range(CAPABILITY_SIDES):
             angle = 2.0 * math.pi * (side + 0.5) / CAPABILITY_SIDES
@@ -129,12 +129,12 @@ class Builder:
                 continue
             terms = {"q": identity * math.sin(angle)}
             terms |= {g: identity * (math.cos(angle) * sign) for g, sign in active.items()}
-            self.row("apparent power", terms, -np.inf, apothem)
+            self.add_rows("apparent power", terms, -np.inf, apothem)
 
     def build(self) -> Block:
         """Return the block of all variables and constraints that were added."""
-        width = self.count * len(self.groups)
-        start_of = {group: self.count * k for k, group in enumerate(self.groups)}
+        width = self.interval_count * len(self.groups)
+        start_of = {group: self.interval_count * k for k, group in enumerate(self.groups)}
         submatrices, height = [], 0
         for _, terms, low, _ in self.rows:
             submatrices += [(height, start_of[group], term) for group, term in terms.items()]
@@ -142,43 +142,43 @@ class Builder:
         empty = np.zeros(0)
         return Block(
             groups=tuple(self.groups),
-            quadratic=np.concatenate(self.parts["quadratic"]),
-            linear=np.concatenate(self.parts["linear"]),
-            lower=np.concatenate(self.parts["low"]),
-            upper=np.concatenate(self.parts["high"]),
+            quadratic=np.concatenate(self.variable_data["quadratic"]),
+            linear=np.concatenate(self.variable_data["linear"]),
+            lower=np.concatenate(self.variable_data["low"]),
+            upper=np.concatenate(self.variable_data["high"]),
             matrix=assemble_blocks(submatrices, (height, width)).tocsc(),
             row_lower=np.concatenate([low for _, _, low, _ in self.rows] or [empty]),
             row_upper=np.concatenate([high for *_, high in self.rows] or [empty]),
             rows=tuple((name, len(low)) for name, _, low, _ in self.rows),
-            inject_p=self._injection([p for p, _ in self.signs]),
-            inject_q=self._injection([q for _, q in self.signs]),
-            least=np.concatenate(self.parts["min_when_on"]),
-            either=tuple(self.either),
+            inject_p=self._injection([p for p, _ in self.injection_signs]),
+            inject_q=self._injection([q for _, q in self.injection_signs]),
+            min_when_on=np.concatenate(self.variable_data["min_when_on"]),
+            exclusive_pairs=tuple(self.exclusive_pairs),
             min_runs=tuple(self.min_runs),
         )
 
     def _injection(self, signs: list[float]) -> sparse.csr_matrix:
         """Return the injection matrix (interval, variable), given the sign of each group."""
         injecting_groups = np.flatnonzero(signs)
-        interval = np.arange(self.count)
-        columns = (injecting_groups[:, np.newaxis] * self.count + interval).ravel()
-        data = np.repeat(np.asarray(signs, dtype=np.float64)[injecting_groups], self.count)
-        shape = (self.count, self.count * len(signs))
+        interval = np.arange(self.interval_count)
+        columns = (injecting_groups[:, np.newaxis] * self.interval_count + interval).ravel()
+        data = np.repeat(np.asarray(signs, dtype=np.float64)[injecting_groups], self.interval_count)
+        shape = (self.interval_count, self.interval_count * len(signs))
         return sparse.csr_matrix(
             (data, (np.tile(interval, len(injecting_groups)), columns)), shape=shape
         )
 
 
 def assemble_blocks(
-    parts: list[tuple[int, int, sparse.spmatrix]], shape: tuple[int, int]
+    submatrices: list[tuple[int, int, sparse.spmatrix]], shape: tuple[int, int]
 ) -> sparse.coo_matrix:
     """Assemble a matrix of ``shape`` from blocks, each given with its top row and left column.
 
     Explicitly stored zeros are dropped.
     """
-    if not parts:
+    if not submatrices:
         return sparse.coo_matrix(shape)
-    entries = [(submatrix.tocoo(), row, column) for row, column, submatrix in parts]
+    entries = [(submatrix.tocoo(), row, column) for row, column, submatrix in submatrices]
     data = np.concatenate([submatrix.data for submatrix, _, _ in entries])
     rows = np.concatenate([submatrix.row + row for submatrix, row, _ in entries])
     columns = np.concatenate([submatrix.col + column for submatrix, _, column in entries])

@@ -9,7 +9,8 @@ the substation.
 
 If the selling price exceeds the buying price, trading with a neighbour gains nothing. The community
 then trades at the buying price, and each site receives the remainder for its own export. A meter
-measures net power, so a site either imports or exports (:attr:`veilgrid.grid.site.Site.either`).
+measures net power, so a site either imports or exports
+(:attr:`veilgrid.grid.site.Site.exclusive_pairs`).
 """
 
 import math
@@ -19,7 +20,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraints import Block, Builder, assemble_blocks
+from veilgrid.grid.constraints import Block, BlockBuilder, assemble_blocks
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
@@ -77,7 +78,7 @@ class Contract:
         return self.export_max_mw if limits is None else np.minimum(limits, self.export_max_mw)
 
     @property
-    def is_only_wiring(self) -> bool:
+    def has_only_phase_or_fuse(self) -> bool:
         """True if the contract states only a phase or a fuse, and so needs no meter variables."""
         series = (self.buy, self.sell, self.import_fee, self.export_fee)
         has_no_prices = all(prices is None for prices in series) and not self.peak_price
@@ -108,14 +109,16 @@ def charges_of(
     contracts: Iterable[Contract], names: Sequence[str], buy: Floats, sell: Floats
 ) -> list[Charges | None]:
     """Return the surcharges of the sites with the given bus names, or ``None`` if none apply."""
-    by_bus = {str(contract.bus): contract for contract in contracts if not contract.is_only_wiring}
+    by_bus = {
+        str(contract.bus): contract for contract in contracts if not contract.has_only_phase_or_fuse
+    }
     is_sell_above_buy = bool(np.any(sell > buy))
     defaults = [Contract(bus=BusId(name)) if is_sell_above_buy else None for name in names]
     applicable = [by_bus.get(name, default) for name, default in zip(names, defaults, strict=True)]
     return [None if contract is None else _charges(contract, buy, sell) for contract in applicable]
 
 
-def traded_sell(buy: Floats, sell: Floats) -> Floats:
+def capped_sell_price(buy: Floats, sell: Floats) -> Floats:
     """Return the selling price at which the community trades, capped at the buying price."""
     return np.minimum(buy, sell)
 
@@ -127,7 +130,7 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
     export_fee = 0.0 if contract.export_fee is None else contract.export_fee
     return Charges(
         import_price=site_buy - buy + import_fee,
-        export_price=traded_sell(buy, sell) - site_sell + export_fee,
+        export_price=capped_sell_price(buy, sell) - site_sell + export_fee,
         peak_price=contract.peak_price,
         peak_reached_mw=contract.peak_reached_mw,
         import_max_mw=contract.import_cap_mw,
@@ -170,8 +173,8 @@ def add_contract_charges(
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, zeros])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, zeros])),
         uncontrolled=np.concatenate([site.uncontrolled, np.minimum(uncontrolled, block.upper)]),
-        either=(*site.either, *exclusive_pairs),
-        least=np.concatenate([site.least, block.least]),
+        exclusive_pairs=(*site.exclusive_pairs, *exclusive_pairs),
+        min_when_on=np.concatenate([site.min_when_on, block.min_when_on]),
     )
 
 
@@ -181,19 +184,19 @@ def _meter_block(site: Site, charges: Charges, horizon: Horizon, base_mva: float
     ``peak`` has one variable per interval: the running maximum of import above the earlier peak.
     """
     low, high = (base_mva * peak_minus_import for peak_minus_import in _demand_range(site))
-    builder = Builder(horizon, base_mva)
-    builder.variable("import", 0.0, np.clip(high, 0.0, charges.import_max_mw))
-    builder.variable("export", 0.0, np.clip(-low, 0.0, charges.export_max_mw))
+    builder = BlockBuilder(horizon, base_mva)
+    builder.add_variable("import", 0.0, np.clip(high, 0.0, charges.import_max_mw))
+    builder.add_variable("export", 0.0, np.clip(-low, 0.0, charges.export_max_mw))
     identity = sparse.identity(horizon.interval_count, format="csc")
     load = base_mva * site.load_p
-    builder.row("net demand", {"import": identity, "export": -identity}, load, load)
+    builder.add_rows("net demand", {"import": identity, "export": -identity}, load, load)
     prices = [horizon.hours * charges.import_price, horizon.hours * charges.export_price]
     if charges.peak_price > 0.0:
-        builder.variable("peak", 0.0, max(float(high.max()) - charges.peak_reached_mw, 0.0))
+        builder.add_variable("peak", 0.0, max(float(high.max()) - charges.peak_reached_mw, 0.0))
         previous = sparse.eye(horizon.interval_count, k=-1, format="csc")
         peak_minus_import = {"peak": identity, "import": -identity}
-        builder.row("highest power", peak_minus_import, -charges.peak_reached_mw, np.inf)
-        builder.row("highest power so far", {"peak": identity - previous}, 0.0, np.inf)
+        builder.add_rows("highest power", peak_minus_import, -charges.peak_reached_mw, np.inf)
+        builder.add_rows("highest power so far", {"peak": identity - previous}, 0.0, np.inf)
         prices.append(np.append(np.zeros(horizon.interval_count - 1), charges.peak_price))
     return replace(builder.build(), linear=base_mva * np.concatenate(prices))
 
@@ -205,9 +208,9 @@ def _demand_range(site: Site) -> tuple[Floats, Floats]:
     return low, site.load_p - production @ site.lower + consumption @ site.upper
 
 
-def _meter_values(site: Site, x: Floats, reached: float) -> Floats:
+def _meter_values(site: Site, x: Floats, peak_reached: float) -> Floats:
     """Return import, export and the running peak import of set-points x, per-unit."""
     demand = site.demand_p(x)
     imported = np.maximum(demand, 0.0)
-    peak = np.maximum.accumulate(np.maximum(imported - reached, 0.0))
+    peak = np.maximum.accumulate(np.maximum(imported - peak_reached, 0.0))
     return np.concatenate([imported, np.maximum(-demand, 0.0), peak])

@@ -10,7 +10,7 @@ from functools import cached_property
 import numpy as np
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.lindistflow import Flows, flows
+from veilgrid.grid.lindistflow import Flows, linear_flows
 from veilgrid.grid.network import Floats, Network
 from veilgrid.grid.site import Site
 
@@ -53,7 +53,7 @@ class Day:
 
     def flows(self, setpoints: list[Floats]) -> Flows:
         """Return the LinDistFlow flows and voltages that the set-points cause."""
-        return flows(self.network.tree, *self.demands(setpoints))
+        return linear_flows(self.network.tree, *self.demands(setpoints))
 
     def exchange_cost(self, exchange: Floats) -> float:
         """Return the cost in currency of the substation's exchange (interval,), import positive."""

@@ -21,11 +21,11 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.errors import Finding
-from veilgrid.grid._on_off import EnergySet, Runs, find_viable_energies, nearest_energy
-from veilgrid.grid.constraints import Block, Builder
+from veilgrid.grid._on_off import EnergySet, OnOffEnergy, find_viable_energies, nearest_energy
+from veilgrid.grid.constraints import Block, BlockBuilder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
-from veilgrid.grid.windows import Window, presence, window_findings, window_sums, windows_in
+from veilgrid.grid.windows import Window, check_window, window_mask, window_sums, windows_in
 
 
 class Device(Protocol):
@@ -48,11 +48,11 @@ class Device(Protocol):
         """``L1``, ``L2``, ``L3``, ``all``, or empty for the phase of the site's load."""
         ...
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the device's validation errors, with the column name as ``where``."""
         ...
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the requirements that a device without validation errors cannot meet."""
         ...
 
@@ -67,30 +67,30 @@ class Device(Protocol):
 
 BEST_EFFORT_ADVICE = "plan with --best-effort to minimise the shortfall"
 
-REFILL_SHARE = 0.99
+REFILL_POWER_FRACTION = 0.99
 """A battery below its reserve charges with at least this fraction of its maximum power."""
 
 
-def _not_negative(device: object, *names: str) -> Iterator[Finding]:
+def _check_not_negative(device: object, *names: str) -> Iterator[Finding]:
     for name in names:
         value = getattr(device, name)
         if value is not None and not value >= 0.0:
             yield Finding(name, f"is {value}, must be >= 0")
 
 
-def _minimum_power_findings(low: float, high: float, high_name: str) -> Iterator[Finding]:
+def _check_minimum_power(low: float, high: float, high_name: str) -> Iterator[Finding]:
     if low > high:
         yield Finding("p_min_mw", f"is {low}, above {high_name} {high}")
 
 
-def _loss_findings(loss_per_hour: float, horizon: Horizon) -> Iterator[Finding]:
+def _check_loss_rate(loss_per_hour: float, horizon: Horizon) -> Iterator[Finding]:
     if not 0.0 <= loss_per_hour * horizon.hours < 1.0:
         problem = f"is {loss_per_hour}, must be >= 0 and below 100 % per interval"
         yield Finding("loss_per_hour", problem, "0.005 stands for 0.5 % an hour")
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Connected:
+class _BaseDevice:
     """The fields that every device has; see :class:`Device`."""
 
     name: str
@@ -99,7 +99,7 @@ class _Connected:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Windowed(_Connected):
+class _WindowedDevice(_BaseDevice):
     """A device that runs in ``[window_start, window_end)``, with ``window_daily`` on every day."""
 
     window_start: int
@@ -110,13 +110,13 @@ class _Windowed(_Connected):
         """Return the occurrences of the window within the horizon."""
         return windows_in(horizon, self.window_start, self.window_end, is_daily=self.window_daily)
 
-    def _window_findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def _check_window(self, horizon: Horizon) -> Iterator[Finding]:
         start, end = self.window_start, self.window_end
-        return window_findings(horizon, start, end, is_daily=self.window_daily)
+        return check_window(horizon, start, end, is_daily=self.window_daily)
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Renewable(_Connected):
+class _Renewable(_BaseDevice):
     """Production up to a forecast, or exactly the forecast if it is not ``curtailable``.
 
     ``available_mw`` (interval,) is the forecast; with ``s_max_mva`` the inverter's reactive power
@@ -132,24 +132,24 @@ class _Renewable(_Connected):
     curtailable: bool = True
     inverter: str = ""
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        yield from _not_negative(self, "p_max_mw", "cost_quadratic", "s_max_mva")
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
+        yield from _check_not_negative(self, "p_max_mw", "cost_quadratic", "s_max_mva")
         if self.available_mw.shape != (horizon.interval_count,):
             yield Finding("available_mw", f"needs {horizon.interval_count} intervals")
         elif not bool((self.available_mw >= 0.0).all()):
             yield Finding("available_mw", "holds a negative or missing value")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
-        builder = Builder(horizon, base_mva)
+        builder = BlockBuilder(horizon, base_mva)
         q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
         p_max = np.minimum(
             self.available_mw, math.inf if self.s_max_mva is None else self.s_max_mva
         )
-        builder.variable(
+        builder.add_variable(
             "p",
             0.0 if self.curtailable else p_max,
             p_max,
@@ -157,7 +157,7 @@ class _Renewable(_Connected):
             inject=(1.0, q_ratio),
         )
         if self.s_max_mva is not None:
-            builder.capability({"p": 1.0}, self.s_max_mva)
+            builder.add_capability_curve({"p": 1.0}, self.s_max_mva)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
@@ -183,7 +183,7 @@ class Wind(_Renewable):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Generator(_Connected):
+class Generator(_BaseDevice):
     """Dispatchable production between ``p_min_mw`` and ``p_max_mw``, ``q = q_per_p p``.
 
     With ``can_be_off`` it may also be off, and ``p_min_mw`` applies only while it runs.
@@ -197,25 +197,25 @@ class Generator(_Connected):
     cost_quadratic: float = 0.0
     can_be_off: bool = False
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield the generator's validation errors."""
-        yield from _not_negative(self, "p_min_mw", "p_max_mw", "cost_quadratic")
-        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _check_not_negative(self, "p_min_mw", "p_max_mw", "cost_quadratic")
+        yield from _check_minimum_power(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the generator's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
-        builder.variable(
+        builder = BlockBuilder(horizon, base_mva)
+        builder.add_variable(
             "p",
             0.0 if self.can_be_off else self.p_min_mw,
             self.p_max_mw,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(1.0, self.q_per_p),
-            least_mw=self.p_min_mw if self.can_be_off else 0.0,
+            min_when_on_mw=self.p_min_mw if self.can_be_off else 0.0,
         )
         return builder.build()
 
@@ -226,7 +226,7 @@ class Generator(_Connected):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Battery(_Connected):
+class Battery(_BaseDevice):
     """Storage with terminal powers ``charge`` and ``discharge`` and stored energy ``e``.
 
     ``e_t = (1 - loss_per_hour h) e_(t-1) + charge_efficiency charge h - discharge h /
@@ -272,16 +272,16 @@ class Battery(_Connected):
             return (Window(0, horizon.interval_count),)
         return windows_in(horizon, self.window_start, self.window_end, is_daily=self.window_daily)
 
-    def energies(self, window: Window) -> tuple[float, float]:
+    def boundary_energies(self, window: Window) -> tuple[float, float]:
         """Return the initial energy and the minimum final energy of a window, in MWh.
 
         Where the horizon cuts the window, the energy at the cut is interpolated linearly.
         """
         initial, final = self.energy_initial_mwh, self.energy_final_min_mwh
-        if not (window.before or window.after):
+        if not (window.length_before or window.length_after):
             return initial, final
         step = (final - initial) / window.full_length
-        return initial + step * window.before, final - step * window.after
+        return initial + step * window.length_before, final - step * window.length_after
 
     def _energy_when_charging(self, horizon: Horizon, window: Window, charge_mw: float) -> Floats:
         """Return the energy after each interval of a window at a constant charging power, MWh."""
@@ -289,17 +289,18 @@ class Battery(_Connected):
         decay = np.cumprod(np.append(1.0, np.full(window.length, retention)))
         energy_per_interval = charge_mw * self.charge_efficiency * horizon.hours
         return np.asarray(
-            self.energies(window)[0] * decay[1:] + energy_per_interval * np.cumsum(decay[:-1])
+            self.boundary_energies(window)[0] * decay[1:]
+            + energy_per_interval * np.cumsum(decay[:-1])
         )
 
     def _energy_floor(self, horizon: Horizon) -> Floats:
         """Return the minimum stored energy after each interval, (interval,), in MWh."""
         floor = np.zeros(horizon.interval_count)
-        refill_mw = REFILL_SHARE * self._charge_mw if self.charge_from_grid else 0.0
+        refill_mw = REFILL_POWER_FRACTION * self._charge_mw if self.charge_from_grid else 0.0
         for window in self.windows(horizon):
             filled = self._energy_when_charging(horizon, window, refill_mw)
             floor[window.start : window.end] = np.minimum(self.energy_min_mwh, filled)
-            floor[window.end - 1] = max(floor[window.end - 1], self.energies(window)[1])
+            floor[window.end - 1] = max(floor[window.end - 1], self.boundary_energies(window)[1])
         return floor
 
     def _dynamics(self, horizon: Horizon) -> tuple[Floats, Floats]:
@@ -310,19 +311,19 @@ class Battery(_Connected):
         for window in self.windows(horizon):
             carry_over[window.start : window.end] = retention
             carry_over[window.start] = 0.0
-            source[window.start] = retention * self.energies(window)[0]
+            source[window.start] = retention * self.boundary_energies(window)[0]
         return carry_over, source
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the battery's validation errors."""
-        yield from _not_negative(
+        yield from _check_not_negative(
             self, "charge_max_mw", "discharge_max_mw", "energy_max_mwh", "cost_quadratic"
         )
-        yield from _not_negative(self, "s_max_mva", "charger_max_mw")
-        yield from _loss_findings(self.loss_per_hour, horizon)
+        yield from _check_not_negative(self, "s_max_mva", "charger_max_mw")
+        yield from _check_loss_rate(self.loss_per_hour, horizon)
         start, end = self.window_start, self.window_end
         if start is not None and end is not None:
-            yield from window_findings(horizon, start, end, is_daily=self.window_daily)
+            yield from check_window(horizon, start, end, is_daily=self.window_daily)
         elif start is not None or end is not None:
             missing = "window_start" if start is None else "window_end"
             yield Finding(missing, "is empty, but a window needs both a start and an end")
@@ -337,11 +338,11 @@ class Battery(_Connected):
                     f"is {getattr(self, name)}, outside 0 … energy_max_mwh {self.energy_max_mwh}",
                 )
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if continuous charging does not reach the final energy."""
         for window in self.windows(horizon):
             reachable = float(self._energy_when_charging(horizon, window, self._charge_mw)[-1])
-            if self.energies(window)[1] > reachable + 1e-12:
+            if self.boundary_energies(window)[1] > reachable + 1e-12:
                 problem = f"is {self.energy_final_min_mwh}, but charging all the time reaches"
                 yield Finding(
                     "energy_final_min_mwh", f"{problem} {reachable:.6g}", BEST_EFFORT_ADVICE
@@ -350,24 +351,24 @@ class Battery(_Connected):
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the battery's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
+        builder = BlockBuilder(horizon, base_mva)
         count, hours = horizon.interval_count, horizon.hours
         q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
-        connected = presence(self.windows(horizon), horizon)
-        builder.variable("charge", 0.0, self.charge_max_mw * connected, inject=(-1.0, -q_ratio))
-        builder.variable(
+        connected = window_mask(self.windows(horizon), horizon)
+        builder.add_variable("charge", 0.0, self.charge_max_mw * connected, inject=(-1.0, -q_ratio))
+        builder.add_variable(
             "discharge",
             0.0,
             self.discharge_max_mw * connected,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(1.0, q_ratio),
         )
-        builder.variable("energy", self._energy_floor(horizon), self.energy_max_mwh)
-        builder.either.append(("charge", "discharge"))
+        builder.add_variable("energy", self._energy_floor(horizon), self.energy_max_mwh)
+        builder.exclusive_pairs.append(("charge", "discharge"))
         carry_over, source = self._dynamics(horizon)
         previous = sparse.diags(carry_over, format="csc") @ sparse.eye(count, k=-1, format="csc")
         identity = sparse.identity(count, format="csc")
-        builder.row(
+        builder.add_rows(
             "stored energy",
             {
                 "energy": identity - previous,
@@ -378,7 +379,9 @@ class Battery(_Connected):
             source,
         )
         if self.s_max_mva is not None:
-            builder.capability({"charge": -1.0, "discharge": 1.0}, self.s_max_mva, connected)
+            builder.add_capability_curve(
+                {"charge": -1.0, "discharge": 1.0}, self.s_max_mva, connected
+            )
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
@@ -399,7 +402,7 @@ class Battery(_Connected):
 
 
 @dataclass(frozen=True, kw_only=True)
-class FlexibleLoad(_Windowed):
+class FlexibleLoad(_WindowedDevice):
     """A load that needs ``energy_required_mwh`` in each window, at any time within it.
 
     With ``can_be_off`` it may pause, and ``p_min_mw`` applies only while it runs. With
@@ -417,7 +420,7 @@ class FlexibleLoad(_Windowed):
     min_run_minutes: float = 0.0
 
     @property
-    def is_switched(self) -> bool:
+    def is_on_off(self) -> bool:
         """True if the load may be off within its window."""
         return self.can_be_off or self.min_run_minutes > 0.0
 
@@ -425,7 +428,7 @@ class FlexibleLoad(_Windowed):
         """Return the minimum run time in intervals."""
         return math.ceil(self.min_run_minutes / horizon.interval_minutes - 1e-9)
 
-    def least_mw(self, horizon: Horizon) -> float:
+    def min_when_on_mw(self, horizon: Horizon) -> float:
         """Return the minimum average power of an interval in which the load runs.
 
         A minimum run that does not fill whole intervals is spread evenly over them. Without
@@ -443,37 +446,42 @@ class FlexibleLoad(_Windowed):
         A partial window requires a proportional share. An on/off load cannot be divided and runs
         in the larger part, so that the plans of consecutive horizons run it exactly once.
         """
-        share = float(window.is_larger_part) if self.is_switched else window.share
+        share = float(window.is_larger_part) if self.is_on_off else window.share
         return self.energy_required_mwh * share
 
-    def _runs(self, horizon: Horizon, window: Window) -> Runs:
-        low, high = self.least_mw(horizon) * horizon.hours, self.p_max_mw * horizon.hours
-        return Runs(low, high, window.length, self.min_run(horizon))
+    def _on_off_energy(self, horizon: Horizon, window: Window) -> OnOffEnergy:
+        low, high = self.min_when_on_mw(horizon) * horizon.hours, self.p_max_mw * horizon.hours
+        return OnOffEnergy(low, high, window.length, self.min_run(horizon))
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the load's validation errors."""
         names = ("p_min_mw", "p_max_mw", "energy_required_mwh", "cost_quadratic")
-        yield from _not_negative(self, *names, "min_run_minutes")
-        yield from self._window_findings(horizon)
-        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _check_not_negative(self, *names, "min_run_minutes")
+        yield from self._check_window(horizon)
+        yield from _check_minimum_power(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if the energy or the minimum run does not fit into a window."""
         for window in self.windows(horizon):
-            on_off, energy = self._runs(horizon, window), self.required_mwh(window)
-            low = 0.0 if self.is_switched else on_off.least * on_off.intervals
-            high, prefix = on_off.highest * on_off.intervals, f"is {self.energy_required_mwh}"
+            on_off, energy = self._on_off_energy(horizon, window), self.required_mwh(window)
+            low = 0.0 if self.is_on_off else on_off.min_energy * on_off.window_length
+            high, prefix = (
+                on_off.max_energy * on_off.window_length,
+                f"is {self.energy_required_mwh}",
+            )
             if not low - 1e-12 <= energy <= high + 1e-12:
                 problem = f"{prefix}, the window allows {low:.6g} … {high:.6g}"
                 yield Finding(
                     "energy_required_mwh", problem, BEST_EFFORT_ADVICE if energy > high else ""
                 )
-            elif energy > 0.0 and on_off.shortest > on_off.intervals:
-                minutes = on_off.intervals * horizon.interval_minutes
+            elif energy > 0.0 and on_off.min_run > on_off.window_length:
+                minutes = on_off.window_length * horizon.interval_minutes
                 problem = f"is {self.min_run_minutes:g}, but the window has {minutes} minutes"
                 yield Finding("min_run_minutes", problem)
-            elif self.is_switched and on_off.smallest(energy) > energy + 1e-12:
-                problem = f"at p_min_mw {self.p_min_mw} it takes {on_off.smallest(energy):g}"
+            elif self.is_on_off and on_off.smallest_attainable(energy) > energy + 1e-12:
+                problem = (
+                    f"at p_min_mw {self.p_min_mw} it takes {on_off.smallest_attainable(energy):g}"
+                )
                 yield Finding("energy_required_mwh", f"{prefix}, {problem}")
             else:
                 continue
@@ -481,21 +489,21 @@ class FlexibleLoad(_Windowed):
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the load's block; see :class:`Block`."""
-        builder, windows = Builder(horizon, base_mva), self.windows(horizon)
-        mask = presence(windows, horizon)
-        builder.variable(
+        builder, windows = BlockBuilder(horizon, base_mva), self.windows(horizon)
+        mask = window_mask(windows, horizon)
+        builder.add_variable(
             "consumption",
-            0.0 if self.is_switched else self.p_min_mw * mask,
+            0.0 if self.is_on_off else self.p_min_mw * mask,
             self.p_max_mw * mask,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(-1.0, -self.q_per_p),
-            least_mw=self.least_mw(horizon) if self.is_switched else 0.0,
+            min_when_on_mw=self.min_when_on_mw(horizon) if self.is_on_off else 0.0,
         )
-        if self.min_run(horizon) > 1 and self.least_mw(horizon) > 0.0:
+        if self.min_run(horizon) > 1 and self.min_when_on_mw(horizon) > 0.0:
             builder.min_runs.append(("consumption", self.min_run(horizon)))
         energy = np.array([self.required_mwh(window) for window in windows])
         sums = window_sums(windows, horizon, horizon.hours)
-        builder.row("energy in the window", {"consumption": sums}, energy, energy)
+        builder.add_rows("energy in the window", {"consumption": sums}, energy, energy)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
@@ -503,8 +511,8 @@ class FlexibleLoad(_Windowed):
         power = np.zeros(horizon.interval_count)
         for window in self.windows(horizon):
             energy, inside = self.required_mwh(window), slice(window.start, window.end)
-            if self.is_switched:
-                energies = self._runs(horizon, window).at_once(energy)
+            if self.is_on_off:
+                energies = self._on_off_energy(horizon, window).earliest_profile(energy)
                 power[inside] = energies / (horizon.hours * base_mva)
             else:
                 power[inside] = energy / (window.length * horizon.hours * base_mva)
@@ -512,7 +520,7 @@ class FlexibleLoad(_Windowed):
 
 
 @dataclass(frozen=True, kw_only=True)
-class ElectricVehicleCharger(_Windowed):
+class ElectricVehicleCharger(_WindowedDevice):
     """A vehicle present in ``[window_start, window_end)`` that leaves with enough energy.
 
     At least ``energy_required_mwh`` enters the battery, which receives ``charge_efficiency`` times
@@ -533,10 +541,10 @@ class ElectricVehicleCharger(_Windowed):
     charger: str = ""
     charger_max_mw: float | None = None
 
-    def _runs(self, horizon: Horizon, window: Window) -> Runs:
+    def _on_off_energy(self, horizon: Horizon, window: Window) -> OnOffEnergy:
         """Return the range of energy that can enter the battery within a window."""
         energy_per_mw = self.charge_efficiency * horizon.hours
-        return Runs(
+        return OnOffEnergy(
             self.p_min_mw * energy_per_mw, self.charge_max_mw * energy_per_mw, window.length
         )
 
@@ -546,52 +554,57 @@ class ElectricVehicleCharger(_Windowed):
 
     def allowed_mwh(self, horizon: Horizon, window: Window) -> float:
         """Return the maximum energy that enters the battery in a window."""
-        smallest = self._runs(horizon, window).smallest(self.required_mwh(window))
+        smallest = self._on_off_energy(horizon, window).smallest_attainable(
+            self.required_mwh(window)
+        )
         if math.isinf(self.energy_max_mwh):
             return smallest
         if window.share == 1.0:
             return self.energy_max_mwh
         return max(self.energy_max_mwh * window.share, smallest)
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the charger's validation errors."""
         names = ("charge_max_mw", "energy_required_mwh", "p_min_mw", "cost_quadratic")
-        yield from _not_negative(self, *names, "charger_max_mw")
-        yield from self._window_findings(horizon)
-        yield from _minimum_power_findings(self.p_min_mw, self.charge_max_mw, "charge_max_mw")
+        yield from _check_not_negative(self, *names, "charger_max_mw")
+        yield from self._check_window(horizon)
+        yield from _check_minimum_power(self.p_min_mw, self.charge_max_mw, "charge_max_mw")
         if not 0.0 < self.charge_efficiency <= 1.0:
             yield Finding("charge_efficiency", f"is {self.charge_efficiency}, must be in (0, 1]")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if the energy cannot be charged while the vehicle is present."""
         for window in self.windows(horizon):
-            on_off, energy = self._runs(horizon, window), self.energy_required_mwh
-            reachable = min(on_off.highest * window.full_length, self.energy_max_mwh)
+            on_off, energy = self._on_off_energy(horizon, window), self.energy_required_mwh
+            reachable = min(on_off.max_energy * window.full_length, self.energy_max_mwh)
             if not energy <= reachable + 1e-12:
                 problem = f"is {energy}, at most {reachable:.6g} can be charged while present"
                 yield Finding("energy_required_mwh", problem, BEST_EFFORT_ADVICE)
                 return
-            if on_off.smallest(energy) > self.energy_max_mwh + 1e-12:
-                problem = f"is {self.p_min_mw}, at which {on_off.smallest(energy):.6g} are charged"
+            if on_off.smallest_attainable(energy) > self.energy_max_mwh + 1e-12:
+                problem = (
+                    f"is {self.p_min_mw}, at which "
+                    f"{on_off.smallest_attainable(energy):.6g} are charged"
+                )
                 yield Finding("p_min_mw", f"{problem}, above energy_max_mwh {self.energy_max_mwh}")
                 return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the charger's block; see :class:`Block`."""
-        builder, windows = Builder(horizon, base_mva), self.windows(horizon)
-        mask = presence(windows, horizon)
-        builder.variable(
+        builder, windows = BlockBuilder(horizon, base_mva), self.windows(horizon)
+        mask = window_mask(windows, horizon)
+        builder.add_variable(
             "charge",
             0.0,
             self.charge_max_mw * mask,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(-1.0, -self.q_per_p),
-            least_mw=self.p_min_mw,
+            min_when_on_mw=self.p_min_mw,
         )
         sums = window_sums(windows, horizon, horizon.hours * self.charge_efficiency)
         low = np.array([self.required_mwh(window) for window in windows])
         high = np.array([self.allowed_mwh(horizon, window) for window in windows])
-        builder.row("charged energy", {"charge": sums}, low, high)
+        builder.add_rows("charged energy", {"charge": sums}, low, high)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
@@ -599,13 +612,15 @@ class ElectricVehicleCharger(_Windowed):
         power = np.zeros(horizon.interval_count)
         energy_per_unit_power = self.charge_efficiency * horizon.hours * base_mva
         for window in self.windows(horizon):
-            energies = self._runs(horizon, window).at_once(self.required_mwh(window))
+            energies = self._on_off_energy(horizon, window).earliest_profile(
+                self.required_mwh(window)
+            )
             power[window.start : window.end] = energies / energy_per_unit_power
         return power
 
 
 @dataclass(frozen=True, kw_only=True)
-class HeatPump(_Connected):
+class HeatPump(_BaseDevice):
     """A heat pump that serves a heat demand through a thermal store.
 
     ``e_t = (1 - loss_per_hour h) e_(t-1) + cop p h - heat h`` with ``0 <= e <= energy_max_mwh``
@@ -633,17 +648,19 @@ class HeatPump(_Connected):
             return np.full(horizon.interval_count, self.cop)
         return self.cop_by_interval
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the heat pump's validation errors."""
-        yield from _not_negative(self, "p_min_mw", "p_max_mw", "energy_max_mwh", "cost_quadratic")
-        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _check_not_negative(
+            self, "p_min_mw", "p_max_mw", "energy_max_mwh", "cost_quadratic"
+        )
+        yield from _check_minimum_power(self.p_min_mw, self.p_max_mw, "p_max_mw")
         if not self.cop > 0.0:
             yield Finding("cop", f"is {self.cop}, must be > 0")
         elif self.cops(horizon).shape != (horizon.interval_count,):
             yield Finding("cop", f"needs {horizon.interval_count} intervals")
         elif not bool((self.cops(horizon) > 0.0).all()):
             yield Finding("cop", "must be > 0 in every interval")
-        yield from _loss_findings(self.loss_per_hour, horizon)
+        yield from _check_loss_rate(self.loss_per_hour, horizon)
         for name in ("energy_initial_mwh", "energy_final_min_mwh"):
             if not 0.0 <= getattr(self, name) <= self.energy_max_mwh:
                 yield Finding(
@@ -655,7 +672,7 @@ class HeatPump(_Connected):
         elif not bool((self.heat_mw >= 0.0).all()):
             yield Finding("heat_mw", "holds a negative or missing value")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an error if the heat demand cannot be met, even at full power."""
         hours = horizon.hours
         stored, heat_max = (
@@ -696,24 +713,24 @@ class HeatPump(_Connected):
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the heat pump's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
+        builder = BlockBuilder(horizon, base_mva)
         count, hours = horizon.interval_count, horizon.hours
-        builder.variable(
+        builder.add_variable(
             "consumption",
             0.0,
             self.p_max_mw,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(-1.0, -self.q_per_p),
-            least_mw=self.p_min_mw,
+            min_when_on_mw=self.p_min_mw,
         )
         floor = np.zeros(count)
         floor[-1] = self.energy_final_min_mwh
-        builder.variable("energy", floor, self.energy_max_mwh)
+        builder.add_variable("energy", floor, self.energy_max_mwh)
         retention = 1.0 - self.loss_per_hour * hours
         source = -self.heat_mw * hours
         source[0] += retention * self.energy_initial_mwh
         identity = sparse.identity(count, format="csc")
-        builder.row(
+        builder.add_rows(
             "stored heat",
             {
                 "energy": identity - retention * sparse.eye(count, k=-1, format="csc"),
@@ -743,28 +760,28 @@ class HeatPump(_Connected):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Inverter(_Connected):
+class Inverter(_BaseDevice):
     """An inverter that supplies reactive power and limits the devices behind it to its rating.
 
-    :func:`veilgrid.grid.site_rules.behind_inverters` determines these devices. Without any, the
+    :func:`veilgrid.grid.site_rules.devices_by_inverter` determines these devices. Without any, the
     inverter is a reactive power compensator.
     """
 
     kind: ClassVar[str] = "inverter"
     s_max_mva: float
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+    def validate(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield the inverter's validation errors."""
-        yield from _not_negative(self, "s_max_mva")
+        yield from _check_not_negative(self, "s_max_mva")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+    def unmet_requirements(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the inverter's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
-        builder.variable("q", -self.s_max_mva, self.s_max_mva, inject=(0.0, 1.0))
+        builder = BlockBuilder(horizon, base_mva)
+        builder.add_variable("q", -self.s_max_mva, self.s_max_mva, inject=(0.0, 1.0))
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:  # noqa: ARG002

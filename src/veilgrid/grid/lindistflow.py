@@ -35,7 +35,7 @@ class Flows(NamedTuple):
     voltage_squared: Floats
 
 
-def flows(tree: Tree, demand_p: Floats, demand_q: Floats) -> Flows:
+def linear_flows(tree: Tree, demand_p: Floats, demand_q: Floats) -> Flows:
     """Compute lossless branch flows and squared voltages of net demands.
 
     Parameters
@@ -67,7 +67,7 @@ def charging_injection(tree: Tree) -> Floats:
     return np.asarray(tree.shunt_pu * tree.slack_voltage_pu**2)
 
 
-class Correction(NamedTuple):
+class LimitTightening(NamedTuple):
     """The tightening of the limits at individual buses, as (bus, interval) arrays.
 
     It represents both the individual limits of buses and the error of LinDistFlow at a plan. An
@@ -106,7 +106,7 @@ class Limits:
     tree: Tree
     squared_min: float | None
     squared_max: float | None
-    correction: Correction | None = None
+    correction: LimitTightening | None = None
 
     @classmethod
     def of(cls, network: Network, margin_pu: float | None = None) -> "Limits":
@@ -115,7 +115,7 @@ class Limits:
         tree = network.tree
         has_parent = tree.parent >= 0
         widest: list[float | None] = [None, None]
-        tightening = [np.zeros((len(tree), 1)) for _ in Correction._fields]
+        tightening = [np.zeros((len(tree), 1)) for _ in LimitTightening._fields]
         for side, (sign, limits) in enumerate(
             zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
         ):
@@ -130,7 +130,7 @@ class Limits:
             tree=tree,
             squared_min=widest[0],
             squared_max=widest[1],
-            correction=Correction(*tightening) if has_correction else None,
+            correction=LimitTightening(*tightening) if has_correction else None,
         )
 
     def by_interval(self, interval_count: int) -> "Limits":
@@ -139,7 +139,7 @@ class Limits:
             return self
         shape = (len(self.tree), interval_count)
         expanded = [np.broadcast_to(part, shape).copy() for part in self.correction]
-        return replace(self, correction=Correction(*expanded))
+        return replace(self, correction=LimitTightening(*expanded))
 
     @cached_property
     def rated(self) -> Integers:

@@ -11,20 +11,27 @@ from dataclasses import replace
 import numpy as np
 
 from veilgrid.grid.ac_power_flow import AcState, ac_flow
-from veilgrid.grid.lindistflow import INNER_RADIUS, POLYGON_SIDES, Correction, Flows, Limits, flows
+from veilgrid.grid.lindistflow import (
+    INNER_RADIUS,
+    POLYGON_SIDES,
+    Flows,
+    Limits,
+    LimitTightening,
+    linear_flows,
+)
 from veilgrid.grid.network import Floats, Network
 
-STEP_PU = 2e-6
+EXTRA_MARGIN_PU = 2e-6
 """An extra margin, so that the next plan does not violate the limit by a rounding error."""
 
-SHARE_MIN = 0.5
+DROP_FRACTION_MIN = 0.5
 """The smallest fraction of a bus's present voltage drop to which the error is extrapolated.
 
 The largest is the whole drop, so that a bus within its limit keeps its present error.
 """
 
 
-def with_whole_ratings(limits: Limits) -> Limits:
+def with_full_ratings(limits: Limits) -> Limits:
     """Widen the rating polygons so that their sides touch the circle of the full rating.
 
     Between the tangent points, a plan may then exceed the rating by up to 0.5 %. If it does,
@@ -35,7 +42,7 @@ def with_whole_ratings(limits: Limits) -> Limits:
     previous, rating = limits.correction, np.zeros((len(limits.tree), 1))
     rating[limits.rated, 0] = limits.tree.rating_pu[limits.rated]
     if previous is None:
-        previous = Correction(*(np.zeros_like(rating) for _ in Correction._fields))
+        previous = LimitTightening(*(np.zeros_like(rating) for _ in LimitTightening._fields))
     wider = previous.rating - rating * (1.0 / INNER_RADIUS - 1.0)
     return replace(limits, correction=previous._replace(rating=wider))
 
@@ -58,11 +65,11 @@ def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q:
         Intervals in which the power flow does not converge keep their limits.
     """
     tree = network.tree
-    exact, linear = ac_flow(tree, demand_p, demand_q), flows(tree, demand_p, demand_q)
+    exact, linear = ac_flow(tree, demand_p, demand_q), linear_flows(tree, demand_p, demand_q)
     previous = limits.correction
     if previous is None:
         zeros = np.zeros_like(demand_p)
-        previous = Correction(zeros, zeros, zeros)
+        previous = LimitTightening(zeros, zeros, zeros)
     tightening, common_limits = list(previous), (limits.squared_min, limits.squared_max)
     for side, (sign, bus_limits) in enumerate(
         zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
@@ -74,9 +81,9 @@ def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q:
         error_at_limit = sign * _voltage_error_at_limit(
             exact, linear, limit**2, tree.slack_voltage_pu**2
         )
-        needed = error_at_limit + 2.0 * limit * STEP_PU - sign * (common_limit - limit**2)
+        needed = error_at_limit + 2.0 * limit * EXTRA_MARGIN_PU - sign * (common_limit - limit**2)
         tightening[side] = np.maximum(previous[side], needed)
-    tightening[2] = np.maximum(previous.rating, _overload(exact, linear, tree.rating_pu))
+    tightening[2] = np.maximum(previous.rating, _rating_reduction(exact, linear, tree.rating_pu))
     is_converged = exact.is_converged[np.newaxis, :]
     merged = [
         np.where(is_converged, part, old) for part, old in zip(tightening, previous, strict=True)
@@ -85,18 +92,22 @@ def tighten_limits(network: Network, limits: Limits, demand_p: Floats, demand_q:
         tree=limits.tree,
         squared_min=limits.squared_min,
         squared_max=limits.squared_max,
-        correction=Correction(*merged),
+        correction=LimitTightening(*merged),
     )
 
 
-def _voltage_error_at_limit(exact: AcState, linear: Flows, limit: Floats, slack: float) -> Floats:
+def _voltage_error_at_limit(
+    exact: AcState, linear: Flows, limit_squared: Floats, slack_squared: float
+) -> Floats:
     """Return the LinDistFlow error that a bus would have at its limit, (bus, interval).
 
     Squared per-unit. With the drop ``D`` in LinDistFlow and the difference ``k D^2``, the bus is
-    at its limit where ``D + k D^2 = slack - limit``.
+    at its limit where ``D + k D^2 = slack_squared - limit_squared``.
     """
     error = linear.voltage_squared - np.abs(exact.voltage) ** 2
-    return extrapolate_error(error, slack - linear.voltage_squared, slack - limit)
+    return extrapolate_error(
+        error, slack_squared - linear.voltage_squared, slack_squared - limit_squared
+    )
 
 
 def extrapolate_error(error: Floats, drop: Floats, drop_at_limit: Floats | float) -> Floats:
@@ -116,10 +127,12 @@ def extrapolate_error(error: Floats, drop: Floats, drop_at_limit: Floats | float
         root = np.sqrt(1.0 + 4.0 * curvature * drop_at_limit)
         drop_fraction = 2.0 * drop_at_limit / (1.0 + root) / drop
     is_known = np.isfinite(drop_fraction) & (drop_fraction > 0.0)
-    return np.asarray(error * np.where(is_known, np.clip(drop_fraction, SHARE_MIN, 1.0), 1.0) ** 2)
+    return np.asarray(
+        error * np.where(is_known, np.clip(drop_fraction, DROP_FRACTION_MIN, 1.0), 1.0) ** 2
+    )
 
 
-def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
+def _rating_reduction(exact: AcState, linear: Flows, rating: Floats) -> Floats:
     """Return the reduction of each rating that keeps the AC flow at it, (branch, interval).
 
     The result is per-unit and holds for flows in the direction of the plan's.
@@ -127,7 +140,7 @@ def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
     is_rated = np.isfinite(rating)[:, np.newaxis]
     finite_rating = np.where(np.isfinite(rating), rating, 0.0)[:, np.newaxis]
     flow_error = exact.loading * finite_rating - np.hypot(linear.active, linear.reactive)
-    allowed = finite_rating - np.maximum(flow_error + STEP_PU * finite_rating, 0.0)
+    allowed = finite_rating - np.maximum(flow_error + EXTRA_MARGIN_PU * finite_rating, 0.0)
     width = 2.0 * np.pi / POLYGON_SIDES
     angle = np.arctan2(linear.reactive, linear.active)
     projection = np.cos(np.remainder(angle + 0.5 * width, width) - 0.5 * width)
@@ -155,7 +168,7 @@ def margin_pu(network: Network, limits: Limits) -> float:
     return round(widest, 12)
 
 
-def rating_share(network: Network, limits: Limits) -> float:
+def smallest_rating_fraction(network: Network, limits: Limits) -> float:
     """Return the smallest fraction of any branch rating that the limits allow."""
     rating = network.tree.rating_pu[:, np.newaxis]
     allowed = limits.tree.rating_pu[:, np.newaxis]

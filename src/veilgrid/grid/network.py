@@ -100,7 +100,7 @@ class Network:
     voltage_max_pu: float | None = None
     voltage_margin_pu: float = 0.0
 
-    def findings(self) -> Iterator[Finding]:
+    def validate(self) -> Iterator[Finding]:
         """Yield the validation errors of the network's topology."""
         names = [bus.name for bus in self.buses]
         bus_names = set(names)
@@ -111,18 +111,18 @@ class Network:
             return
         parent: dict[BusId, BusId] = {}
         for branch in self.branches:
-            yield from self._branch_findings(branch, bus_names, parent)
-        yield from self._unreached(parent)
+            yield from self._check_branch(branch, bus_names, parent)
+        yield from self._check_reachability(parent)
 
-    def _branch_findings(
-        self, branch: Branch, known: set[BusId], parent: dict[BusId, BusId]
+    def _check_branch(
+        self, branch: Branch, bus_names: set[BusId], parent: dict[BusId, BusId]
     ) -> Iterator[Finding]:
         """Validate one branch and, if it is valid, record it in ``parent``."""
         location = f"branch {branch.parent}->{branch.child}"
         if branch.parent == branch.child:
             yield Finding(location, "both ends are the same bus")
             return
-        unknown = [end for end in (branch.parent, branch.child) if end not in known]
+        unknown = [end for end in (branch.parent, branch.child) if end not in bus_names]
         for end in unknown:
             yield Finding(location, f"bus {end} is not in buses.csv")
         if unknown:
@@ -139,7 +139,7 @@ class Network:
         else:
             parent[branch.child] = branch.parent
 
-    def _unreached(self, parent: dict[BusId, BusId]) -> Iterator[Finding]:
+    def _check_reachability(self, parent: dict[BusId, BusId]) -> Iterator[Finding]:
         reached = {self.slack_bus}
         for bus in self.buses:
             path = [bus.name]
@@ -180,8 +180,8 @@ class Network:
 
     @cached_property
     def tree(self) -> "Tree":
-        """The network as index arrays. Validate it with :meth:`findings` first."""
-        problems = list(self.findings())
+        """The network as index arrays. Validate it with :meth:`validate` first."""
+        problems = list(self.validate())
         invariant(not problems, f"a tree is built from a valid network, not: {problems[:1]}")
         index = {bus.name: position for position, bus in enumerate(self.buses)}
         count = len(self.buses)

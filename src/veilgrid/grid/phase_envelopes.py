@@ -24,7 +24,7 @@ from veilgrid.grid.site import PHASES
 MARGIN: Final = 1e-4
 """Distance kept from a limit: per-unit of voltage, or a fraction of a rating."""
 
-ROOM_SHARE: Final = 0.9
+HEADROOM_FRACTION: Final = 0.9
 """The fraction of the headroom that is allocated. The rest covers the linearisation error."""
 
 SLACK_PU: Final = 1e-7
@@ -54,15 +54,15 @@ def exceeded_limits(network: Network, state: PhaseState) -> Iterator[PhaseLimit]
     for sign, limits in zip((1, -1), network.voltage_limits_pu, strict=True):
         overload = np.where(sign * state.power.real >= 0.0, loading - 1.0, 0.0)
         for phase in range(3):
-            for bus in _peaks(network, overload[:, phase]):
+            for bus in _local_maxima(network, overload[:, phase]):
                 yield PhaseLimit("flow", bus, phase, sign)
             if limits is not None:
                 excess = sign * (limits[:, np.newaxis] - state.magnitude[:, phase])
-                for bus in _peaks(network, excess):
+                for bus in _local_maxima(network, excess):
                     yield PhaseLimit("voltage", bus, phase, sign)
 
 
-def _peaks(network: Network, excess: Floats) -> list[int]:
+def _local_maxima(network: Network, excess: Floats) -> list[int]:
     """Return the buses whose excess (bus, interval) is above that of their neighbours."""
     worst, children = np.nan_to_num(excess).max(axis=1), network.tree.order[1:]
     parent, is_peak = network.tree.parent[children], worst > LIMIT_TOLERANCE_PU
@@ -79,11 +79,11 @@ class LinearLimit(NamedTuple):
     """
 
     name: str
-    effects: dict[int, sparse.csr_matrix]
+    sensitivities: dict[int, sparse.csr_matrix]
     bound: Floats
 
 
-def linear_limit(
+def linearise_limit(
     day: Day, setpoints: list[Floats], state: PhaseState, limit: PhaseLimit
 ) -> LinearLimit:
     """Linearise a limit at a plan and its three-phase power flow."""
@@ -99,7 +99,9 @@ def linear_limit(
     present_value = sum(matrix @ setpoints[bus] for bus, matrix in matrices.items())
     name = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
     return LinearLimit(
-        name, matrices, present_value + np.where(headroom > 0.0, ROOM_SHARE * headroom, headroom)
+        name,
+        matrices,
+        present_value + np.where(headroom > 0.0, HEADROOM_FRACTION * headroom, headroom),
     )
 
 
@@ -149,15 +151,19 @@ def _linearise(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple[
     return sign * impedance * _ROTATION / _ROTATION[phase], headroom
 
 
-def _divide_headroom(headroom: Floats, current: Floats, low: Floats, high: Floats) -> Floats | None:
+def _divide_headroom(
+    headroom: Floats, contributions: Floats, low: Floats, high: Floats
+) -> Floats | None:
     """Divide the headroom (interval,) into bounds (site, interval) on each site's contribution."""
 
     def allocate(amount: Floats, capacity: Floats) -> Floats:
         total = capacity.sum(axis=0)
         return np.asarray(capacity * np.clip(amount / np.where(total > 0.0, total, 1.0), 0.0, 1.0))
 
-    if not (-headroom <= (current - low).sum(axis=0) + SLACK_PU).all():
+    if not (-headroom <= (contributions - low).sum(axis=0) + SLACK_PU).all():
         return None
-    curtailment = allocate(-headroom, np.maximum(current - np.maximum(low, 0.0), 0.0))
-    support = allocate(-headroom - curtailment.sum(axis=0), current - curtailment - low)
-    return np.asarray(current - curtailment - support + allocate(headroom, high - current))
+    curtailment = allocate(-headroom, np.maximum(contributions - np.maximum(low, 0.0), 0.0))
+    support = allocate(-headroom - curtailment.sum(axis=0), contributions - curtailment - low)
+    return np.asarray(
+        contributions - curtailment - support + allocate(headroom, high - contributions)
+    )

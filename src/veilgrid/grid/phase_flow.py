@@ -30,7 +30,7 @@ POWER_VA: Final = 1e6
 IMPEDANCE_MIN_PU: Final = 1e-7
 """The impedance that replaces zero, which power-grid-model cannot use."""
 
-NOT_INSTALLED: Final = (
+NOT_INSTALLED_NOTE: Final = (
     "The scenario states phases, but only the balanced power flow was checked: "
     "install veilgrid[phases] to check each phase."
 )
@@ -59,7 +59,7 @@ def is_available() -> bool:
     return importlib.util.find_spec("power_grid_model") is not None
 
 
-def transformers(network: Network) -> NDArray[np.bool_]:
+def transformer_mask(network: Network) -> NDArray[np.bool_]:
     """Return whether the branch that feeds each bus is a transformer, (bus,)."""
     parent = network.tree.parent
     return np.asarray((parent >= 0) & (network.nominal_kv != network.nominal_kv[parent]))
@@ -69,7 +69,7 @@ def sequence_impedances(network: Network) -> tuple[Complexes, Complexes]:
     """Return the positive- and zero-sequence impedances, (branch,), on the tree's base."""
     tree = network.tree
     positive = tree.resistance_pu + 1j * tree.reactance_pu
-    zero = positive * np.where(transformers(network), 1.0, LINE_ZERO_SEQUENCE)
+    zero = positive * np.where(transformer_mask(network), 1.0, LINE_ZERO_SEQUENCE)
     index = {bus.name: position for position, bus in enumerate(network.buses)}
     for branch in network.branches:
         if branch.zero_sequence_pu is not None:
@@ -82,7 +82,7 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
     """Compute the three-phase power flow of net demands (bus, phase, interval), per-unit."""
     import power_grid_model as pgm
 
-    tree, count, is_transformer = network.tree, len(network.tree), transformers(network)
+    tree, count, is_transformer = network.tree, len(network.tree), transformer_mask(network)
     buses_by_branch_kind = {
         "line": np.flatnonzero((tree.parent >= 0) & ~is_transformer),
         "transformer": np.flatnonzero(is_transformer),
@@ -180,7 +180,7 @@ def _records(kind: str, columns: dict[str, Any]) -> Any:
     return records
 
 
-def planned_phases(day: Day, setpoints: list[Floats]) -> PhaseState | None:
+def phase_flow_of_plan(day: Day, setpoints: list[Floats]) -> PhaseState | None:
     """Return a plan's three-phase power flow; ``None`` without phases or power-grid-model."""
     if not (day.has_phases and is_available()):
         return None
@@ -196,11 +196,11 @@ def phase_loading(network: Network, state: PhaseState) -> Floats:
 def with_phase_check(
     balanced: ElectricalCheck, day: Day, state: PhaseState | None
 ) -> ElectricalCheck:
-    """Extend the check of the balanced power flow by that of :func:`planned_phases`."""
+    """Extend the check of the balanced power flow by that of :func:`phase_flow_of_plan`."""
     if state is None:
-        return replace(balanced, note=NOT_INSTALLED) if day.has_phases else balanced
+        return replace(balanced, note=NOT_INSTALLED_NOTE) if day.has_phases else balanced
     network = day.network
-    violations = (*_findings(network, state), *balanced.findings)
+    violations = (*_violations(network, state), *balanced.findings)
     check = replace(balanced, passed=not violations, findings=violations, power_flow="three-phase")
     if not state.is_converged.any():
         return check
@@ -220,7 +220,7 @@ def with_phase_check(
     )
 
 
-def _findings(network: Network, state: PhaseState) -> Iterator[Finding]:
+def _violations(network: Network, state: PhaseState) -> Iterator[Finding]:
     """Yield each bus and branch beyond a limit, with its worst phase and interval."""
     if not state.is_converged.all():
         where = f"interval {format_names(np.flatnonzero(~state.is_converged))}"

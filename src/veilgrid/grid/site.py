@@ -30,7 +30,7 @@ class Span:
     start: int
 
 
-class Condition(NamedTuple):
+class ConditionalBound(NamedTuple):
     """An indicator constraint: a bound on a row that applies only while a variable is positive.
 
     Attributes
@@ -70,13 +70,13 @@ class Site:
         The position of each group of variables, such as a battery's ``charge``, within x.
     uncontrolled : (variable,), per-unit
         The set-points of the devices without coordination.
-    either : pairs (a, b) of the starts of two groups of variables
+    exclusive_pairs : pairs (a, b) of the starts of two groups of variables
         At most one of ``x[a + t]`` and ``x[b + t]`` is above zero in each interval t.
-    least : (variable,), per-unit
+    min_when_on : (variable,), per-unit
         The minimum of each semi-continuous variable. It is empty if no device has one.
     min_runs : pairs of the start of a group of variables and a number of intervals
         Minimum run times: once the group is positive, it stays so for that many intervals.
-    conditions
+    conditional_bounds
         Rows that are tighter while a variable is above zero.
     load_phase, device_phases
         One of :data:`PHASES` for the load and for each single-phase device, by name. Everything
@@ -99,10 +99,10 @@ class Site:
     load_q: Floats = field(repr=False)
     spans: tuple[Span, ...] = field(repr=False)
     uncontrolled: Floats = field(repr=False)
-    either: tuple[tuple[int, int], ...] = field(default=(), repr=False)
-    least: Floats = field(default_factory=lambda: np.zeros(0), repr=False)
+    exclusive_pairs: tuple[tuple[int, int], ...] = field(default=(), repr=False)
+    min_when_on: Floats = field(default_factory=lambda: np.zeros(0), repr=False)
     min_runs: tuple[tuple[int, int], ...] = field(default=(), repr=False)
-    conditions: tuple[Condition, ...] = field(default=(), repr=False)
+    conditional_bounds: tuple[ConditionalBound, ...] = field(default=(), repr=False)
     load_phase: str = ""
     device_phases: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
@@ -146,7 +146,7 @@ class Site:
             ]
             exclusive_pairs += [
                 (group_starts[forward], group_starts[backward])
-                for forward, backward in block.either
+                for forward, backward in block.exclusive_pairs
             ]
             min_runs += [(group_starts[group], length) for group, length in block.min_runs]
             start += len(group_starts) * count
@@ -173,8 +173,8 @@ class Site:
             uncontrolled=np.concatenate(
                 [device.uncontrolled(horizon, base_mva) for device in site_devices] or [empty]
             ),
-            either=tuple(exclusive_pairs),
-            least=concatenate(block.least for block in blocks),
+            exclusive_pairs=tuple(exclusive_pairs),
+            min_when_on=concatenate(block.min_when_on for block in blocks),
             min_runs=tuple(min_runs),
         )
 
@@ -205,7 +205,7 @@ class Site:
         """True if the load or a device is connected to a single phase."""
         return bool(self.load_phase or self.device_phases)
 
-    def variables_of(self, devices: Collection[str]) -> Floats:
+    def variable_mask(self, devices: Collection[str]) -> Floats:
         """Return one for the variables of some devices and zero for the others, (variable,)."""
         mask = np.zeros(len(self.linear))
         for span in self.spans:

@@ -18,15 +18,15 @@ from veilgrid.grid.contract import Contract
 from veilgrid.grid.devices import Battery, Device, ElectricVehicleCharger, Inverter, Photovoltaic
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Network
-from veilgrid.grid.site import PHASES, Condition, Site
+from veilgrid.grid.site import PHASES, ConditionalBound, Site
 
-OWN_INVERTER = "none"
+NO_SHARED_INVERTER = "none"
 """The value of ``inverter`` for a device that is not behind any inverter of its site."""
 
 Car = Battery | ElectricVehicleCharger
 
 
-def behind_inverters(devices: Sequence[Device]) -> dict[Inverter, list[Device]]:
+def devices_by_inverter(devices: Sequence[Device]) -> dict[Inverter, list[Device]]:
     """Return the devices behind each inverter of one site.
 
     A device can name its inverter. If none does, and the site has exactly one inverter along with
@@ -67,7 +67,7 @@ def device_phases(devices: Sequence[Device], load_phase: str) -> dict[str, str]:
     """
     inherited = {
         device.name: inverter.phase
-        for inverter, members in behind_inverters(devices).items()
+        for inverter, members in devices_by_inverter(devices).items()
         for device in members
     }
     phases = {d.name: d.phase or inherited.get(d.name) or load_phase for d in devices}
@@ -92,12 +92,12 @@ def phase_limits_mw(
     return math.inf, math.inf
 
 
-def rule_findings(devices: Sequence[Device]) -> Iterator[tuple[Device, Finding]]:
+def check_device_references(devices: Sequence[Device]) -> Iterator[tuple[Device, Finding]]:
     """Yield the invalid references between the devices of one site."""
-    inverters = {inverter.name for inverter in behind_inverters(devices)}
+    inverters = {inverter.name for inverter in devices_by_inverter(devices)}
     for device in devices:
         name = getattr(device, "inverter", "")
-        if name and name not in (*inverters, OWN_INVERTER):
+        if name and name not in (*inverters, NO_SHARED_INVERTER):
             problem = f"is {name!r}, but bus {device.bus} has no inverter of that name"
             yield device, Finding("inverter", problem, "add a row of kind inverter with its rating")
         if isinstance(device, Car) and device.charger_max_mw is not None and not device.charger:
@@ -128,11 +128,11 @@ def build_site(
     if load_phase or phases:
         site = replace(site, load_phase=load_phase, device_phases=phases)
     device_row_count = len(site.row_lower)
-    for inverter, members in behind_inverters(devices).items():
+    for inverter, members in devices_by_inverter(devices).items():
         if members:
             site = _with_inverter(site, inverter.name, members, inverter.s_max_mva / base)
     for charger, (rating, cars) in shared_chargers(devices).items():
-        consumption = -site.inject_p @ sparse.diags(site.variables_of([car.name for car in cars]))
+        consumption = -site.inject_p @ sparse.diags(site.variable_mask([car.name for car in cars]))
         site = site.with_rows(
             charger, "power of the charger", consumption, -rating / base, rating / base
         )
@@ -141,15 +141,15 @@ def build_site(
         site = _with_fuses(site, import_mw / base, export_mw / base)
     for device in devices:
         if isinstance(device, Battery) and not device.charge_from_grid:
-            site = _with_grid_rule(site, device.name, "charge")
+            site = _with_grid_restriction(site, device.name, "charge")
         if isinstance(device, Battery) and not device.discharge_to_grid:
-            site = _with_grid_rule(site, device.name, "discharge")
-    return site if len(site.row_lower) == device_row_count else _with_feasible_fallback(site)
+            site = _with_grid_restriction(site, device.name, "discharge")
+    return site if len(site.row_lower) == device_row_count else _with_feasible_uncontrolled(site)
 
 
 def _with_inverter(site: Site, inverter: str, members: Sequence[Device], rating: float) -> Site:
     """Keep the joint apparent power of an inverter's devices inside the polygon of its rating."""
-    mask = site.variables_of([inverter, *(device.name for device in members)])
+    mask = site.variable_mask([inverter, *(device.name for device in members)])
     active, reactive = (part @ sparse.diags(mask) for part in (site.inject_p, site.inject_q))
     angles = 2.0 * math.pi * (np.arange(CAPABILITY_SIDES) + 0.5) / CAPABILITY_SIDES
     apothem = rating * math.cos(math.pi / CAPABILITY_SIDES)
@@ -173,25 +173,25 @@ def _with_fuses(site: Site, import_max: float, export_max: float) -> Site:
     return site
 
 
-def _with_grid_rule(site: Site, battery: str, group: str) -> Site:
+def _with_grid_restriction(site: Site, battery: str, group: str) -> Site:
     """Forbid charging while the site imports, or discharging while it exports.
 
-    The rule is a :class:`Condition`. The power is also bounded by the greatest surplus or deficit
-    that the rest of the site can have, which on most days makes the convex problem exact.
+    The rule is a :class:`ConditionalBound`. The power is also bounded by the greatest surplus or
+    deficit that the rest of the site can have, which on most days makes the convex problem exact.
     """
     sign = 1.0 if group == "charge" else -1.0
     flow, bound = -sign * site.inject_p, -sign * site.load_p
-    other_devices = flow @ sparse.diags(1.0 - site.variables_of([battery]))
+    other_devices = flow @ sparse.diags(1.0 - site.variable_mask([battery]))
     start = next(s.start for s in site.spans if (s.device, s.group) == (battery, group))
     power, upper = slice(start, start + site.interval_count), site.upper.copy()
     upper[power] = np.clip(bound - site.range_of(other_devices)[0], 0.0, upper[power])
-    condition = Condition(start, len(site.row_lower), bound)
-    site = replace(site, upper=upper, conditions=(*site.conditions, condition))
+    condition = ConditionalBound(start, len(site.row_lower), bound)
+    site = replace(site, upper=upper, conditional_bounds=(*site.conditional_bounds, condition))
     label = "import while charging" if group == "charge" else "export while discharging"
     return site.with_rows(battery, label, flow, -np.inf, np.maximum(site.range_of(flow)[1], bound))
 
 
-def _with_feasible_fallback(site: Site) -> Site:
+def _with_feasible_uncontrolled(site: Site) -> Site:
     """Move the uncontrolled set-points as little as possible to satisfy the site's constraints."""
     setpoints, activity = site.uncontrolled, site.matrix @ site.uncontrolled
     excess = (activity - site.row_upper, site.row_lower - activity, setpoints - site.upper)

@@ -11,7 +11,7 @@ from veilgrid.errors import Finding
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
-MINUTES_A_DAY = 1440
+MINUTES_PER_DAY = 1440
 
 
 class Window(NamedTuple):
@@ -21,14 +21,14 @@ class Window(NamedTuple):
     ----------
     start, end
         The first interval inside the window and the first one after it.
-    before, after
+    length_before, length_after
         The numbers of the window's intervals that lie before and after the horizon.
     """
 
     start: int
     end: int
-    before: int = 0
-    after: int = 0
+    length_before: int = 0
+    length_after: int = 0
 
     @property
     def length(self) -> int:
@@ -38,17 +38,17 @@ class Window(NamedTuple):
     @property
     def full_length(self) -> int:
         """Number of intervals, including those outside the horizon."""
-        return self.before + self.length + self.after
+        return self.length_before + self.length + self.length_after
 
     @property
     def share(self) -> float:
         """Fraction of the window that lies inside the horizon."""
-        return self.length / self.full_length if self.before or self.after else 1.0
+        return self.length / self.full_length if self.length_before or self.length_after else 1.0
 
     @property
     def is_larger_part(self) -> bool:
         """True if most of the window is inside the horizon. A tie goes to the earlier half."""
-        return self.length > self.before and self.length >= self.after
+        return self.length > self.length_before and self.length >= self.length_after
 
 
 @lru_cache(maxsize=1024)
@@ -61,8 +61,8 @@ def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tup
     if not is_daily:
         return (Window(start, end),)
     count, windows = horizon.interval_count, []
-    first_day = -2 - start * horizon.interval_minutes // MINUTES_A_DAY
-    for day in range(first_day, first_day + horizon.minutes // MINUTES_A_DAY + 5):
+    first_day = -2 - start * horizon.interval_minutes // MINUTES_PER_DAY
+    for day in range(first_day, first_day + horizon.minutes // MINUTES_PER_DAY + 5):
         full_start, full_end = horizon.days_later(start, day), horizon.days_later(end, day)
         first, last = max(full_start, 0), min(full_end, count)
         if first < last:
@@ -70,7 +70,7 @@ def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tup
     return tuple(windows)
 
 
-def window_findings(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> Iterator[Finding]:
+def check_window(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> Iterator[Finding]:
     """Yield the validation errors of a window."""
     count = horizon.interval_count
     if is_daily:
@@ -86,11 +86,12 @@ def window_findings(horizon: Horizon, start: int, end: int, *, is_daily: bool) -
         yield Finding(
             "window_end",
             f"is {end}, must be after window_start {start} and at most {count}",
-            "window_end is the first interval outside the window" + _overnight(start, end, horizon),
+            "window_end is the first interval outside the window"
+            + _overnight_advice(start, end, horizon),
         )
 
 
-def _overnight(start: int, end: int, horizon: Horizon) -> str:
+def _overnight_advice(start: int, end: int, horizon: Horizon) -> str:
     """Return advice for a window of interval numbers that seems to cross midnight."""
     count, half = horizon.interval_count, horizon.interval_count // 2
     end_next_day = end - count if end > count else end
@@ -105,7 +106,7 @@ def _overnight(start: int, end: int, horizon: Horizon) -> str:
     )
 
 
-def presence(windows: Sequence[Window], horizon: Horizon) -> Floats:
+def window_mask(windows: Sequence[Window], horizon: Horizon) -> Floats:
     """Return one inside the windows and zero elsewhere, (interval,)."""
     mask = np.zeros(horizon.interval_count)
     for window in windows:

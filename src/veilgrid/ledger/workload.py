@@ -15,10 +15,10 @@ from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import Context
 from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.machine import Decide, Effect, Event, NodeId
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 VALIDATOR: Final = "validator"
-_PATIENCE_NS: Final = 3_000_000_000
+_TIMEOUT_NS: Final = 3_000_000_000
 _OPERATION_LENGTH: Final = 100
 
 
@@ -29,13 +29,13 @@ class Load(msgspec.Struct, frozen=True):
     ----------
     request_count, operation_count
         The number of requests, and of operations in each.
-    at_once
+    concurrency
         The number of requests in flight.
     """
 
     request_count: int
     operation_count: int = 1
-    at_once: int = 1
+    concurrency: int = msgspec.field(default=1, name="at_once")
 
 
 class CountingApplication:
@@ -86,7 +86,7 @@ class LoadClient:
         forwarded += [Decide(effect.outcome.number) for effect in decided]
         while (
             self._submitted < self._load.request_count
-            and self._client.open_count < self._load.at_once
+            and self._client.pending_count < self._load.concurrency
         ):
             self._submitted += 1
             operation = operation_of(self._submitted)
@@ -104,7 +104,7 @@ def configuration_of(verify_keys: Mapping[NodeId, bytes]) -> Configuration:
     )
 
 
-class Quiet:
+class QuietReplica:
     """A replica that suppresses its outcomes, which a benchmark does not need."""
 
     def __init__(self, replica: Replica) -> None:
@@ -116,30 +116,30 @@ class Quiet:
 
 
 def build_replica(
-    me: NodeId, signer: Signs, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
+    me: NodeId, signer: SupportsSigning, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
 ) -> Replica:
     """Build a replica of the counting application."""
-    settings = ReplicaSettings(view_timeout_ns=_PATIENCE_NS)
+    settings = ReplicaSettings(view_timeout_ns=_TIMEOUT_NS)
     return Replica(
         me, configuration_of(verify_keys), signer, CountingApplication(), records, settings
     )
 
 
 def build_quiet(
-    me: NodeId, signer: Signs, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
-) -> Quiet:
+    me: NodeId, signer: SupportsSigning, verify_keys: Mapping[NodeId, bytes], records: Sequence[Any]
+) -> QuietReplica:
     """Build a counting replica that suppresses its outcomes."""
-    return Quiet(build_replica(me, signer, verify_keys, records))
+    return QuietReplica(build_replica(me, signer, verify_keys, records))
 
 
 def build_client(
     me: NodeId,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
     arguments: Load,
     records: Sequence[Any],
 ) -> LoadClient:
     """Build a client that submits a workload."""
     genesis = configuration_of(verify_keys)
-    client = Client(me, genesis, signer, records, patience_ns=_PATIENCE_NS)
+    client = Client(me, genesis, signer, records, timeout_ns=_TIMEOUT_NS)
     return LoadClient(client, arguments)

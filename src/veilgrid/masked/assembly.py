@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
-from veilgrid.coordination.public.public_day import PublicDay, costs_alone
-from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, encode_doubles
+from veilgrid.coordination.public.public_day import PublicDay, standalone_costs
+from veilgrid.coordination.public.public_parameters import PublicParameters
 from veilgrid.coordination.public.serialise import (
     pack_public,
     pack_site,
@@ -24,21 +24,21 @@ from veilgrid.coordination.public.serialise import (
 )
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import LedgerAgreement, Patience
+from veilgrid.ledger.day.client import LedgerMembership, Timeouts
 from veilgrid.machine import Machine, NodeId
-from veilgrid.masked.operator import Fallback, Operator
+from veilgrid.masked.operator import Operator, RegisteredForecasts
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.validator import Validator
 from veilgrid.masked.worker import Worker
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-PATIENCE: Final = Patience(batch_ns=2_000_000)
+TIMEOUTS: Final = Timeouts(batch_ns=2_000_000)
 """The timeouts of a masked day in processes, where sites send together and share batches."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class MaskedCast:
+class RoleFactories:
     """The factory of each role's state machine, which tests and attacks can replace."""
 
     operator: Callable[..., Operator] = Operator
@@ -47,21 +47,21 @@ class MaskedCast:
     sites: Callable[..., EdgeDevices] = EdgeDevices
 
 
-HONEST: Final = MaskedCast()
+HONEST_ROLES: Final = RoleFactories()
 """The roles that follow the protocol."""
 
 
 class ValidatorArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of a validator process, all of which are public."""
 
-    agreement: LedgerAgreement
+    membership: LedgerMembership = msgspec.field(name="agreement")
     public: bytes
 
 
 class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of the operator process: public data and the registered forecasts."""
 
-    agreement: LedgerAgreement
+    membership: LedgerMembership = msgspec.field(name="agreement")
     public: bytes
     demand_p: bytes
     demand_q: bytes
@@ -69,144 +69,150 @@ class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
     voltage_max_pu: float | None
 
 
-class GroupArguments(msgspec.Struct, frozen=True, tag=True):
+class SiteProcessArguments(msgspec.Struct, frozen=True, tag="GroupArguments"):
     """The arguments of a site process: the bids of its own sites, by bus name."""
 
-    agreement: LedgerAgreement
+    membership: LedgerMembership = msgspec.field(name="agreement")
     sites: dict[str, bytes]
-    costs_alone: dict[str, float]
+    standalone_costs: dict[str, float] = msgspec.field(name="costs_alone")
     penalties: dict[str, tuple[float, float]]
 
 
 class WorkerArguments(msgspec.Struct, frozen=True, tag=True):
     """The arguments of a worker process, which needs only the membership."""
 
-    agreement: LedgerAgreement
+    membership: LedgerMembership = msgspec.field(name="agreement")
 
 
-RoleArguments = OperatorArguments | ValidatorArguments | WorkerArguments | GroupArguments
+RoleArguments = OperatorArguments | ValidatorArguments | WorkerArguments | SiteProcessArguments
 
 
-def groups_of(buses: Sequence[str], count: int) -> dict[str, str]:
+def assign_site_processes(buses: Sequence[str], count: int) -> dict[str, str]:
     """Distribute the sites among the given number of processes, in bus order."""
     return {bus: f"site-{index * count // len(buses) + 1}" for index, bus in enumerate(buses)}
 
 
-def agreement_of(
+def membership_of(
     day: Day,
     *,
     validator_count: int = 4,
     worker_count: int = 2,
-    group_count: int = 2,
+    site_process_count: int = 2,
     keys: Mapping[str, bytes] | None = None,
-    patience: Patience | None = None,
-) -> LedgerAgreement:
+    timeouts: Timeouts | None = None,
+) -> LedgerMembership:
     """Name the processes of a day. Without ``keys``, :func:`with_keys` adds them later."""
     buses = tuple(str(site.name) for site in day.sites)
-    return LedgerAgreement(
+    return LedgerMembership(
         day=day.name,
         operator="operator",
         validators=tuple(f"validator-{k}" for k in range(1, validator_count + 1)),
         workers=tuple(f"worker-{k}" for k in range(1, worker_count + 1)),
         buses=buses,
         flexible=tuple(day.flexible),
-        groups=groups_of(buses, min(group_count, len(buses))),
+        process_by_bus=assign_site_processes(buses, min(site_process_count, len(buses))),
         keys=dict(keys or {}),
-        patience=patience or PATIENCE,
+        timeouts=timeouts or TIMEOUTS,
     )
 
 
-def roles_of(agreement: LedgerAgreement) -> dict[NodeId, str]:
+def roles_of(membership: LedgerMembership) -> dict[NodeId, str]:
     """Return the role of each process of a day."""
-    roles = {agreement.operator: "operator"}
-    roles |= dict.fromkeys(agreement.validators, "validator")
-    roles |= dict.fromkeys(agreement.workers, "worker")
-    roles |= dict.fromkeys(agreement.groups.values(), "site")
+    roles = {membership.operator: "operator"}
+    roles |= dict.fromkeys(membership.validators, "validator")
+    roles |= dict.fromkeys(membership.workers, "worker")
+    roles |= dict.fromkeys(membership.process_by_bus.values(), "site")
     return {NodeId(name): role for name, role in roles.items()}
 
 
-def needs_evidence(node: NodeId, agreement: LedgerAgreement) -> bool:
+def needs_evidence(node: NodeId, membership: LedgerMembership) -> bool:
     """Return whether a process has to present attestation evidence; the operator never has to."""
-    return agreement.is_attested and node != agreement.operator
+    return membership.is_attested and node != membership.operator
 
 
 def role_arguments(
-    node: NodeId, day: Day, limits: Limits, agreement: LedgerAgreement
+    node: NodeId, day: Day, limits: Limits, membership: LedgerMembership
 ) -> RoleArguments:
     """Return the part of a day that the process ``node`` may know."""
-    if node == agreement.operator:
-        return operator_arguments(day, limits, agreement)
-    if node in agreement.validators:
-        return validator_arguments(day, limits, agreement)
-    if node in agreement.workers:
-        return WorkerArguments(agreement)
-    return group_arguments(day, limits, agreement, node)
+    if node == membership.operator:
+        return operator_arguments(day, limits, membership)
+    if node in membership.validators:
+        return validator_arguments(day, limits, membership)
+    if node in membership.workers:
+        return WorkerArguments(membership)
+    return site_process_arguments(day, limits, membership, node)
 
 
-def operator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> OperatorArguments:
+def operator_arguments(day: Day, limits: Limits, membership: LedgerMembership) -> OperatorArguments:
     """Build the arguments of the operator process."""
     demand_p, demand_q = day.demands(list(day.uncontrolled))
     return OperatorArguments(
-        agreement,
+        membership,
         pack_public(PublicDay.of(day, limits)),
-        octets_of(demand_p),
-        octets_of(demand_q),
+        encode_doubles(demand_p),
+        encode_doubles(demand_q),
         day.network.voltage_min_pu,
         day.network.voltage_max_pu,
     )
 
 
-def validator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> ValidatorArguments:
+def validator_arguments(
+    day: Day, limits: Limits, membership: LedgerMembership
+) -> ValidatorArguments:
     """Build the arguments of a validator process."""
-    return ValidatorArguments(agreement, pack_public(PublicDay.of(day, limits)))
+    return ValidatorArguments(membership, pack_public(PublicDay.of(day, limits)))
 
 
-def group_arguments(
-    day: Day, limits: Limits, agreement: LedgerAgreement, group: str
-) -> GroupArguments:
+def site_process_arguments(
+    day: Day, limits: Limits, membership: LedgerMembership, process: str
+) -> SiteProcessArguments:
     """Build the arguments of one site process."""
-    register, costs = PublicDay.of(day, limits).register, costs_alone(day)
+    public_parameters, costs = PublicDay.of(day, limits).public_parameters, standalone_costs(day)
     site_indices = [
-        index for index, bus in enumerate(agreement.buses) if agreement.groups[bus] == group
+        index
+        for index, bus in enumerate(membership.buses)
+        if membership.process_by_bus[bus] == process
     ]
-    return GroupArguments(
-        agreement,
-        {agreement.buses[index]: pack_site(day.sites[index]) for index in site_indices},
-        {agreement.buses[index]: float(costs[index]) for index in site_indices},
-        penalties_of(register, agreement, site_indices),
+    return SiteProcessArguments(
+        membership,
+        {membership.buses[index]: pack_site(day.sites[index]) for index in site_indices},
+        {membership.buses[index]: float(costs[index]) for index in site_indices},
+        penalties_of(public_parameters, membership, site_indices),
     )
 
 
 def penalties_of(
-    register: Register, agreement: LedgerAgreement, indices: Iterable[int]
+    public_parameters: PublicParameters, membership: LedgerMembership, indices: Iterable[int]
 ) -> dict[str, tuple[float, float]]:
     """Return the penalties of active and reactive demand of those sites that are flexible."""
     penalties = {}
     for index in indices:
-        if index in agreement.flexible:
-            active = float(register.inverse_penalty_p[index])
-            reactive = float(register.inverse_penalty_q[index])
+        if index in membership.flexible:
+            active = float(public_parameters.inverse_penalty_p[index])
+            reactive = float(public_parameters.inverse_penalty_q[index])
             penalty_q = 1.0 / reactive if reactive > 0.0 else 0.0
-            penalties[agreement.buses[index]] = 1.0 / active, penalty_q
+            penalties[membership.buses[index]] = 1.0 / active, penalty_q
     return penalties
 
 
 # -- factories of processes -----------------------------------------------------------------------
 
 
-def with_keys(agreement: LedgerAgreement, verify_keys: Mapping[NodeId, bytes]) -> LedgerAgreement:
+def with_keys(
+    membership: LedgerMembership, verify_keys: Mapping[NodeId, bytes]
+) -> LedgerMembership:
     """Add the keys that a deployment has generated, unless the membership has its own."""
-    if agreement.keys:
-        return agreement
+    if membership.keys:
+        return membership
     keys = {str(node): key for node, key in verify_keys.items()}
-    return msgspec.structs.replace(agreement, keys=keys)
+    return msgspec.structs.replace(membership, keys=keys)
 
 
 def build_role(
     me: NodeId,
     arguments: RoleArguments,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
@@ -217,29 +223,29 @@ def build_role(
         case ValidatorArguments():
             return build_validator(me, arguments, records, signer, verify_keys)
         case WorkerArguments():
-            return build_worker(me, arguments.agreement, records, signer, verify_keys)
-        case GroupArguments():
-            return build_group(me, arguments, records, signer, randomness, verify_keys)
+            return build_worker(me, arguments.membership, records, signer, verify_keys)
+        case SiteProcessArguments():
+            return build_site_process(me, arguments, records, signer, randomness, verify_keys)
 
 
 def build_validator(
     me: NodeId,
     arguments: ValidatorArguments,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Validator:
     """Build a validator's state machine."""
-    membership = with_keys(arguments.agreement, verify_keys)
+    membership = with_keys(arguments.membership, verify_keys)
     public = unpack_public(arguments.public)
-    return Validator(me, membership, public, signer, records, tells_all=False)
+    return Validator(me, membership, public, signer, records, reports_outcomes=False)
 
 
 def build_worker(
     me: NodeId,
-    arguments: LedgerAgreement,
+    arguments: LedgerMembership,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Worker:
     """Build a worker's state machine."""
@@ -250,12 +256,12 @@ def build_operator(
     me: NodeId,
     arguments: OperatorArguments,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Operator:
     """Build the operator's state machine."""
     public = unpack_public(arguments.public)
-    shape = (public.register.bus_count, public.register.interval_count)
+    shape = (public.public_parameters.bus_count, public.public_parameters.interval_count)
     demand_p, demand_q = (
         decode_checked_doubles(arguments.demand_p, *shape),
         decode_checked_doubles(arguments.demand_q, *shape),
@@ -263,28 +269,28 @@ def build_operator(
     if demand_p is None or demand_q is None:
         raise ValueError("the public parameters must have one forecast for each bus and interval")
     limits = arguments.voltage_min_pu, arguments.voltage_max_pu
-    forecasts = Fallback(
+    forecasts = RegisteredForecasts(
         demand_p=demand_p, demand_q=demand_q, voltage_min_pu=limits[0], voltage_max_pu=limits[1]
     )
-    membership = with_keys(arguments.agreement, verify_keys)
+    membership = with_keys(arguments.membership, verify_keys)
     return Operator(me, membership, public, forecasts, signer, records)
 
 
-def build_group(
+def build_site_process(
     me: NodeId,
-    arguments: GroupArguments,
+    arguments: SiteProcessArguments,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> EdgeDevices:
     """Build the edge devices of one process."""
     return EdgeDevices(
         me,
-        with_keys(arguments.agreement, verify_keys),
+        with_keys(arguments.membership, verify_keys),
         signer,
         {bus: unpack_site(data) for bus, data in arguments.sites.items()},
-        arguments.costs_alone,
+        arguments.standalone_costs,
         arguments.penalties,
         randomness,
         records,

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import numpy as np
 
 from veilgrid.coordination.anderson import BALANCE_FACTOR
-from veilgrid.coordination.coordinator import ExchangeState
+from veilgrid.coordination.coordinator import PricesAndTargets
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import client_of
 from veilgrid.masked.masking.dense_solver import DenseSolution
@@ -26,10 +26,10 @@ from veilgrid.masked.masking.transform import (
     MaskedProblem,
     MaskOptions,
     RecoveryRows,
-    draw_mask,
+    generate_mask,
     linear_digest,
 )
-from veilgrid.masked.messages import NEAR, BidDigests
+from veilgrid.masked.messages import PROXIMAL, BidDigests
 from veilgrid.masked.task import scale_penalty, with_linear
 from veilgrid.secret import Randomness
 
@@ -44,23 +44,23 @@ class SitePrices(NamedTuple):
     price_q: Floats
     target_p: Floats
     target_q: Floats
-    power: int = 0
+    penalty_exponent: int = 0
 
     @classmethod
-    def of(cls, offer: ExchangeState, place: int) -> "SitePrices":
+    def of(cls, iterate: PricesAndTargets, row: int) -> "SitePrices":
         """Extract one site's prices and targets; the penalty scale is constant over the day."""
         return cls(
-            offer.price_p[place],
-            offer.price_q[place],
-            offer.target_p[place],
-            offer.target_q[place],
-            0 if offer.powers is None else int(offer.powers[0]),
+            iterate.price_p[row],
+            iterate.price_q[row],
+            iterate.target_p[row],
+            iterate.target_q[row],
+            0 if iterate.penalty_exponents is None else int(iterate.penalty_exponents[0]),
         )
 
     @property
-    def scale(self) -> float:
+    def penalty_scale(self) -> float:
         """The factor by which the penalties are multiplied."""
-        return BALANCE_FACTOR**self.power
+        return BALANCE_FACTOR**self.penalty_exponent
 
 
 @dataclass
@@ -71,28 +71,28 @@ class EdgeDevice:
     ----------
     form
         The bid in standard form.
-    near, cheapest
+    proximal, best_response
         The masked problems, with and without penalty, as they are registered.
     """
 
     form: SiteForm
     options: MaskOptions
     randomness: Randomness
-    key: Mask = field(init=False, repr=False)
-    near: MaskedProblem = field(init=False, repr=False)
-    cheapest: MaskedProblem = field(init=False, repr=False)
+    mask: Mask = field(init=False, repr=False)
+    proximal: MaskedProblem = field(init=False, repr=False)
+    best_response: MaskedProblem = field(init=False, repr=False)
     _scaled: dict[int, tuple[SiteForm, MaskedProblem]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Generate a mask and apply it to the bid."""
-        self.key = draw_mask(self.form.problem, self.randomness, self.options)
-        self.near = self.key.masked()
-        self.cheapest = replace(
-            self.near,
-            quadratic=self.key.quadratic(self.form.cheapest),
-            linear=self.key.linear(self.form.problem.linear, self.form.cheapest),
+        self.mask = generate_mask(self.form.problem, self.randomness, self.options)
+        self.proximal = self.mask.masked_problem()
+        self.best_response = replace(
+            self.proximal,
+            quadratic=self.mask.quadratic(self.form.unpenalised_quadratic),
+            linear=self.mask.linear(self.form.problem.linear, self.form.unpenalised_quadratic),
         )
-        self._scaled = {0: (self.form, self.near)}
+        self._scaled = {0: (self.form, self.proximal)}
 
     @property
     def name(self) -> str:
@@ -102,36 +102,45 @@ class EdgeDevice:
     @property
     def cost_at_zero(self) -> float:
         """The true device cost minus the unpenalised masked cost, in currency units."""
-        origin = self.key.recover(np.zeros(self.key.width))
-        return self.form.site.cost(origin[: self.form.own_count])
+        origin = self.mask.recover(np.zeros(self.mask.variable_count))
+        return self.form.site.cost(origin[: self.form.setpoint_count])
 
-    def bid(self) -> BidDigests:
+    def bid_digests(self) -> BidDigests:
         """Return the digests of the bid, which are all that the ledger records."""
-        linear = linear_digest(self.near.digest, self.near.linear)
+        linear = linear_digest(self.proximal.digest, self.proximal.linear)
         return BidDigests(
-            client_of(self.name), self.near.digest, self.cheapest.digest, linear, self.rows().digest
+            client_of(self.name),
+            self.proximal.digest,
+            self.best_response.digest,
+            linear,
+            self.recovery_rows().digest,
         )
 
-    def rows(self) -> RecoveryRows:
+    def recovery_rows(self) -> RecoveryRows:
         """Return the recovery rows of the net demands, for the coordinator."""
-        return self.key.rows_for(self.form.coupling)
+        return self.mask.recovery_rows_for(self.form.coupling)
 
-    def task(self, kind: str, offer: SitePrices) -> MaskedProblem:
+    def masked_problem(self, kind: str, prices: SitePrices) -> MaskedProblem:
         """Mask the subproblem of an iteration: penalised with targets, or with prices only."""
-        if kind != NEAR:
-            linear = self.form.linear(offer.price_p, offer.price_q, is_cheapest=True)
-            return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
-        if offer.power not in self._scaled:
-            problem = scale_penalty(self.near, self.cheapest, offer.power)
-            self._scaled[offer.power] = self.form.scaled(offer.scale), problem
-        form, problem = self._scaled[offer.power]
-        linear = form.linear(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
-        return with_linear(problem, self.key.linear(linear, form.problem.quadratic))
+        if kind != PROXIMAL:
+            linear = self.form.linear(prices.price_p, prices.price_q, is_best_response=True)
+            return with_linear(
+                self.best_response, self.mask.linear(linear, self.form.unpenalised_quadratic)
+            )
+        if prices.penalty_exponent not in self._scaled:
+            problem = scale_penalty(self.proximal, self.best_response, prices.penalty_exponent)
+            self._scaled[prices.penalty_exponent] = (
+                self.form.with_penalty_scale(prices.penalty_scale),
+                problem,
+            )
+        form, problem = self._scaled[prices.penalty_exponent]
+        linear = form.linear(prices.price_p, prices.price_q, prices.target_p, prices.target_q)
+        return with_linear(problem, self.mask.linear(linear, form.problem.quadratic))
 
     def setpoints(self, solution: DenseSolution) -> Floats:
         """Recover the site's own set-points, (variable,), inside their bounds."""
         site = self.form.site
-        values = self.key.recover(solution.values)[: self.form.own_count]
+        values = self.mask.recover(solution.values)[: self.form.setpoint_count]
         return np.clip(values, site.lower, site.upper)
 
 
@@ -140,7 +149,7 @@ class RegisteredBid(NamedTuple):
 
     Attributes
     ----------
-    near, cheapest : (masked,)
+    proximal_linear, best_response_linear : (masked,)
         c' of the devices alone, with and without penalty.
     rows
         The recovery rows of active net demand, then of reactive net demand if it is constrained.
@@ -148,23 +157,23 @@ class RegisteredBid(NamedTuple):
         The inverse ADMM penalties of these net demands, at scale one.
     """
 
-    book: BidDigests
-    near: Floats
-    cheapest: Floats
+    digests: BidDigests
+    proximal_linear: Floats
+    best_response_linear: Floats
     rows: RecoveryRows
     inverse_penalty: Floats
 
-    def linear(self, kind: str, offer: SitePrices) -> Floats:
+    def linear(self, kind: str, prices: SitePrices) -> Floats:
         """Return the c' that follows from the registered one and these prices and targets."""
         flow_count = len(self.inverse_penalty)
-        price = np.concatenate([offer.price_p, offer.price_q][:flow_count])
-        if kind != NEAR:
-            return np.asarray(self.cheapest + self.rows.matrix.T @ price)
-        target = np.concatenate([offer.target_p, offer.target_q][:flow_count])
+        price = np.concatenate([prices.price_p, prices.price_q][:flow_count])
+        if kind != PROXIMAL:
+            return np.asarray(self.best_response_linear + self.rows.matrix.T @ price)
+        target = np.concatenate([prices.target_p, prices.target_q][:flow_count])
         # The registered c' includes the penalty on the mask's offset at scale one.
-        target = offer.scale * target - (offer.scale - 1.0) * self.rows.offset
-        gradient = price - target / np.repeat(self.inverse_penalty, len(offer.price_p))
-        return np.asarray(self.near + self.rows.matrix.T @ gradient)
+        target = prices.penalty_scale * target - (prices.penalty_scale - 1.0) * self.rows.offset
+        gradient = price - target / np.repeat(self.inverse_penalty, len(prices.price_p))
+        return np.asarray(self.proximal_linear + self.rows.matrix.T @ gradient)
 
     def demands(self, y: Floats) -> tuple[Floats, Floats | None]:
         """Recover active and, where it matters, reactive net demand, (interval,)."""
@@ -172,7 +181,7 @@ class RegisteredBid(NamedTuple):
         return active, reactive[0] if reactive else None
 
 
-def agrees(submitted: Floats, expected: Floats) -> bool:
+def is_close_to_expected(submitted: Floats, expected: Floats) -> bool:
     """Return whether submitted values equal the recomputed ones, up to rounding."""
     size = max(1.0, float(np.max(np.abs(expected), initial=0.0)))
     return float(np.max(np.abs(submitted - expected), initial=0.0)) <= LINEAR_TOLERANCE * size

@@ -14,30 +14,30 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.coordination.coordinator import ExchangeSettings, ExchangeState
+from veilgrid.coordination.coordinator import ExchangeSettings, PricesAndTargets
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import Patience, client_of
-from veilgrid.ledger.day.operations import Refused, decode_result
+from veilgrid.ledger.day.client import Timeouts, client_of
+from veilgrid.ledger.day.operations import Rejected, decode_result
 from veilgrid.ledger.pbft.export import Archive
 from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import Machine, NodeId
-from veilgrid.masked.assembly import MaskedCast, agreement_of, penalties_of
+from veilgrid.masked.assembly import RoleFactories, membership_of, penalties_of
 from veilgrid.masked.masking.transform import MaskOptions
-from veilgrid.masked.messages import AgreedPayments, AskCheckpoint, DayResult
-from veilgrid.masked.operator import Fallback
+from veilgrid.masked.messages import AgreedPayments, DayResult, RequestCheckpoint
+from veilgrid.masked.operator import RegisteredForecasts
 from veilgrid.masked.session import Session
 from veilgrid.masked.site import EdgeDevices
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
-_PATIENCE: Final = Patience(batch_ns=1)
+_TIMEOUTS: Final = Timeouts(batch_ns=1)
 """Timeouts in virtual time. Any positive delay puts simultaneous requests into one batch."""
 
-_EVENTS_A_SITE_MAX: Final = 20_000
+_EVENTS_PER_SITE_MAX: Final = 20_000
 """The limit on events per site in one step. A silent site causes a few thousand."""
 
 
@@ -93,27 +93,27 @@ class MaskedDay:
         limits: Limits,
         randomness: Randomness,
         settings: MaskedSettings,
-        start: ExchangeState | None,
-        cast: MaskedCast,
+        start: PricesAndTargets | None,
+        factories: RoleFactories,
         pool: Executor,
     ) -> None:
-        without_keys = agreement_of(
+        without_keys = membership_of(
             day,
             validator_count=3 * settings.fault_max + 1,
             worker_count=settings.worker_count,
-            group_count=1,
-            patience=_PATIENCE,
+            site_process_count=1,
+            timeouts=_TIMEOUTS,
         )
         names = (*without_keys.validators, *without_keys.followers)
-        signers = {name: Signer(Secret(randomness.octets(32))) for name in names}
+        signers = {name: Signer(Secret(randomness.random_bytes(32))) for name in names}
         keys = {name: signer.verify_key for name, signer in signers.items()}
-        self.agreement = membership = msgspec.structs.replace(without_keys, keys=keys)
+        self.membership = membership = msgspec.structs.replace(without_keys, keys=keys)
         public = PublicDay.of(day, limits, settings.exchange)
         demand_p, demand_q = day.demands(day.uncontrolled)
-        forecasts = Fallback(demand_p=demand_p, demand_q=demand_q)
+        forecasts = RegisteredForecasts(demand_p=demand_p, demand_q=demand_q)
         operator_name, first_validator = membership.operator, membership.validators[0]
         site_process = membership.followers[-1]
-        self.operator = cast.operator(
+        self.operator = factories.operator(
             operator_name,
             membership,
             public,
@@ -123,17 +123,17 @@ class MaskedDay:
             awaits_payments=True,
         )
         validators = {
-            name: cast.validator(
-                name, membership, public, signers[name], tells_all=name == first_validator
+            name: factories.validator(
+                name, membership, public, signers[name], reports_outcomes=name == first_validator
             )
             for name in membership.validators
         }
         workers = {
-            name: cast.worker(name, membership, signers[name]) for name in membership.workers
+            name: factories.worker(name, membership, signers[name]) for name in membership.workers
         }
         sites = dict(zip(membership.buses, day.sites, strict=True))
-        penalties = penalties_of(public.register, membership, day.flexible)
-        self._sites: EdgeDevices | None = cast.sites(
+        penalties = penalties_of(public.public_parameters, membership, day.flexible)
+        self._sites: EdgeDevices | None = factories.sites(
             site_process,
             membership,
             signers[site_process],
@@ -149,11 +149,11 @@ class MaskedDay:
             **workers,
             site_process: self._sites,
         }
-        self._memory = InMemory(
+        self._runtime = InMemoryRunner(
             {NodeId(name): machine for name, machine in machines.items()}, pool=pool
         )
         self.validator, self._archive = validators[first_validator], Archive(membership.genesis)
-        self._events_max = _EVENTS_A_SITE_MAX * (10 + len(sites))
+        self._events_max = _EVENTS_PER_SITE_MAX * (10 + len(sites))
 
     @property
     def sites(self) -> EdgeDevices:
@@ -164,9 +164,9 @@ class MaskedDay:
     @property
     def traffic(self) -> tuple[int, int]:
         """Messages and bytes that were sent so far."""
-        return sum(self._memory.frames.values()), sum(self._memory.sent.values())
+        return sum(self._runtime.frames.values()), sum(self._runtime.sent.values())
 
-    def steps(self) -> Iterator[Session]:
+    def run_steps(self) -> Iterator[Session]:
         """Run the day; yield the operator's session after each step that validators approved.
 
         Raises
@@ -174,19 +174,21 @@ class MaskedDay:
         RunAborted
             The ledger rejected the day, or the validators rejected a step or every worker.
         """
-        view, outcomes = self.operator.ledger.view, self._memory.outcomes[self.operator.me]
-        self._open()
+        view, outcomes = self.operator.ledger.view, self._runtime.outcomes[self.operator.me]
+        self._open_day()
 
         def is_stuck() -> bool:
-            return bool(view.dropped) and not all(task.workers for task in view.tasks.values())
-
-        while view.last is None:
-            self._memory.run_until(
-                lambda: bool(outcomes or view.last) or is_stuck(), self._events_max
+            return bool(view.replaced_workers) and not all(
+                task.workers for task in view.tasks.values()
             )
-            if view.refusals:
+
+        while view.final_iteration is None:
+            self._runtime.run_until(
+                lambda: bool(outcomes or view.final_iteration) or is_stuck(), self._events_max
+            )
+            if view.rejected_proposal_count:
                 reason = f"validators refused step {view.iteration}"
-                raise RunAborted(reason, self.agreement.operator)
+                raise RunAborted(reason, self.membership.operator)
             if is_stuck():
                 raise RunAborted("no worker is left that delivers acceptable solutions")
             has_result = any(isinstance(outcome, DayResult) for outcome in outcomes)
@@ -196,38 +198,38 @@ class MaskedDay:
             if has_result:
                 return
 
-    def _open(self) -> None:
+    def _open_day(self) -> None:
         """Run until the ledger has answered the first operation, which opens the day."""
         records = self.validator.replica.service.records
-        self._memory.run_until(lambda: bool(records), self._events_max)
+        self._runtime.run_until(lambda: bool(records), self._events_max)
         result = decode_result(msgspec.msgpack.decode(records[0], type=Record).result)
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             raise RunAborted(f"the ledger rejected an operation of the operator: {result.reason}")
 
-    def end_steps(self) -> None:
+    def release_sites_and_workers(self) -> None:
         """Release the sites and workers, with their masks and factorisations."""
-        remaining = (self.agreement.operator, *self.agreement.validators)
-        self._memory.keep_only([NodeId(name) for name in remaining])
+        remaining = (self.membership.operator, *self.membership.validators)
+        self._runtime.keep_only([NodeId(name) for name in remaining])
         self._sites = None
 
-    def settle(self, payments: Mapping[str, int]) -> None:
+    def record_settlement(self, payments: Mapping[str, int]) -> None:
         """Record each site's payment in millionths of a currency unit.
 
         The operator takes the balance. A day whose plan validators have not approved is not settled
         on the ledger.
         """
-        view, operator = self.operator.ledger.view, self.agreement.operator
-        if view.last is None:
+        view, operator = self.operator.ledger.view, self.membership.operator
+        if view.final_iteration is None:
             return
         entries = [(client_of(site), amount) for site, amount in payments.items()]
         agreed = AgreedPayments((*entries, (operator, -sum(payments.values()))))
-        for name in (*self.agreement.validators, operator):
-            self._memory.tell(NodeId(name), agreed)
-        self._memory.run_until(lambda: view.is_closed, self._events_max)
+        for name in (*self.membership.validators, operator):
+            self._runtime.post(NodeId(name), agreed)
+        self._runtime.run_until(lambda: view.is_closed, self._events_max)
 
     def export(self) -> bytes:
         """Return the certified records as a file that ``veilgrid verify`` checks."""
-        archive, outcomes = self._archive, self._memory.outcomes[self.validator.me]
+        archive, outcomes = self._archive, self._runtime.outcomes[self.validator.me]
         executed = self.validator.replica.service.sequence
 
         def is_certified() -> bool:
@@ -237,8 +239,8 @@ class MaskedDay:
             lineage = archive.lineage
             return lineage is not None and lineage.stable.summary.sequence > executed
 
-        self._memory.tell(self.operator.me, AskCheckpoint())
-        self._memory.run_until(is_certified, self._events_max)
+        self._runtime.post(self.operator.me, RequestCheckpoint())
+        self._runtime.run_until(is_certified, self._events_max)
         exported = archive.export()
         invariant(exported is not None, "a validator has the records that it saw certified")
         return exported or b""

@@ -20,12 +20,12 @@ from veilgrid.ledger.day.messages import MESSAGES as DAY_MESSAGES
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.pbft.messages import digest_of, encode
 from veilgrid.ledger.pbft.wal_records import RECORDS as LEDGER_RECORDS
-from veilgrid.masked.task import Claim, WorkerSolution, solution_digest
+from veilgrid.masked.task import SolutionCommitment, WorkerSolution, solution_digest
 
-TARIFF: Final = SubproblemKind.TARIFF.value
-NEAR: Final = SubproblemKind.NEAR.value
-CHEAPEST: Final = SubproblemKind.CHEAPEST.value
-VOID: Final = "void"
+TARIFF_RESPONSE: Final = SubproblemKind.TARIFF_RESPONSE.value
+PROXIMAL: Final = SubproblemKind.PROXIMAL.value
+BEST_RESPONSE: Final = SubproblemKind.BEST_RESPONSE.value
+DISCARDED: Final = "void"
 """The kind of a step whose solutions are not used, because a site was excluded meanwhile."""
 
 
@@ -34,15 +34,15 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
 
     Attributes
     ----------
-    near, cheapest
+    proximal, best_response
         The digests of H', G' and h' with and without penalty. Empty for an inflexible site.
     linear, rows
         Digests of the registered c' and of the recovery rows.
     """
 
     site: str
-    near: bytes = b""
-    cheapest: bytes = b""
+    proximal: bytes = msgspec.field(default=b"", name="near")
+    best_response: bytes = msgspec.field(default=b"", name="cheapest")
     linear: bytes = b""
     rows: bytes = b""
 
@@ -51,15 +51,19 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
         """The digest that the site bids on the ledger."""
         return digest_of("bid", encode(self))
 
-    def tasked(self, step: int, kind: str, linear: bytes, power: int) -> "Tasked":
+    def task_message(
+        self, step: int, kind: str, linear: bytes, penalty_exponent: int
+    ) -> "TaskMessage":
         """Return the task of this bid for a c' and an exponent of the penalty scale."""
-        if kind != NEAR:
-            return Tasked(step, kind, self.site, self.cheapest, linear)
-        best_response = self.cheapest if power else b""
-        return Tasked(step, kind, self.site, self.near, linear, power, best_response)
+        if kind != PROXIMAL:
+            return TaskMessage(step, kind, self.site, self.best_response, linear)
+        best_response = self.best_response if penalty_exponent else b""
+        return TaskMessage(
+            step, kind, self.site, self.proximal, linear, penalty_exponent, best_response
+        )
 
 
-class Declared(msgspec.Struct, frozen=True, tag=True):
+class Declaration(msgspec.Struct, frozen=True, tag="Declared"):
     """A site's declaration to the operator: its uncontrolled demand and its recovery rows.
 
     Attributes
@@ -67,36 +71,36 @@ class Declared(msgspec.Struct, frozen=True, tag=True):
     demand_p, demand_q : (interval,) doubles
         The net demand of the site if its devices are not controlled.
     rows, offset : (coupling, masked) and (coupling,) doubles
-    near, cheapest : (masked,) doubles
+    proximal_linear, best_response_linear : (masked,) doubles
         c' of the devices alone, under both quadratic costs.
     costs : currency
         The cost of its devices when uncontrolled, and at the masked solution zero, which is the
         offset of all masked costs. Journals of earlier versions lack this field.
     """
 
-    book: BidDigests
+    digests: BidDigests = msgspec.field(name="book")
     demand_p: bytes
     demand_q: bytes
     rows: bytes = b""
     offset: bytes = b""
-    near: bytes = b""
-    cheapest: bytes = b""
+    proximal_linear: bytes = msgspec.field(default=b"", name="near")
+    best_response_linear: bytes = msgspec.field(default=b"", name="cheapest")
     costs: tuple[float, float] | None = None
 
 
-class FetchDeclared(msgspec.Struct, frozen=True, tag=True):
+class FetchDeclaration(msgspec.Struct, frozen=True, tag="FetchDeclared"):
     """The operator requests a site's missing declaration."""
 
     site: str
 
 
-class FetchBook(msgspec.Struct, frozen=True, tag=True):
+class FetchBidDigests(msgspec.Struct, frozen=True, tag="FetchBook"):
     """A validator requests the missing digests of a site's bid."""
 
     site: str
 
 
-class Offered(msgspec.Struct, frozen=True, tag=True):
+class PriceMessage(msgspec.Struct, frozen=True, tag="Offered"):
     """Prices and targets for one site, (interval,) doubles, and the resulting c'.
 
     Its penalties are multiplied by ``BALANCE_FACTOR ** penalty_exponent``.
@@ -110,10 +114,10 @@ class Offered(msgspec.Struct, frozen=True, tag=True):
     target_p: bytes
     target_q: bytes
     linear: bytes
-    power: int = 0
+    penalty_exponent: int = msgspec.field(default=0, name="power")
 
 
-class Tasked(msgspec.Struct, frozen=True, tag=True):
+class TaskMessage(msgspec.Struct, frozen=True, tag="Tasked"):
     """The c' of one task, for workers and validators; ``base`` is the digest of H', G', h'.
 
     If the penalty exponent is not zero, H' is a combination of the H' of ``base`` and that of the
@@ -125,13 +129,13 @@ class Tasked(msgspec.Struct, frozen=True, tag=True):
     site: str
     base: bytes
     linear: bytes
-    power: int = 0
-    cheapest: bytes = b""
+    penalty_exponent: int = msgspec.field(default=0, name="power")
+    best_response: bytes = msgspec.field(default=b"", name="cheapest")
 
     @property
     def problems(self) -> tuple[bytes, ...]:
         """Digests of the registered problems that it needs."""
-        return (self.base, self.cheapest) if self.power else (self.base,)
+        return (self.base, self.best_response) if self.penalty_exponent else (self.base,)
 
 
 class FetchTask(msgspec.Struct, frozen=True, tag=True):
@@ -154,20 +158,20 @@ class ProblemData(msgspec.Struct, frozen=True, tag=True):
     digest: bytes
     rows: int
     width: int
-    octets: bytes
+    data: bytes = msgspec.field(name="octets")
 
 
-class Solved(msgspec.Struct, frozen=True, tag=True):
+class SolutionMessage(msgspec.Struct, frozen=True, tag="Solved"):
     """A worker's solution, together with its signed commitment to it."""
 
     site: str
     step: int
-    claim: Claim
+    commitment: SolutionCommitment = msgspec.field(name="claim")
     variables: bytes
     multipliers: bytes
 
     @classmethod
-    def of(cls, site: str, step: int, submission: WorkerSolution) -> "Solved":
+    def of(cls, site: str, step: int, submission: WorkerSolution) -> "SolutionMessage":
         """Convert a submission to its wire form."""
         commitment, solution = submission
         parts = (part.astype("<i8").tobytes() for part in (solution.y, solution.multipliers))
@@ -179,7 +183,7 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
         return solution_digest(self.variables + self.multipliers)
 
 
-class FetchSolved(msgspec.Struct, frozen=True, tag=True):
+class FetchSolution(msgspec.Struct, frozen=True, tag="FetchSolved"):
     """A request for the missing solution of a task."""
 
     step: int
@@ -194,14 +198,14 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
     demand_p, demand_q, target_p, target_q : (flexible site, interval) doubles
     price_p, price_q, total_p, total_q : (bus, interval) doubles
         The prices and net demands of all buses, in the last step only.
-    inner : per-unit
+    tightening_margin : per-unit
         The constraint tightening margin with which the last network step gives these prices.
         Validators use it to repeat that step. It is not part of the approved digest.
     """
 
     step: int
     kind: str
-    members: tuple[str, ...]
+    flexible_sites: tuple[str, ...] = msgspec.field(name="members")
     demand_p: bytes = b""
     demand_q: bytes = b""
     target_p: bytes = b""
@@ -212,12 +216,16 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
     total_q: bytes = b""
     rent: float = 0.0
     is_last: bool = False
-    inner: float | msgspec.UnsetType = msgspec.UNSET
+    tightening_margin: float | msgspec.UnsetType = msgspec.field(
+        default=msgspec.UNSET, name="inner"
+    )
 
     @property
     def digest(self) -> bytes:
         """The digest that the ledger records."""
-        return digest_of("report", encode(msgspec.structs.replace(self, inner=msgspec.UNSET)))
+        return digest_of(
+            "report", encode(msgspec.structs.replace(self, tightening_margin=msgspec.UNSET))
+        )
 
 
 class FetchReport(msgspec.Struct, frozen=True, tag=True):
@@ -230,8 +238,8 @@ class Costs(msgspec.Struct, frozen=True, tag=True):
     """A site's device cost in the plan and its stand-alone cost, in currency units."""
 
     site: str
-    own: float
-    alone: float
+    device: float = msgspec.field(name="own")
+    standalone: float = msgspec.field(name="alone")
 
 
 class FetchCosts(msgspec.Struct, frozen=True, tag=True):
@@ -240,24 +248,24 @@ class FetchCosts(msgspec.Struct, frozen=True, tag=True):
     site: str
 
 
-BESIDE = (
+OFF_LEDGER_MESSAGES = (
     BidDigests
-    | Declared
-    | FetchDeclared
-    | FetchBook
-    | Offered
-    | Tasked
+    | Declaration
+    | FetchDeclaration
+    | FetchBidDigests
+    | PriceMessage
+    | TaskMessage
     | FetchTask
     | FetchProblem
     | ProblemData
-    | Solved
-    | FetchSolved
+    | SolutionMessage
+    | FetchSolution
     | StepReport
     | FetchReport
     | Costs
     | FetchCosts
 )
-MESSAGES = DAY_MESSAGES | BESIDE
+MESSAGES = DAY_MESSAGES | OFF_LEDGER_MESSAGES
 """The message types of a masked day."""
 
 
@@ -270,7 +278,7 @@ class AgreedPayments(msgspec.Struct, frozen=True, tag=True):
     payments: tuple[tuple[str, int], ...]
 
 
-class AskCheckpoint(msgspec.Struct, frozen=True, tag=True):
+class RequestCheckpoint(msgspec.Struct, frozen=True, tag="AskCheckpoint"):
     """Tell the operator to request a certified checkpoint of the records so far."""
 
 
@@ -287,10 +295,10 @@ class MaskSeed(msgspec.Struct, frozen=True, tag="Keyed"):
 class DeclarationReceived(msgspec.Struct, frozen=True, tag="Known"):
     """Journal record of a site's declaration to the operator."""
 
-    declared: Declared
+    declaration: Declaration = msgspec.field(name="declared")
 
 
-class Begun(msgspec.Struct, frozen=True, tag=True):
+class CoordinationStarted(msgspec.Struct, frozen=True, tag="Begun"):
     """Journal record that the operator began coordinating without these sites.
 
     Journals of earlier versions lack ``starts_from_tariff``. Such days resume as they began, from
@@ -298,10 +306,10 @@ class Begun(msgspec.Struct, frozen=True, tag=True):
     """
 
     excluded: tuple[str, ...]
-    asks_tariff: bool = False
+    starts_from_tariff: bool = msgspec.field(default=False, name="asks_tariff")
 
 
-class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
+class SolutionsReceived(msgspec.Struct, frozen=True, tag="Taken"):
     """Journal record of the subproblem solutions that the operator received in a step.
 
     Attributes
@@ -312,7 +320,7 @@ class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
         The cost that the unpenalised solutions would save, in currency units.
     excluded
         The sites excluded during the step. If there are any, the solutions are not used.
-    own_cost
+    device_cost
         The device cost of all sites under these solutions, or 0 if it is unknown.
     """
 
@@ -321,7 +329,7 @@ class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
     variables: dict[str, bytes] = {}
     site_gap: float = msgspec.field(default=0.0, name="regret")
     excluded: tuple[str, ...] = ()
-    own_cost: float = 0.0
+    device_cost: float = msgspec.field(default=0.0, name="own_cost")
 
 
 RECORDS = (
@@ -329,9 +337,9 @@ RECORDS = (
     | ClientRecord
     | MaskSeed
     | DeclarationReceived
-    | Begun
-    | AnswersReceived
-    | Solved
+    | CoordinationStarted
+    | SolutionsReceived
+    | SolutionMessage
 )
 """The record types in the journals of a masked day."""
 
@@ -399,7 +407,7 @@ class DayResult(msgspec.Struct, frozen=True, tag=True):
         }
 
 
-class Closed(msgspec.Struct, frozen=True, tag=True):
+class DayClosed(msgspec.Struct, frozen=True, tag="Closed"):
     """A participant has seen the ledger close the day."""
 
     iteration: int

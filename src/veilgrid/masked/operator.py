@@ -13,16 +13,16 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.coordinator import ExchangeState
-from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
+from veilgrid.coordination.coordinator import PricesAndTargets
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, encode_doubles
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.errors import invariant
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import (
-    AGAIN,
-    LedgerAgreement,
+    RETRY_TIMER,
     LedgerClient,
+    LedgerMembership,
     bus_of,
     client_of,
     send_all,
@@ -33,7 +33,7 @@ from veilgrid.ledger.day.operations import (
     OpenDay,
     ProposeIteration,
     ProposeSettlement,
-    residual_of,
+    quantise_residual,
 )
 from veilgrid.machine import (
     START,
@@ -50,42 +50,42 @@ from veilgrid.machine import (
 from veilgrid.masked.edge_device import RegisteredBid, SitePrices
 from veilgrid.masked.masking.transform import QUANTUM, RecoveryRows, linear_digest
 from veilgrid.masked.messages import (
-    CHEAPEST,
-    NEAR,
-    TARIFF,
-    VOID,
+    BEST_RESPONSE,
+    DISCARDED,
+    PROXIMAL,
+    TARIFF_RESPONSE,
     AgreedPayments,
-    AnswersReceived,
-    AskCheckpoint,
-    Begun,
+    CoordinationStarted,
     Costs,
     DayResult,
+    Declaration,
     DeclarationReceived,
-    Declared,
     FetchCosts,
-    FetchDeclared,
+    FetchDeclaration,
     FetchProblem,
     FetchReport,
-    FetchSolved,
+    FetchSolution,
     FetchTask,
-    Offered,
+    PriceMessage,
     ProblemData,
-    Solved,
+    RequestCheckpoint,
+    SolutionMessage,
+    SolutionsReceived,
     StepEnded,
-    Tasked,
+    TaskMessage,
 )
 from veilgrid.masked.session import Session
 from veilgrid.masked.task import site_gap_of
 from veilgrid.masked.validator import payments_of
 from veilgrid.masked.worker import ProblemCache
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 _COST_MAX: Final = 1e100
 """The largest declared cost, in currency units, that can be summed safely."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fallback:
+class RegisteredForecasts:
     """The registered forecast of each bus, used for sites that do not take part.
 
     Attributes
@@ -109,7 +109,7 @@ class Operator:
     ----------
     public
         The network, the tariff and the ADMM penalties.
-    fallback
+    forecasts
         The registered forecasts.
     start
         A warm start from an earlier plan. It must be the same after a restart.
@@ -120,117 +120,130 @@ class Operator:
     def __init__(
         self,
         me: NodeId,
-        agreement: LedgerAgreement,
+        membership: LedgerMembership,
         public: PublicDay,
-        fallback: Fallback,
-        signer: Signs,
+        forecasts: RegisteredForecasts,
+        signer: SupportsSigning,
         records: Sequence[Any] = (),
         *,
-        start: ExchangeState | None = None,
+        start: PricesAndTargets | None = None,
         awaits_payments: bool = False,
     ) -> None:
-        self._start, self._awaits_payments = start, awaits_payments
+        self._warm_start, self._awaits_payments = start, awaits_payments
         self._payments: tuple[tuple[str, int], ...] | None = None
-        self.me, self.agreement, self.public, self.fallback = me, agreement, public, fallback
-        self.ledger = LedgerClient(me, agreement, [me], signer, records)
-        self._known: dict[str, Declared] = {}
-        self._solved: dict[tuple[int, str, bytes], Solved] = {}
+        self.me, self.membership, self.public, self.forecasts = me, membership, public, forecasts
+        self.ledger = LedgerClient(me, membership, [me], signer, records)
+        self._declarations: dict[str, Declaration] = {}
+        self._solutions: dict[tuple[int, str, bytes], SolutionMessage] = {}
         self._costs: dict[str, Costs] = {}
-        self._done: set[tuple[Any, ...]] = set()
-        self._sent: dict[str, tuple[Offered, Tasked]] = {}
+        self._performed: set[tuple[Any, ...]] = set()
+        self._sent: dict[str, tuple[PriceMessage, TaskMessage]] = {}
         self._sent_step = 0
         self.cache = ProblemCache()
         self.session: Session | None = None
-        self._is_late = False
+        self._has_timed_out = False
         for record in records:
             self._recover(record)
 
     def _recover(self, record: Any) -> None:
         match record:
             case DeclarationReceived(declaration):
-                self._known[declaration.book.site] = declaration
-            case Begun():
-                self._begin(record)
-            case AnswersReceived() if self.session is not None:
-                self.session.absorb(record)
+                self._declarations[declaration.digests.site] = declaration
+            case CoordinationStarted():
+                self._start_session(record)
+            case SolutionsReceived() if self.session is not None:
+                self.session.apply(record)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        effects = self._take(event)
-        return [*effects, *self._act()]
+        effects = self._on_event(event)
+        return [*effects, *self._take_due_actions()]
 
     # -- events ----------------------------------------------------------------------------------
 
-    def _take(self, event: Event) -> list[Effect]:
+    def _on_event(self, event: Event) -> list[Effect]:
         match event:
             case TimerFired(name) if name == START:
-                bids = SetTimer("bids", self.agreement.patience.bids_ns)
+                bids = SetTimer("bids", self.membership.timeouts.bids_ns)
                 return [*self.ledger.start(), bids]
-            case TimerFired(name) if name == AGAIN:
-                return [*self.ledger.again(), *self._fetch()]
+            case TimerFired(name) if name == RETRY_TIMER:
+                return [*self.ledger.request_records(), *self._fetch_missing()]
             case TimerFired("bids" | "costs" as name):
-                self._is_late = self._is_late or name == "costs" or self.session is None
-            case Received(sender, Declared() as declaration):
-                return self._on_declared(sender, declaration)
-            case Received(sender, Solved() as message) if message.digest == message.claim.solution:
-                self._solved[message.step, message.site, message.claim.solution] = message
+                self._has_timed_out = self._has_timed_out or name == "costs" or self.session is None
+            case Received(sender, Declaration() as declaration):
+                return self._on_declaration(sender, declaration)
+            case Received(sender, SolutionMessage() as message) if (
+                message.digest == message.commitment.solution
+            ):
+                self._solutions[message.step, message.site, message.commitment.solution] = message
             case Received(_, ProblemData() as data) if self.session is not None:
-                self.cache.keep(data, frozenset(self._missing_problems()))
+                self.cache.add_problem(data, frozenset(self._missing_problems()))
             case Received(sender, FetchTask(step, site)):
                 return self._resend_task(sender, step, site)
             case Received(sender, FetchReport(step)):
                 report = self.session.report if self.session else None
                 return [Send(sender, report)] if report and report.step == step else []
-            case Received(sender, Costs(site=site) as costs) if sender == self._home(site):
-                if np.isfinite(costs.own) and np.isfinite(costs.alone):
+            case Received(sender, Costs(site=site) as costs) if sender == self._process_of(site):
+                if np.isfinite(costs.device) and np.isfinite(costs.standalone):
                     self._costs[site] = costs
-            case Received(sender, AgreedPayments() | AskCheckpoint() as command) if (
+            case Received(sender, AgreedPayments() | RequestCheckpoint() as command) if (
                 sender == self.me
             ):
-                return self._on_owner(command)
+                return self._on_local_command(command)
             case Received() | TimerFired():
                 return self.ledger.handle(event) or []
         return []
 
-    def _on_owner(self, command: AgreedPayments | AskCheckpoint) -> list[Effect]:
-        if isinstance(command, AskCheckpoint):
+    def _on_local_command(self, command: AgreedPayments | RequestCheckpoint) -> list[Effect]:
+        if isinstance(command, RequestCheckpoint):
             return self.ledger.clients.checkpoint(self.me)
         self._payments = command.payments
         return []
 
-    def _home(self, site: str) -> str:
-        return self.agreement.groups.get(bus_of(site), "")
+    def _process_of(self, site: str) -> str:
+        return self.membership.process_by_bus.get(bus_of(site), "")
 
-    def _on_declared(self, sender: str, declared: Declared) -> list[Effect]:
-        site = declared.book.site
-        if sender != self._home(site) or site in self._known or not self._is_sound(declared):
+    def _on_declaration(self, sender: str, declaration: Declaration) -> list[Effect]:
+        site = declaration.digests.site
+        if (
+            sender != self._process_of(site)
+            or site in self._declarations
+            or not self._is_valid_declaration(declaration)
+        ):
             return []
-        self._known[site] = declared
-        return [Persist(DeclarationReceived(declared))]
+        self._declarations[site] = declaration
+        return [Persist(DeclarationReceived(declaration))]
 
-    def _is_sound(self, declared: Declared) -> bool:
+    def _is_valid_declaration(self, declaration: Declaration) -> bool:
         """Return whether a declaration is well-formed and matches its bid digests."""
-        count = self.public.register.interval_count
+        count = self.public.public_parameters.interval_count
         if any(
             decode_checked_doubles(demand, count) is None
-            for demand in (declared.demand_p, declared.demand_q)
+            for demand in (declaration.demand_p, declaration.demand_q)
         ):
             return False
-        if not all(abs(cost) <= _COST_MAX for cost in declared.costs or ()):
+        if not all(abs(cost) <= _COST_MAX for cost in declaration.costs or ()):
             return False
-        return declared.book.site not in self.agreement.members or self._bid(declared) is not None
+        return (
+            declaration.digests.site not in self.membership.flexible_sites
+            or self._parse_bid(declaration) is not None
+        )
 
-    def _bid(self, declared: Declared) -> RegisteredBid | None:
+    def _parse_bid(self, declaration: Declaration) -> RegisteredBid | None:
         """Parse a declaration, or return None if it is malformed or does not match its digests."""
-        register, digests = self.public.register, declared.book
-        bus = self.agreement.buses.index(bus_of(digests.site))
-        inverse = np.array([register.inverse_penalty_p[bus], register.inverse_penalty_q[bus]])
+        public_parameters, digests = self.public.public_parameters, declaration.digests
+        bus = self.membership.buses.index(bus_of(digests.site))
+        inverse = np.array(
+            [public_parameters.inverse_penalty_p[bus], public_parameters.inverse_penalty_q[bus]]
+        )
         inverse = inverse[inverse > 0.0]
         proximal_linear, best_response_linear = (
-            decode_checked_doubles(declared.near, -1),
-            decode_checked_doubles(declared.cheapest, -1),
+            decode_checked_doubles(declaration.proximal_linear, -1),
+            decode_checked_doubles(declaration.best_response_linear, -1),
         )
-        offset = decode_checked_doubles(declared.offset, len(inverse) * register.interval_count)
+        offset = decode_checked_doubles(
+            declaration.offset, len(inverse) * public_parameters.interval_count
+        )
         if (
             proximal_linear is None
             or best_response_linear is None
@@ -238,13 +251,13 @@ class Operator:
             or len(proximal_linear) != len(best_response_linear)
         ):
             return None
-        matrix = decode_checked_doubles(declared.rows, len(offset), len(proximal_linear))
+        matrix = decode_checked_doubles(declaration.rows, len(offset), len(proximal_linear))
         if matrix is None:
             return None
         rows = RecoveryRows(matrix=matrix, offset=offset)
         matches_digests = (
             rows.digest == digests.rows
-            and linear_digest(digests.near, proximal_linear) == digests.linear
+            and linear_digest(digests.proximal, proximal_linear) == digests.linear
         )
         return (
             RegisteredBid(digests, proximal_linear, best_response_linear, rows, inverse)
@@ -252,98 +265,98 @@ class Operator:
             else None
         )
 
-    def _fetch(self) -> list[Effect]:
+    def _fetch_missing(self) -> list[Effect]:
         """Request missing data and resend messages that may have been lost."""
         view, effects = self.ledger.view, list[Effect]()
         if view.is_bidding or self.session is None:
             for site in view.bids:
-                if site not in self._known:
-                    effects.append(Send(self.agreement.home(site), FetchDeclared(site)))
+                if site not in self._declarations:
+                    effects.append(Send(self.membership.process_of(site), FetchDeclaration(site)))
             return effects
         step = view.iteration
         effects += self._fetch_problems()
         for site, (price_message, task_message) in self._sent.items():
             task = view.tasks.get(site)
             if price_message.step == step and task is None:
-                effects.append(Send(self.agreement.home(site), price_message))
-            if price_message.step == step and (task is None or not task.accepted):
-                recipients = [*self.agreement.validators, *self.agreement.workers]
+                effects.append(Send(self.membership.process_of(site), price_message))
+            if price_message.step == step and (task is None or not task.accepted_worker):
+                recipients = [*self.membership.validators, *self.membership.workers]
                 effects += send_all(recipients, task_message)
         for site, task in view.tasks.items():
-            if task.accepted and (step, site, task.solution) not in self._solved:
-                request = FetchSolved(step, site)
-                effects += send_all([*self.agreement.validators, task.accepted], request)
+            if task.accepted_worker and (step, site, task.solution) not in self._solutions:
+                request = FetchSolution(step, site)
+                effects += send_all([*self.membership.validators, task.accepted_worker], request)
         report = self.session.report
         if report is not None and report.step == step:
-            effects += send_all(self.agreement.validators, report)
+            effects += send_all(self.membership.validators, report)
         if view.settlement is not None:
-            for bus in self.agreement.buses:
+            for bus in self.membership.buses:
                 if client_of(bus) not in self._costs:
-                    process = self.agreement.home(client_of(bus))
+                    process = self.membership.process_of(client_of(bus))
                     effects.append(Send(process, FetchCosts(client_of(bus))))
         return effects
 
     # -- actions ---------------------------------------------------------------------------------
 
-    def _once(self, *key: Any) -> bool:
-        if key in self._done:
+    def _is_first_time(self, *key: Any) -> bool:
+        if key in self._performed:
             return False
-        self._done.add(key)
+        self._performed.add(key)
         return True
 
-    def _act(self) -> list[Effect]:
+    def _take_due_actions(self) -> list[Effect]:
         """Perform the actions that the current state of the ledger calls for."""
-        view, day = self.ledger.view, self.agreement.day
+        view, day = self.ledger.view, self.membership.day
         if not view.is_open:
-            names = tuple(client_of(bus) for bus in self.agreement.buses)
-            inflexible = tuple(sorted(set(names) - set(self.agreement.members)))
-            if self._once("open"):
+            names = tuple(client_of(bus) for bus in self.membership.buses)
+            inflexible = tuple(sorted(set(names) - set(self.membership.flexible_sites)))
+            if self._is_first_time("open"):
                 return self.ledger.clients.submit(self.me, OpenDay(day, names, 1, inflexible))
             return []
         if view.is_bidding:
-            all_sites = {client_of(bus) for bus in self.agreement.buses}
-            is_attested = self.agreement.is_attested
-            workers = set(self.agreement.workers) if is_attested else set()
+            all_sites = {client_of(bus) for bus in self.membership.buses}
+            is_attested = self.membership.is_attested
+            workers = set(self.membership.workers) if is_attested else set()
             is_complete = all_sites <= {*view.bids, *view.excluded} and workers <= {
                 *view.admitted,
-                *view.refused,
+                *view.rejected,
             }
-            is_due = bool(view.bids) and (is_complete or self._is_late)
-            if is_due and self._once("close bids"):
+            is_due = bool(view.bids) and (is_complete or self._has_timed_out)
+            if is_due and self._is_first_time("close bids"):
                 return self.ledger.clients.submit(self.me, CloseBids(day))
             return []
         if not view.beacon:
             return []
         effects: list[Effect] = []
         if self.session is None:
-            missing = set(view.bids) - set(self._known)
-            if missing and not self._is_late:
+            missing = set(view.bids) - set(self._declarations)
+            if missing and not self._has_timed_out:
                 return []
             excluded = tuple(sorted({*view.excluded, *missing, *self._mismatched_sites(view.bids)}))
-            started = Begun(excluded, asks_tariff=True)
+            started = CoordinationStarted(excluded, starts_from_tariff=True)
             effects.append(Persist(started))
-            self._begin(started)
+            self._start_session(started)
             effects += self._fetch_problems()
         if view.settlement is not None:
-            return [*effects, *self._close()]
-        if view.last is not None:
-            return [*effects, *self._settle()]
+            return [*effects, *self._close_day()]
+        if view.final_iteration is not None:
+            return [*effects, *self._propose_settlement()]
         return [*effects, *self._coordinate()]
 
     def _mismatched_sites(self, bids: dict[str, bytes]) -> set[str]:
         """Return the sites whose declaration does not match their bid on the ledger."""
-        return {s for s, d in self._known.items() if bids.get(s) != d.book.digest}
+        return {s for s, d in self._declarations.items() if bids.get(s) != d.digests.digest}
 
-    def _begin(self, begun: Begun) -> None:
-        bids, excluded = {}, set(begun.excluded)
-        demand_p, demand_q = self.fallback.demand_p.copy(), self.fallback.demand_q.copy()
-        for site, declaration in self._known.items():
+    def _start_session(self, started: CoordinationStarted) -> None:
+        bids, excluded = {}, set(started.excluded)
+        demand_p, demand_q = self.forecasts.demand_p.copy(), self.forecasts.demand_q.copy()
+        for site, declaration in self._declarations.items():
             if site in excluded:
                 continue
-            if site in self.agreement.members and (bid := self._bid(declaration)):
+            if site in self.membership.flexible_sites and (bid := self._parse_bid(declaration)):
                 bids[site] = bid
-            index = self.agreement.buses.index(bus_of(site))
-            count = self.public.register.interval_count
+            index = self.membership.buses.index(bus_of(site))
+            count = self.public.public_parameters.interval_count
             for demands, data in (
                 (demand_p, declaration.demand_p),
                 (demand_q, declaration.demand_q),
@@ -351,30 +364,36 @@ class Operator:
                 values = decode_checked_doubles(data, count)
                 invariant(values is not None, "declarations were validated on arrival")
                 demands[index] = values
-        self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
-        self.session.begin(asks_tariff=begun.asks_tariff, last=self._start)
+        self.session = Session(self.public, self.membership, bids, demand_p, demand_q, excluded)
+        self.session.start(
+            starts_from_tariff=started.starts_from_tariff, previous_day=self._warm_start
+        )
 
     def _coordinate(self) -> list[Effect]:
         session, view = self._require_session(), self.ledger.view
         step = view.iteration
-        if view.refusals:
-            return self._give_up("refused")
-        if session.taken >= step:  # Applied, but not approved yet.
+        if view.rejected_proposal_count:
+            return self._report_result("refused")
+        if session.last_applied_step >= step:  # Applied, but not approved yet.
             return self._propose()
         effects: list[Effect] = []
-        if session.taken == step - 1 and step > 1 and self._once("ended", step - 1):
+        if (
+            session.last_applied_step == step - 1
+            and step > 1
+            and self._is_first_time("ended", step - 1)
+        ):
             report = session.report
-            kind = report.kind if report else NEAR
+            kind = report.kind if report else PROXIMAL
             effects.append(Decide(StepEnded(step - 1, kind, session.primal, session.dual)))
         if session.status:
-            return [*effects, *self._give_up(session.status)]
+            return [*effects, *self._report_result(session.status)]
         if self._sent_step != step:
             effects += self._send_step(step)
-        active_sites = [m for m in session.members if m not in view.excluded]
-        if self.agreement.members and not active_sites:
-            return [*effects, *self._give_up("nobody")]  # Every flexible site is excluded.
-        if all(self._answer(step, site) is not None for site in active_sites):
-            effects += self._take_step(step)
+        active_sites = [m for m in session.active_sites if m not in view.excluded]
+        if self.membership.flexible_sites and not active_sites:
+            return [*effects, *self._report_result("nobody")]  # Every flexible site is excluded.
+        if all(self._accepted_solution(step, site) is not None for site in active_sites):
+            effects += self._complete_step(step)
         return effects
 
     def _require_session(self) -> Session:
@@ -385,18 +404,20 @@ class Operator:
         """Send prices to all flexible sites, and the resulting c' to workers and validators."""
         session, effects = self._require_session(), list[Effect]()
         self._sent_step, self._sent = step, {}
-        self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
-        for site in session.members:
-            price_message, task_message = self._sent[site] = session.asked(
+        self._solutions = {k: s for k, s in self._solutions.items() if k[0] >= step}
+        for site in session.active_sites:
+            price_message, task_message = self._sent[site] = session.messages_for(
                 step, site, self._prices(site)
             )
-            effects.append(Send(self.agreement.home(site), price_message))
-            effects += send_all([*self.agreement.validators, *self.agreement.workers], task_message)
-        absent = [s for s in self.agreement.members if s in session.excluded]
+            effects.append(Send(self.membership.process_of(site), price_message))
+            effects += send_all(
+                [*self.membership.validators, *self.membership.workers], task_message
+            )
+        absent = [s for s in self.membership.flexible_sites if s in session.excluded]
         for site in absent:  # Only the operator has excluded it; validators will too.
             if site not in self.ledger.view.excluded:
-                task_message = Tasked(step, NEAR, site, b"", b"")
-                effects += send_all(self.agreement.validators, task_message)
+                task_message = TaskMessage(step, PROXIMAL, site, b"", b"")
+                effects += send_all(self.membership.validators, task_message)
         return effects
 
     def _prices(self, site: str) -> SitePrices:
@@ -409,76 +430,80 @@ class Operator:
             task_message = self._sent[site][1]
             return [Send(to, task_message)] if task_message.step == step else []
         session = self.session
-        if session is None or step != session.taken or session.status != "converged":
+        if session is None or step != session.last_applied_step or session.status != "converged":
             return []
-        if site not in session.members:
+        if site not in session.active_sites:
             return []
-        return [Send(to, session.asked(step, site, self._prices(site))[1])]
+        return [Send(to, session.messages_for(step, site, self._prices(site))[1])]
 
-    def _answer(self, step: int, site: str) -> Floats | None:
+    def _accepted_solution(self, step: int, site: str) -> Floats | None:
         """Return the accepted masked solution of a site, or None until it has arrived."""
         task = self.ledger.view.tasks.get(site)
-        if task is None or not task.accepted:
+        if task is None or not task.accepted_worker:
             return None
-        message = self._solved.get((step, site, task.solution))
+        message = self._solutions.get((step, site, task.solution))
         bid = self._require_session().bids[site]
-        if message is None or len(message.variables) != 8 * len(bid.near):
+        if message is None or len(message.variables) != 8 * len(bid.proximal_linear):
             return None
         return np.asarray(np.frombuffer(message.variables, dtype="<i8") * QUANTUM)
 
-    def _take_step(self, step: int) -> list[Effect]:
+    def _complete_step(self, step: int) -> list[Effect]:
         session, view = self._require_session(), self.ledger.view
-        newly_excluded = tuple(sorted(set(view.excluded) & set(session.members)))
+        newly_excluded = tuple(sorted(set(view.excluded) & set(session.active_sites)))
         if newly_excluded:
-            record = AnswersReceived(step, VOID, excluded=newly_excluded)
+            record = SolutionsReceived(step, DISCARDED, excluded=newly_excluded)
         elif self._missing_problems():
-            return self._fetch_problems() if self._once("problems", step) else []
+            return self._fetch_problems() if self._is_first_time("problems", step) else []
         else:
-            values = {site: self._answer(step, site) for site in session.members}
+            values = {site: self._accepted_solution(step, site) for site in session.active_sites}
             solutions = {site: y for site, y in values.items() if y is not None}
-            if session.kind != CHEAPEST:
-                data = {site: octets_of(solutions[site]) for site in session.members}
-                record = AnswersReceived(
-                    step, session.kind, data, own_cost=self._own_cost(solutions)
+            if session.kind != BEST_RESPONSE:
+                data = {site: encode_doubles(solutions[site]) for site in session.active_sites}
+                record = SolutionsReceived(
+                    step, session.kind, data, device_cost=self._device_cost(solutions)
                 )
             else:
-                record = self._cheapest_answers(step, solutions)
-        session.absorb(record)
+                record = self._best_response_record(step, solutions)
+        session.apply(record)
         return [Persist(record), *self._propose()]
 
-    def _own_cost(self, values: dict[str, Floats]) -> float:
+    def _device_cost(self, values: dict[str, Floats]) -> float:
         """Compute the total device cost of all sites from masked costs [masked 3.3]."""
         session, total = self._require_session(), 0.0
-        for site, declaration in sorted(self._known.items()):
+        for site, declaration in sorted(self._declarations.items()):
             if declaration.costs is None:
                 return 0.0
             uncontrolled, at_zero = declaration.costs
             if site in values:
                 bid = session.bids[site]
-                problem = replace(self.cache.problems[bid.book.cheapest], linear=bid.cheapest)
+                problem = replace(
+                    self.cache.problems[bid.digests.best_response], linear=bid.best_response_linear
+                )
                 total += at_zero + problem.objective(values[site])
             else:
                 total += uncontrolled
         return total
 
-    def _cheapest_answers(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
+    def _best_response_record(self, step: int, values: dict[str, Floats]) -> SolutionsReceived:
         """Compute the sites' total optimality gap from masked costs."""
         session, sites = self._require_session(), []
-        for site in session.members:
-            base = self.cache.problems[session.bids[site].book.cheapest]
+        for site in session.active_sites:
+            base = self.cache.problems[session.bids[site].digests.best_response]
             problem = replace(base, linear=session.linear(site))
-            sites.append((problem, session.answers[site], values[site]))
-        return AnswersReceived(step, CHEAPEST, site_gap=site_gap_of(sites))
+            sites.append((problem, session.solutions[site], values[site]))
+        return SolutionsReceived(step, BEST_RESPONSE, site_gap=site_gap_of(sites))
 
     def _missing_problems(self) -> dict[bytes, str]:
         """Return the unpenalised problems that have not arrived, with their sites."""
         session = self._require_session()
-        sites_by_digest = {session.bids[site].book.cheapest: site for site in session.members}
+        sites_by_digest = {
+            session.bids[site].digests.best_response: site for site in session.active_sites
+        }
         return {d: site for d, site in sites_by_digest.items() if d not in self.cache.problems}
 
     def _fetch_problems(self) -> list[Effect]:
         return [
-            Send(self.agreement.home(site), FetchProblem(site, digest))
+            Send(self.membership.process_of(site), FetchProblem(site, digest))
             for digest, site in self._missing_problems().items()
         ]
 
@@ -488,62 +513,62 @@ class Operator:
         report, step = session.report, view.iteration
         if report is None or report.step != step or view.proposal is not None:
             return []
-        newly_excluded = set(view.excluded) & set(session.members)
+        newly_excluded = set(view.excluded) & set(session.active_sites)
         effects: list[Effect] = []
         if newly_excluded:
-            record = AnswersReceived(step, VOID, excluded=tuple(sorted(newly_excluded)))
-            session.absorb(record)
+            record = SolutionsReceived(step, DISCARDED, excluded=tuple(sorted(newly_excluded)))
+            session.apply(record)
             effects.append(Persist(record))
             report = session.report
             invariant(report is not None, "a discarded step has a report")
-        if not self._once("propose", step, len(view.excluded)):
+        if not self._is_first_time("propose", step, len(view.excluded)):
             return effects
-        has_residuals = report.kind in (TARIFF, NEAR)  # type: ignore[union-attr]
+        has_residuals = report.kind in (TARIFF_RESPONSE, PROXIMAL)  # type: ignore[union-attr]
         proposal = ProposeIteration(
-            self.agreement.day,
+            self.membership.day,
             step,
             report.digest,  # type: ignore[union-attr]
-            residual_of(session.primal if has_residuals else 0.0),
-            residual_of(session.dual if has_residuals else 0.0),
+            quantise_residual(session.primal if has_residuals else 0.0),
+            quantise_residual(session.dual if has_residuals else 0.0),
             report.is_last,  # type: ignore[union-attr]
         )
-        effects += send_all(self.agreement.validators, report)
+        effects += send_all(self.membership.validators, report)
         return [*effects, *self.ledger.clients.submit(self.me, proposal)]
 
     # -- settlement and result -------------------------------------------------------------------
 
-    def _settle(self) -> list[Effect]:
+    def _propose_settlement(self) -> list[Effect]:
         view, report = self.ledger.view, self._require_session().report
-        if view.refusals or report is None:
-            return self._give_up("refused")
+        if view.rejected_proposal_count or report is None:
+            return self._report_result("refused")
         if self._awaits_payments and self._payments is None:
             return []
-        if view.proposal is not None or not self._once("settle", len(view.excluded)):
+        if view.proposal is not None or not self._is_first_time("settle", len(view.excluded)):
             return []
         marginal_payments = payments_of(self.public, report)
         invariant(marginal_payments is not None, "the last report is well-formed")
-        names = (client_of(bus) for bus in self.agreement.buses)
+        names = (client_of(bus) for bus in self.membership.buses)
         payments = self._payments or tuple(zip(names, marginal_payments or (), strict=True))
-        return self.ledger.clients.submit(self.me, ProposeSettlement(self.agreement.day, payments))
+        return self.ledger.clients.submit(self.me, ProposeSettlement(self.membership.day, payments))
 
-    def _close(self) -> list[Effect]:
+    def _close_day(self) -> list[Effect]:
         view, effects = self.ledger.view, list[Effect]()
-        if self._once("close"):
-            self._is_late = False
-            effects.append(SetTimer("costs", self.agreement.patience.bids_ns))
-            effects += self.ledger.clients.submit(self.me, CloseDay(self.agreement.day))
-        all_sites = {client_of(bus) for bus in self.agreement.buses}
-        if view.is_closed and (all_sites <= set(self._costs) or self._is_late):
-            effects += self._give_up("converged")
+        if self._is_first_time("close"):
+            self._has_timed_out = False
+            effects.append(SetTimer("costs", self.membership.timeouts.bids_ns))
+            effects += self.ledger.clients.submit(self.me, CloseDay(self.membership.day))
+        all_sites = {client_of(bus) for bus in self.membership.buses}
+        if view.is_closed and (all_sites <= set(self._costs) or self._has_timed_out):
+            effects += self._report_result("converged")
         return effects
 
-    def _give_up(self, status: str) -> list[Effect]:
+    def _report_result(self, status: str) -> list[Effect]:
         """Report the final result of the day."""
-        if not self._once("over"):
+        if not self._is_first_time("over"):
             return []
         session, view = self._require_session(), self.ledger.view
         report = session.report
-        shape = (len(self.agreement.buses), self.public.register.interval_count)
+        shape = (len(self.membership.buses), self.public.public_parameters.interval_count)
         demand_p = (
             decode_checked_doubles(report.total_p, *shape) if report and report.is_last else None
         )
@@ -556,11 +581,11 @@ class Operator:
         loading, is_ac_passed = None, False
         if demand_p is not None and demand_q is not None:
             low, high, loading, is_ac_passed = self._ac_check(demand_p, demand_q)
-        names = {client_of(bus) for bus in self.agreement.buses}
+        names = {client_of(bus) for bus in self.membership.buses}
         has_all_costs = names <= set(self._costs) and demand_p is not None
         cost = None
         if has_all_costs and demand_p is not None:
-            device_cost = sum(costs.own for costs in self._costs.values())
+            device_cost = sum(costs.device for costs in self._costs.values())
             cost = device_cost + self.exchange_cost(demand_p)
         settlement = view.settlement
         payments = settlement.payments if settlement is not None else ()
@@ -574,26 +599,30 @@ class Operator:
                     excluded=tuple(bus_of(site) for site in sorted(view.excluded)),
                     payments=tuple((bus_of(name), amount) for name, amount in payments),
                     costs=tuple(costs for _, costs in sorted(self._costs.items())),
-                    demand_p=b"" if demand_p is None else octets_of(demand_p),
-                    demand_q=b"" if demand_q is None else octets_of(demand_q),
+                    demand_p=b"" if demand_p is None else encode_doubles(demand_p),
+                    demand_q=b"" if demand_q is None else encode_doubles(demand_q),
                     is_ac_passed=is_ac_passed,
                     vm_min_pu=low,
                     vm_max_pu=high,
                     loading_max=loading,
-                    dropped_workers=tuple(f"{worker} {reason}" for worker, reason in view.dropped),
+                    dropped_workers=tuple(
+                        f"{worker} {reason}" for worker, reason in view.replaced_workers
+                    ),
                 )
             )
         ]
 
     def exchange_cost(self, demand_p: Floats) -> float:
         """Return the cost of the exchange at the substation, in currency units."""
-        register, exchange = self.public.register, demand_p.sum(axis=0)
-        return float(np.maximum(register.buy * exchange, register.sell * exchange).sum())
+        public_parameters, exchange = self.public.public_parameters, demand_p.sum(axis=0)
+        return float(
+            np.maximum(public_parameters.buy * exchange, public_parameters.sell * exchange).sum()
+        )
 
     def _ac_check(
         self, demand_p: Floats, demand_q: Floats
     ) -> tuple[float, float, float | None, bool]:
-        tree = self.public.register.limits.tree
+        tree = self.public.public_parameters.limits.tree
         state = ac_flow(tree, demand_p, demand_q)
         magnitude = state.magnitude[:, state.is_converged]
         if not magnitude.size:
@@ -601,7 +630,7 @@ class Operator:
         low, high = float(magnitude.min()), float(magnitude.max())
         is_rated = bool(np.isfinite(tree.rating_pu).any())
         loading = float(state.loading[:, state.is_converged].max()) if is_rated else None
-        bounds = self.fallback.voltage_min_pu, self.fallback.voltage_max_pu
+        bounds = self.forecasts.voltage_min_pu, self.forecasts.voltage_max_pu
         is_ac_passed = (
             bool(state.is_converged.all())
             and (bounds[0] is None or low >= bounds[0] - 1e-6)

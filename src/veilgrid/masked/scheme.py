@@ -13,16 +13,21 @@ from typing import Final, NamedTuple, TypeVar
 import numpy as np
 from threadpoolctl import threadpool_limits
 
-from veilgrid.coordination.baselines import central, least_violation
-from veilgrid.coordination.coordinator import ExchangeState
-from veilgrid.coordination.loop import CoordinationRun, SubproblemKind, without
-from veilgrid.coordination.neighbour.scheme import NeighbourSettings, counted
-from veilgrid.coordination.outcome import Coordination, Interrupted, ProgressSink, RunStatus
+from veilgrid.coordination.baselines import least_violation, plan_central
+from veilgrid.coordination.coordinator import PricesAndTargets
+from veilgrid.coordination.loop import CoordinationRun, SubproblemKind, exclude_site
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, with_traffic_estimate
+from veilgrid.coordination.outcome import (
+    CoordinationResult,
+    Interrupted,
+    ProgressCallback,
+    RunStatus,
+)
 from veilgrid.errors import Finding, InputError, InvariantError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.masked.assembly import HONEST, MaskedCast
+from veilgrid.masked.assembly import HONEST_ROLES, RoleFactories
 from veilgrid.masked.in_memory import SETTINGS, MaskedDay, MaskedSettings
 from veilgrid.masked.masking.dense_solver import DenseSolution
 from veilgrid.masked.masking.transform import MaskedProblem
@@ -30,7 +35,7 @@ from veilgrid.masked.session import Session
 from veilgrid.runtime.memory import memory_limit
 from veilgrid.secret import Randomness
 
-_Held = TypeVar("_Held")
+_Value = TypeVar("_Value")
 
 BYTES_PER_ENTRY: Final = 200
 """The memory per entry of a site's dense mask, whose size is its variables squared.
@@ -46,19 +51,19 @@ class MaskedOutcome(NamedTuple):
 
     Attributes
     ----------
-    refused
+    rejected_workers
         The workers with a solution that the validators rejected.
     excluded
         The indices of the sites that were silent or announced a wrong linear cost. They are counted
         at their forecast.
     """
 
-    coordination: Coordination
-    refused: frozenset[str] = frozenset()
+    coordination: CoordinationResult
+    rejected_workers: frozenset[str] = frozenset()
     excluded: tuple[int, ...] = ()
 
 
-class Watched(NamedTuple):
+class IterationTrace(NamedTuple):
     """The data of one iteration, for tests and audits. Arrays are (flexible site, interval).
 
     Attributes
@@ -67,7 +72,7 @@ class Watched(NamedTuple):
         The kind of subproblem.
     demand_p, demand_q
         The net demands that the operator recovered.
-    problems, answers
+    problems, masked_solutions
         The masked problems and solutions that the validators hold.
     solutions
         All variables as the edge devices recover them: the ground truth for attacks.
@@ -75,11 +80,11 @@ class Watched(NamedTuple):
 
     iteration: int
     kind: str
-    offer: ExchangeState
+    iterate: PricesAndTargets
     demand_p: Floats
     demand_q: Floats
     problems: tuple[MaskedProblem, ...]
-    answers: tuple[DenseSolution, ...]
+    masked_solutions: tuple[DenseSolution, ...]
     solutions: tuple[Floats, ...]
 
 
@@ -103,9 +108,9 @@ def plan_masked(
     randomness: Randomness,
     settings: MaskedSettings = SETTINGS,
     start: object = None,
-    progress: ProgressSink | None = None,
-    cast: MaskedCast = HONEST,
-    watch: Callable[[Watched], None] | None = None,
+    progress: ProgressCallback | None = None,
+    factories: RoleFactories = HONEST_ROLES,
+    on_trace: Callable[[IterationTrace], None] | None = None,
 ) -> MaskedOutcome:
     """Plan a day in the scheme ``masked``.
 
@@ -122,9 +127,9 @@ def plan_masked(
         from the tariff.
     progress
         Called once per iteration; an exception from it ends the run.
-    cast
+    factories
         The factory of each role.
-    watch
+    on_trace
         Called with each iteration's data.
 
     Raises
@@ -136,27 +141,29 @@ def plan_masked(
     """
     check_size(day)
     if len(day.sites) == 1:
-        return MaskedOutcome(central(day, limits))
+        return MaskedOutcome(plan_central(day, limits))
     if isinstance(settings.exchange, NeighbourSettings):
-        settings = replace(settings, exchange=settings.exchange.at(day))
+        settings = replace(settings, exchange=settings.exchange.in_per_unit(day))
     day = _with_forecasts_in_bounds(day)
-    previous_day = start if isinstance(start, ExchangeState) else None
+    previous_day = start if isinstance(start, PricesAndTargets) else None
     # Workers share the cores already; BLAS threads in their small products would only compete.
     with ThreadPoolExecutor(settings.worker_count) as pool, threadpool_limits(1, user_api="blas"):
-        masked_day = MaskedDay(day, limits, randomness, settings, previous_day, cast, pool)
-        coordinated = _coordinate(masked_day, day, limits, progress, watch)
-        masked_day.end_steps()
+        masked_day = MaskedDay(day, limits, randomness, settings, previous_day, factories, pool)
+        coordinated = _coordinate(masked_day, day, limits, progress, on_trace)
+        masked_day.release_sites_and_workers()
     outcome = coordinated.outcome
     if isinstance(settings.exchange, NeighbourSettings):
-        outcome = counted(day, limits, coordinated)
+        outcome = with_traffic_estimate(day, limits, coordinated)
     messages, byte_total = masked_day.traffic
     outcome = replace(
         outcome,
         message_count=outcome.message_count + messages,
         byte_count=outcome.byte_count + byte_total,
-        record=masked_day,
+        ledger=masked_day,
     )
-    rejected_workers = frozenset(worker for worker, _ in masked_day.operator.ledger.view.dropped)
+    rejected_workers = frozenset(
+        worker for worker, _ in masked_day.operator.ledger.view.replaced_workers
+    )
     return MaskedOutcome(outcome, rejected_workers, coordinated.excluded)
 
 
@@ -170,57 +177,72 @@ def _coordinate(
     masked_day: MaskedDay,
     day: Day,
     limits: Limits,
-    progress: ProgressSink | None,
-    watch: Callable[[Watched], None] | None,
+    progress: ProgressCallback | None,
+    on_trace: Callable[[IterationTrace], None] | None,
 ) -> CoordinationRun:
     """Run steps until the day has ended, has proved infeasible, or is interrupted."""
     status, violations, reported_count = None, tuple[tuple[int, int, float], ...](), 0
     try:
-        for session in masked_day.steps():
+        for session in masked_day.run_steps():
             if len(session.history) > reported_count:
                 reported_count += 1
-                if watch is not None:
-                    watch(_watched(masked_day, session))
+                if on_trace is not None:
+                    on_trace(_trace_of(masked_day, session))
                 if progress is not None:
                     progress(session.history[-1])
-            if session.loop.question is not SubproblemKind.CHEAPEST and session.loop.is_suspect:
-                violations = least_violation(reduce(without, _excluded(masked_day), day), limits)
+            if (
+                session.loop.next_subproblem is not SubproblemKind.BEST_RESPONSE
+                and session.loop.may_be_infeasible
+            ):
+                violations = least_violation(
+                    reduce(exclude_site, _excluded_buses(masked_day), day), limits
+                )
                 if violations:
                     status = RunStatus.INFEASIBLE
                     break
     except Interrupted:
         status = RunStatus.ABORTED
-    session, excluded = _require(masked_day.operator.session), _excluded(masked_day)
+    session, excluded = _require(masked_day.operator.session), _excluded_buses(masked_day)
     if excluded and set(day.flexible) <= set(excluded):  # Nothing is left to coordinate.
-        return CoordinationRun(central(reduce(without, excluded, day), limits), (), (), excluded)
-    loop, names = session.loop, () if violations else masked_day.agreement.clients
-    outcome = Coordination(
+        return CoordinationRun(
+            plan_central(reduce(exclude_site, excluded, day), limits), (), (), excluded
+        )
+    loop, names = session.loop, () if violations else masked_day.membership.clients
+    outcome = CoordinationResult(
         status=status or loop.status,
         setpoints=[_require(masked_day.sites.setpoints(name)) for name in names],
-        price_p=loop.result.price_p,
-        price_q=loop.result.price_q,
-        rent=float(loop.result.rent.sum()),
+        price_p=loop.network_result.price_p,
+        price_q=loop.network_result.price_q,
+        rent=float(loop.network_result.rent.sum()),
         history=tuple(session.history),
         violations=violations,
-        warm=loop.offer,
+        warm=loop.iterate,
     )
-    return CoordinationRun(outcome, session.checked, loop.coordinator.network.announced, excluded)
+    return CoordinationRun(
+        outcome, session.gap_check_iterations, loop.coordinator.network.working_set_sizes, excluded
+    )
 
 
-def _excluded(masked_day: MaskedDay) -> tuple[int, ...]:
-    return tuple(map(masked_day.agreement.clients.index, masked_day.operator.ledger.view.excluded))
+def _excluded_buses(masked_day: MaskedDay) -> tuple[int, ...]:
+    return tuple(map(masked_day.membership.clients.index, masked_day.operator.ledger.view.excluded))
 
 
-def _watched(masked_day: MaskedDay, session: Session) -> Watched:
+def _trace_of(masked_day: MaskedDay, session: Session) -> IterationTrace:
     """Collect each role's data of the step that was approved last."""
-    step, flexible_sites, validator = session.taken, session.members, masked_day.validator
-    masked_solutions = [_require(validator.accepted(step, site)) for site in flexible_sites]
-    masks = [_require(masked_day.sites.devices[site].edge).key for site in flexible_sites]
-    demand_p, demand_q = (part[session.indices] for part in session.loop.demand)
-    return Watched(
+    step, flexible_sites, validator = (
+        session.last_applied_step,
+        session.active_sites,
+        masked_day.validator,
+    )
+    masked_solutions = [
+        _require(validator.accepted_solution(step, site)) for site in flexible_sites
+    ]
+    masks = [_require(masked_day.sites.devices[site].edge).mask for site in flexible_sites]
+    demand_p, demand_q = (part[session.active_buses] for part in session.loop.demand)
+    return IterationTrace(
         session.iterations,
         _require(session.report).kind,
-        session.answered,
+        session.solved_iterate,
         demand_p,
         demand_q,
         tuple(_require(validator.cache.problem(step, site)) for site in flexible_sites),
@@ -232,7 +254,7 @@ def _watched(masked_day: MaskedDay, session: Session) -> Watched:
     )
 
 
-def _require(value: _Held | None) -> _Held:
+def _require(value: _Value | None) -> _Value:
     if value is None:
         raise InvariantError("violated: without message loss, each role has its data of a step")
     return value

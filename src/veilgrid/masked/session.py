@@ -12,42 +12,45 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.coordinator import (
-    Balance,
+    BalancingMode,
     Coordinator,
-    ExchangeState,
-    KnownDay,
-    Metric,
+    CoordinatorView,
+    Penalties,
+    PricesAndTargets,
 )
-from veilgrid.coordination.loop import Loop, SubproblemKind
+from veilgrid.coordination.loop import AdmmLoop, SubproblemKind
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.public.float_bytes import decode_checked_doubles, octets_of
+from veilgrid.coordination.public.float_bytes import decode_checked_doubles, encode_doubles
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.site_step import SiteAnswer
-from veilgrid.coordination.stopping_rule import StopRule
+from veilgrid.coordination.site_step import SiteSolutions
+from veilgrid.coordination.stopping_rule import StoppingRule
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
-from veilgrid.ledger.day.client import LedgerAgreement, bus_of
+from veilgrid.ledger.day.client import LedgerMembership, bus_of
 from veilgrid.masked.edge_device import RegisteredBid, SitePrices
 from veilgrid.masked.messages import (
-    CHEAPEST,
-    VOID,
-    AnswersReceived,
-    Offered,
+    BEST_RESPONSE,
+    DISCARDED,
+    PriceMessage,
+    SolutionsReceived,
     StepReport,
-    Tasked,
+    TaskMessage,
 )
 
-WHOLE_COST_MAX: Final = 4.0
+TOTAL_COST_RATIO_MAX: Final = 4.0
 """Gaps are relative to the total cost, capped at this multiple of the substation's cost."""
 
 
-class _CheckedStopRule(StopRule):
+class _VerifiableStoppingRule(StoppingRule):
     """A stopping rule that validators, who know only the substation cost, accept [masked 3.3]."""
 
-    def scale(self, demand_p: Floats, own_cost: float) -> float:
+    def reference_cost(self, demand_p: Floats, device_cost: float) -> float:
         """Return the reference cost of relative gaps, in currency units."""
-        total, exchange = super().scale(demand_p, own_cost), super().scale(demand_p, 0.0)
-        return min(total, WHOLE_COST_MAX * exchange)
+        total, exchange = (
+            super().reference_cost(demand_p, device_cost),
+            super().reference_cost(demand_p, 0.0),
+        )
+        return min(total, TOTAL_COST_RATIO_MAX * exchange)
 
 
 @dataclass(slots=True)
@@ -58,48 +61,48 @@ class Session:
     ----------
     bids
         The registered data of each flexible site.
-    fallback_p, fallback_q : (bus, interval), per-unit
+    forecast_p, forecast_q : (bus, interval), per-unit
         The net demands of inflexible sites and of sites that do not take part.
-    taken
+    last_applied_step
         The last ledger step whose solutions were applied.
-    answers
+    solutions
         The masked solutions that form the current plan, by site.
-    answered
+    solved_iterate
         The prices and targets that these solutions respond to.
-    history, checked
+    history, gap_check_iterations
         One entry per iteration, and the iterations in which the optimality gap was checked.
     """
 
     public: PublicDay
-    agreement: LedgerAgreement
+    membership: LedgerMembership
     bids: dict[str, RegisteredBid]
-    fallback_p: Floats
-    fallback_q: Floats
+    forecast_p: Floats
+    forecast_q: Floats
     excluded: set[str] = field(default_factory=set)
     status: str = ""
     primal: float = np.inf
-    taken: int = 0
+    last_applied_step: int = 0
     report: StepReport | None = None
-    answers: dict[str, Floats] = field(default_factory=dict)
+    solutions: dict[str, Floats] = field(default_factory=dict)
     history: list[Progress] = field(default_factory=list)
-    checked: list[int] = field(default_factory=list)
-    answered: ExchangeState = field(init=False)
-    loop: Loop = field(init=False)
+    gap_check_iterations: list[int] = field(default_factory=list)
+    solved_iterate: PricesAndTargets = field(init=False)
+    loop: AdmmLoop = field(init=False)
 
     @property
-    def members(self) -> list[str]:
+    def active_sites(self) -> list[str]:
         """The flexible sites that take part, in bus order."""
-        return [name for name in self.agreement.members if name not in self.excluded]
+        return [name for name in self.membership.flexible_sites if name not in self.excluded]
 
     @property
-    def indices(self) -> list[int]:
+    def active_buses(self) -> list[int]:
         """The bus indices of the flexible sites that take part."""
-        return [self.agreement.buses.index(bus_of(name)) for name in self.members]
+        return [self.membership.buses.index(bus_of(name)) for name in self.active_sites]
 
     @property
     def kind(self) -> str:
         """The kind of the current subproblem, or of the last one after convergence."""
-        return (self.loop.question or SubproblemKind.CHEAPEST).value
+        return (self.loop.next_subproblem or SubproblemKind.BEST_RESPONSE).value
 
     @property
     def iterations(self) -> int:
@@ -111,16 +114,18 @@ class Session:
         """The dual residual of the last step, currency per per-unit."""
         return self.loop.dual
 
-    def begin(self, *, asks_tariff: bool, last: ExchangeState | None = None) -> None:
+    def start(
+        self, *, starts_from_tariff: bool, previous_day: PricesAndTargets | None = None
+    ) -> None:
         """Start from the best responses to the tariff or, for old journals, from the forecasts.
 
         The final iterate of the previous day, if given, is applied after the first solutions.
         """
-        register, settings = self.public.register, self.public.settings
-        buses = self.indices
+        public_parameters, settings = self.public.public_parameters, self.public.settings
+        buses = self.active_buses
         inverse_penalty_p, inverse_penalty_q = (
-            register.inverse_penalty_p[buses],
-            register.inverse_penalty_q[buses],
+            public_parameters.inverse_penalty_p[buses],
+            public_parameters.inverse_penalty_q[buses],
         )
         reactive = np.divide(
             1.0,
@@ -128,129 +133,139 @@ class Session:
             out=np.zeros_like(inverse_penalty_q),
             where=inverse_penalty_q > 0.0,
         )
-        view = KnownDay(
-            members=tuple(buses),
-            names=self.agreement.buses,
-            buy=register.buy,
-            sell=register.sell,
+        view = CoordinatorView(
+            flexible_buses=tuple(buses),
+            names=self.membership.buses,
+            buy=public_parameters.buy,
+            sell=public_parameters.sell,
         )
-        penalties = Metric(active=1.0 / inverse_penalty_p, reactive=reactive)
-        rule = _CheckedStopRule(
-            limits=register.limits,
-            buy=register.buy,
-            sell=register.sell,
+        penalties = Penalties(active=1.0 / inverse_penalty_p, reactive=reactive)
+        rule = _VerifiableStoppingRule(
+            limits=public_parameters.limits,
+            buy=public_parameters.buy,
+            sell=public_parameters.sell,
             settings=settings,
-            turnover_min=self.public.turnover_min * register.unit,
+            reference_cost_min=self.public.reference_cost_min * public_parameters.price_unit,
         )
-        start, balance = None, Balance.BY_DAY
-        if not asks_tariff:
-            balance = Balance.NONE
-            zeros = np.zeros((len(buses), register.interval_count))
-            start = ExchangeState(
-                target_p=self.fallback_p[buses],
-                target_q=self.fallback_q[buses],
-                price_p=zeros + register.buy,
+        start, balance = None, BalancingMode.BY_DAY
+        if not starts_from_tariff:
+            balance = BalancingMode.NONE
+            zeros = np.zeros((len(buses), public_parameters.interval_count))
+            start = PricesAndTargets(
+                target_p=self.forecast_p[buses],
+                target_q=self.forecast_q[buses],
+                price_p=zeros + public_parameters.buy,
                 price_q=zeros,
             )
         coordinator = Coordinator(
-            view, register.limits, penalties, replace(settings, balance=balance)
+            view, public_parameters.limits, penalties, replace(settings, balance=balance)
         )
-        forecasts = self.fallback_p, self.fallback_q
-        self.loop = Loop(coordinator, rule, *forecasts, opening=start, last=last)
+        forecasts = self.forecast_p, self.forecast_q
+        self.loop = AdmmLoop(
+            coordinator, rule, *forecasts, initial=start, previous_day=previous_day
+        )
 
-    def absorb(self, received: AnswersReceived) -> None:
+    def apply(self, received: SolutionsReceived) -> None:
         """Apply the solutions of a step and determine the next step."""
-        self.taken = received.step
-        if received.kind == VOID:
-            self._without(received.excluded)
-            self.report = StepReport(received.step, VOID, tuple(self.members))
+        self.last_applied_step = received.step
+        if received.kind == DISCARDED:
+            self._exclude(received.excluded)
+            self.report = StepReport(received.step, DISCARDED, tuple(self.active_sites))
             return
-        if received.kind == CHEAPEST:
-            self.checked.append(self.iterations)
-            self.loop.check(received.site_gap)
+        if received.kind == BEST_RESPONSE:
+            self.gap_check_iterations.append(self.iterations)
+            self.loop.check_gap(received.site_gap)
             self.report = self._report_check(received.step)
         else:
-            self._take(received, *self._recover_demands(received))
-        if self.loop.question is None:
+            self._apply_demands(received, *self._recover_demands(received))
+        if self.loop.next_subproblem is None:
             self.status = str(self.loop.status)
 
-    def _recover_demands(self, received: AnswersReceived) -> tuple[Floats, Floats]:
+    def _recover_demands(self, received: SolutionsReceived) -> tuple[Floats, Floats]:
         """Unmask the net demands with the rows of their masks that the sites have disclosed."""
-        count = self.public.register.interval_count
-        demand_p = np.zeros((len(self.members), count))
+        count = self.public.public_parameters.interval_count
+        demand_p = np.zeros((len(self.active_sites), count))
         demand_q = np.zeros_like(demand_p)
-        self.answers, indices = {}, self.indices
-        for position, site in enumerate(self.members):
-            masked = decode_checked_doubles(received.variables[site], len(self.bids[site].near))
+        self.solutions, indices = {}, self.active_buses
+        for position, site in enumerate(self.active_sites):
+            masked = decode_checked_doubles(
+                received.variables[site], len(self.bids[site].proximal_linear)
+            )
             invariant(masked is not None, "applied solutions were validated before")
-            self.answers[site] = np.asarray(masked)
-            demand_p[position], reactive = self.bids[site].demands(self.answers[site])
-            uncontrolled = self.fallback_q[indices[position]]
+            self.solutions[site] = np.asarray(masked)
+            demand_p[position], reactive = self.bids[site].demands(self.solutions[site])
+            uncontrolled = self.forecast_q[indices[position]]
             demand_q[position] = uncontrolled if reactive is None else reactive
         return demand_p, demand_q
 
-    def _take(self, received: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
-        buses, loop, self.answered = self.indices, self.loop, self.loop.offer
-        loop.take(SiteAnswer([], demand_p, demand_q), received.own_cost)
-        cost = received.own_cost + loop.rule.exchange_cost(loop.demand[0])
+    def _apply_demands(
+        self, received: SolutionsReceived, demand_p: Floats, demand_q: Floats
+    ) -> None:
+        buses, loop, self.solved_iterate = self.active_buses, self.loop, self.loop.iterate
+        loop.apply_solutions(SiteSolutions([], demand_p, demand_q), received.device_cost)
+        cost = received.device_cost + loop.stopping_rule.exchange_cost(loop.demand[0])
         self.history.append(Progress(loop.iteration, loop.primal, loop.dual, cost))
-        target = loop.result
+        target = loop.network_result
         target_p, target_q = target.target_p[buses], target.target_q[buses]
         residual = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
         self.primal = float(residual.max(initial=0.0))
         self.report = StepReport(
             received.step,
             received.kind,
-            tuple(self.members),
-            octets_of(demand_p),
-            octets_of(demand_q),
-            octets_of(target_p),
-            octets_of(target_q),
+            tuple(self.active_sites),
+            encode_doubles(demand_p),
+            encode_doubles(demand_q),
+            encode_doubles(target_p),
+            encode_doubles(target_q),
         )
 
     def _report_check(self, step: int) -> StepReport:
         """Report a check of the plan; the last one includes the data for the settlement."""
         if self.loop.status is not RunStatus.CONVERGED:
-            return StepReport(step, CHEAPEST, tuple(self.members))
-        target, demand = self.loop.result, self.loop.demand
+            return StepReport(step, BEST_RESPONSE, tuple(self.active_sites))
+        target, demand = self.loop.network_result, self.loop.demand
         return StepReport(
             step,
-            CHEAPEST,
-            tuple(self.members),
-            target_p=octets_of(target.target_p),
-            target_q=octets_of(target.target_q),
-            price_p=octets_of(target.price_p),
-            price_q=octets_of(target.price_q),
-            total_p=octets_of(demand[0]),
-            total_q=octets_of(demand[1]),
+            BEST_RESPONSE,
+            tuple(self.active_sites),
+            target_p=encode_doubles(target.target_p),
+            target_q=encode_doubles(target.target_q),
+            price_p=encode_doubles(target.price_p),
+            price_q=encode_doubles(target.price_q),
+            total_p=encode_doubles(demand[0]),
+            total_q=encode_doubles(demand[1]),
             rent=float(target.rent.sum()),
             is_last=True,
-            inner=float(self.loop.coordinator.network.inner),
+            tightening_margin=float(self.loop.coordinator.network.tightening_margin),
         )
 
-    def _without(self, excluded: tuple[str, ...]) -> None:
+    def _exclude(self, excluded: tuple[str, ...]) -> None:
         """Continue without these sites, counting them at their forecast."""
-        before = self.indices
+        before = self.active_buses
         self.excluded |= set(excluded)
-        self.status = "" if self.members else "nobody"  # No flexible site is left.
-        if self.members:
-            removed = sorted(set(before) - set(self.indices))
-            self.loop = self.loop.without(removed, self.fallback_p, self.fallback_q)
+        self.status = "" if self.active_sites else "nobody"  # No flexible site is left.
+        if self.active_sites:
+            removed = sorted(set(before) - set(self.active_buses))
+            self.loop = self.loop.without_sites(removed, self.forecast_p, self.forecast_q)
 
     def prices(self, site: str) -> SitePrices:
         """Return a site's current prices and targets."""
-        return SitePrices.of(self.loop.offer, self.members.index(site))
+        return SitePrices.of(self.loop.iterate, self.active_sites.index(site))
 
     def linear(self, site: str) -> Floats:
         """Return the c' of a site that follows from the current prices and targets."""
         return self.bids[site].linear(self.kind, self.prices(site))
 
-    def asked(self, step: int, site: str, site_prices: SitePrices) -> tuple[Offered, Tasked]:
+    def messages_for(
+        self, step: int, site: str, site_prices: SitePrices
+    ) -> tuple[PriceMessage, TaskMessage]:
         """Return the message with a site's prices, and the task for workers and validators."""
-        linear = octets_of(self.bids[site].linear(self.kind, site_prices))
-        prices = octets_of(site_prices.price_p), octets_of(site_prices.price_q)
-        targets = octets_of(site_prices.target_p), octets_of(site_prices.target_q)
-        price_message = Offered(step, self.kind, site, *prices, *targets, linear, site_prices.power)
-        return price_message, self.bids[site].book.tasked(
-            step, self.kind, linear, site_prices.power
+        linear = encode_doubles(self.bids[site].linear(self.kind, site_prices))
+        prices = encode_doubles(site_prices.price_p), encode_doubles(site_prices.price_q)
+        targets = encode_doubles(site_prices.target_p), encode_doubles(site_prices.target_q)
+        price_message = PriceMessage(
+            step, self.kind, site, *prices, *targets, linear, site_prices.penalty_exponent
+        )
+        return price_message, self.bids[site].digests.task_message(
+            step, self.kind, linear, site_prices.penalty_exponent
         )

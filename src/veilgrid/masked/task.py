@@ -30,9 +30,9 @@ from veilgrid.masked.masking.dense_solver import (
 )
 from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
 from veilgrid.qp.problem import Floats
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
-CLAIM_DOMAIN: Final = "masked/1/solution"
+COMMITMENT_DOMAIN: Final = "masked/1/solution"
 
 
 class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
@@ -53,7 +53,7 @@ class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
         return hashlib.sha256(b"masked assignment 1 " + msgspec.msgpack.encode(self)).digest()
 
 
-class Claim(msgspec.Struct, frozen=True, tag=True):
+class SolutionCommitment(msgspec.Struct, frozen=True, tag="Claim"):
     """The statement that a worker signs: this solution solves this task."""
 
     task: bytes
@@ -67,9 +67,9 @@ class Claim(msgspec.Struct, frozen=True, tag=True):
         return msgspec.msgpack.encode(replace_signature(self, b""))
 
 
-def replace_signature(claim: Claim, signature: bytes) -> Claim:
+def replace_signature(commitment: SolutionCommitment, signature: bytes) -> SolutionCommitment:
     """Return a commitment with another signature."""
-    return msgspec.structs.replace(claim, signature=signature)
+    return msgspec.structs.replace(commitment, signature=signature)
 
 
 class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
@@ -82,7 +82,7 @@ class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
     reason: str
 
 
-class Refusal(StrEnum):
+class RejectionReason(StrEnum):
     """The reasons for which a validator rejects a solution."""
 
     OTHER_WORKER = "from a worker that the task is not assigned to"
@@ -97,11 +97,13 @@ class Refusal(StrEnum):
 class WorkerSolution(NamedTuple):
     """A signed commitment, together with the off-ledger solution that it refers to."""
 
-    claim: Claim
+    commitment: SolutionCommitment
     solution: DenseSolution
 
 
-def assign(problem: MaskedProblem, site: str, iteration: int, kind: str, worker: str) -> SolveTask:
+def make_task(
+    problem: MaskedProblem, site: str, iteration: int, kind: str, worker: str
+) -> SolveTask:
     """Make the task of one masked problem."""
     data = linear_digest(problem.digest, problem.linear)
     return SolveTask(site=site, iteration=iteration, kind=kind, data=data, worker=worker)
@@ -113,13 +115,13 @@ def solution_digest(data: bytes) -> bytes:
 
 
 def sign_solution(
-    task: SolveTask, solution: DenseSolution, worker: str, signer: Signs
+    task: SolveTask, solution: DenseSolution, worker: str, signer: SupportsSigning
 ) -> WorkerSolution:
     """Sign a solution of a task."""
-    digest = solution_digest(solution.octets)
-    commitment = Claim(task=task.digest, solution=digest, worker=worker)
+    digest = solution_digest(solution.encoded)
+    commitment = SolutionCommitment(task=task.digest, solution=digest, worker=worker)
     return WorkerSolution(
-        replace_signature(commitment, signer.sign(CLAIM_DOMAIN, commitment.signed)), solution
+        replace_signature(commitment, signer.sign(COMMITMENT_DOMAIN, commitment.signed)), solution
     )
 
 
@@ -134,10 +136,10 @@ class TaskSolver:
         Its key.
     """
 
-    def __init__(self, name: str, signer: Signs) -> None:
+    def __init__(self, name: str, signer: SupportsSigning) -> None:
         self.name, self.signer = name, signer
         self._solvers: dict[str, dict[bytes, DenseSolver]] = {}
-        self._last: dict[tuple[str, str], DenseSolver] = {}
+        self._last_solvers: dict[tuple[str, str], DenseSolver] = {}
 
     def solve(self, task: SolveTask, problem: MaskedProblem) -> WorkerSolution:
         """Solve a task and sign the solution. Tasks of different sites may run in parallel."""
@@ -145,16 +147,16 @@ class TaskSolver:
         solver = solvers.get(problem.digest)
         if solver is None:
             solver = solvers[problem.digest] = DenseSolver(problem)
-            last = self._last.get((task.site, task.kind))
-            if last is not None and last.active is not None and last.has_rows_of(problem):
-                solver.begin(last.active)
-        self._last[task.site, task.kind] = solver
+            last = self._last_solvers.get((task.site, task.kind))
+            if last is not None and last.active_rows is not None and last.has_rows_of(problem):
+                solver.warm_start(last.active_rows)
+        self._last_solvers[task.site, task.kind] = solver
         return sign_solution(task, solver.solve(problem.linear), self.name, self.signer)
 
 
-def refusal(
+def rejection_reason(
     task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
-) -> Refusal | None:
+) -> RejectionReason | None:
     """Verify a submission using only masked data. ``None`` means that it is accepted.
 
     Parameters
@@ -170,25 +172,25 @@ def refusal(
     """
     commitment, solution = submission
     if commitment.worker != task.worker:
-        return Refusal.OTHER_WORKER
-    if not verify(verify_key, CLAIM_DOMAIN, commitment.signed, commitment.signature):
-        return Refusal.UNSIGNED
+        return RejectionReason.OTHER_WORKER
+    if not verify(verify_key, COMMITMENT_DOMAIN, commitment.signed, commitment.signature):
+        return RejectionReason.UNSIGNED
     if commitment.task != task.digest or linear_digest(problem.digest, problem.linear) != task.data:
-        return Refusal.OTHER_TASK
-    if solution_digest(solution.octets) != commitment.solution:
-        return Refusal.OTHER_SOLUTION
+        return RejectionReason.OTHER_TASK
+    if solution_digest(solution.encoded) != commitment.solution:
+        return RejectionReason.OTHER_SOLUTION
     residuals = certificate(problem, solution)
     if not np.isfinite(residuals.primal):
-        return Refusal.MALFORMED
+        return RejectionReason.MALFORMED
     if not residuals.primal <= PRIMAL_MAX:
-        return Refusal.INFEASIBLE
+        return RejectionReason.INFEASIBLE
     if not (residuals.dual <= DUAL_MAX and abs(residuals.gap) <= GAP_MAX):
-        return Refusal.SUBOPTIMAL
+        return RejectionReason.SUBOPTIMAL
     return None
 
 
 @dataclass(frozen=True, kw_only=True)
-class Council:
+class ValidatorSet:
     """``3f + 1`` validators that each recompute every optimality certificate.
 
     Attributes
@@ -209,17 +211,17 @@ class Council:
         """The number of votes that decide on a solution."""
         return 2 * self.fault_max + 1
 
-    def verdicts(
+    def collect_votes(
         self, task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
     ) -> list[Vote]:
         """Collect independent votes until a quorum agrees."""
         collected: list[Vote] = []
         for name in self.names[: self.quorum]:
-            reason = refusal(task, problem, submission, verify_key)
+            reason = rejection_reason(task, problem, submission, verify_key)
             collected.append(
                 Vote(
-                    task=submission.claim.task,
-                    solution=submission.claim.solution,
+                    task=submission.commitment.task,
+                    solution=submission.commitment.solution,
                     validator=name,
                     is_accepted=reason is None,
                     reason=reason or "",
@@ -227,10 +229,10 @@ class Council:
             )
         return collected
 
-    def outcome(self, verdicts: Sequence[Vote]) -> bool | None:
+    def tally(self, votes: Sequence[Vote]) -> bool | None:
         """Count votes of different validators: True, False, or None while undecided."""
         by_validator = {
-            vote.validator: vote.is_accepted for vote in verdicts if vote.validator in self.names
+            vote.validator: vote.is_accepted for vote in votes if vote.validator in self.names
         }
         accept_count = sum(by_validator.values())
         if accept_count >= self.quorum:
@@ -241,27 +243,31 @@ class Council:
 def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
     """Return the problem with another c', keeping cached values that do not depend on it."""
     updated = replace(problem, linear=linear)
-    vars(updated).update(encoded=problem.octets, digest=problem.digest, row_norms=problem.lengths)
+    vars(updated).update(
+        encoded=problem.encoded, digest=problem.digest, row_norms=problem.row_norms
+    )
     return updated
 
 
-_STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]()
+_SCALED_PROBLEMS: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]()
 """Scaled problems that exist in this process, keyed by their inputs, so that roles share them."""
 
 
-def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
+def scale_penalty(
+    proximal: MaskedProblem, best_response: MaskedProblem, exponent: int
+) -> MaskedProblem:
     """Return the proximal problem with its penalties scaled by ``BALANCE_FACTOR ** exponent``.
 
     The two registered H' differ by the penalties alone, so nothing is registered again [masked 5].
     Entry by entry it is the same on every processor, and so is its digest.
     """
-    key = near.digest, cheapest.digest, power
-    scaled = _STIFFENED.get(key)
+    key = proximal.digest, best_response.digest, exponent
+    scaled = _SCALED_PROBLEMS.get(key)
     if scaled is None:
-        penalties = near.quadratic - cheapest.quadratic
-        quadratic = cheapest.quadratic + BALANCE_FACTOR**power * penalties
-        scaled = replace(near, quadratic=quadratic, linear=np.zeros_like(near.linear))
-        _STIFFENED[key] = scaled
+        penalties = proximal.quadratic - best_response.quadratic
+        quadratic = best_response.quadratic + BALANCE_FACTOR**exponent * penalties
+        scaled = replace(proximal, quadratic=quadratic, linear=np.zeros_like(proximal.linear))
+        _SCALED_PROBLEMS[key] = scaled
     return scaled
 
 

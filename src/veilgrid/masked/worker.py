@@ -12,9 +12,9 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
-from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.anderson import ResidualBalancing
 from veilgrid.coordination.public.float_bytes import decode_checked_doubles, decode_doubles
-from veilgrid.ledger.day.client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
+from veilgrid.ledger.day.client import RETRY_TIMER, LedgerClient, LedgerMembership, bus_of, send_all
 from veilgrid.ledger.day.operations import Solve
 from veilgrid.ledger.day.view import TaskView
 from veilgrid.machine import (
@@ -33,44 +33,44 @@ from veilgrid.machine import (
 from veilgrid.masked.masking.dense_solver import DenseSolution
 from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
 from veilgrid.masked.messages import (
-    Closed,
+    DayClosed,
     FetchProblem,
-    FetchSolved,
+    FetchSolution,
     FetchTask,
     ProblemData,
-    Solved,
-    Tasked,
+    SolutionMessage,
+    TaskMessage,
 )
 from veilgrid.masked.task import (
     SolveTask,
     TaskSolver,
     WorkerSolution,
-    assign,
+    make_task,
     scale_penalty,
     with_linear,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-_STEPS_KEPT = 3
-_READ: Final = WeakValueDictionary[ProblemData, MaskedProblem]()
+_RETAINED_STEPS = 3
+_PARSED_PROBLEMS: Final = WeakValueDictionary[ProblemData, MaskedProblem]()
 """Parsed problems in this process, keyed by their message, so that roles share them."""
 
 
-def problem_of(data: ProblemData) -> MaskedProblem | None:
+def decode_problem(data: ProblemData) -> MaskedProblem | None:
     """Parse H', G', h'; return None unless they match their digest."""
-    problem = _READ.get(data) or _read(data)
+    problem = _PARSED_PROBLEMS.get(data) or _parse_problem(data)
     if problem is not None:
-        _READ[data] = problem
+        _PARSED_PROBLEMS[data] = problem
     return problem
 
 
-def _read(data: ProblemData) -> MaskedProblem | None:
+def _parse_problem(data: ProblemData) -> MaskedProblem | None:
     """Parse the matrices without copying them, because they are large and never modified."""
     rows, width = data.rows, data.width
     sizes = (width * width, rows * width, rows)
-    if rows < 0 or width < 1 or len(data.octets) != 8 * sum(sizes):
+    if rows < 0 or width < 1 or len(data.data) != 8 * sum(sizes):
         return None
-    flat = decode_doubles(data.octets)
+    flat = decode_doubles(data.data)
     if not np.isfinite(flat).all():
         return None
     quadratic, matrix, bound = np.split(flat, np.cumsum(sizes)[:-1])
@@ -80,7 +80,7 @@ def _read(data: ProblemData) -> MaskedProblem | None:
         matrix=matrix.reshape(rows, width),
         bound=bound,
     )
-    problem.__dict__["encoded"] = data.octets  # Fill the cached property without a copy.
+    problem.__dict__["encoded"] = data.data  # Fill the cached property without a copy.
     return problem if problem.digest == data.digest else None
 
 
@@ -89,27 +89,25 @@ class ProblemCache:
     """A cache of problems by digest, and of the c' of recent tasks."""
 
     problems: dict[bytes, MaskedProblem] = field(default_factory=dict)
-    tasks: dict[tuple[int, str], Tasked] = field(default_factory=dict)
-    _stiffened: dict[str, tuple[tuple[bytes, bytes, int], MaskedProblem]] = field(
-        default_factory=dict
-    )
-    _count: int = 0
+    tasks: dict[tuple[int, str], TaskMessage] = field(default_factory=dict)
+    _scaled: dict[str, tuple[tuple[bytes, bytes, int], MaskedProblem]] = field(default_factory=dict)
+    _last_problem_count: int = 0
 
-    def put(self, tasked: Tasked) -> bool:
+    def add_task(self, task_message: TaskMessage) -> bool:
         """Store the first c' for a step and site, and return whether it is new."""
-        key = (tasked.step, tasked.site)
+        key = (task_message.step, task_message.site)
         if key in self.tasks:
             return False
-        self.tasks[key] = tasked
-        oldest = tasked.step - _STEPS_KEPT
+        self.tasks[key] = task_message
+        oldest = task_message.step - _RETAINED_STEPS
         if next(iter(self.tasks))[0] <= oldest:
             self.tasks = {k: t for k, t in self.tasks.items() if k[0] > oldest}
         return True
 
-    def keep(self, data: ProblemData, requested: frozenset[bytes]) -> None:
+    def add_problem(self, data: ProblemData, requested: frozenset[bytes]) -> None:
         """Store a requested problem if it matches its digest."""
         if data.digest in requested and data.digest not in self.problems:
-            problem = problem_of(data)
+            problem = decode_problem(data)
             if problem is not None:
                 self.problems[data.digest] = problem
 
@@ -123,9 +121,9 @@ class ProblemCache:
             digest: site for digest, site in sites_by_digest.items() if digest not in self.problems
         }
 
-    def missing_problems(self, tasked: Tasked) -> list[bytes]:
+    def missing_problems(self, task_message: TaskMessage) -> list[bytes]:
         """Return the digests of the problems that one task needs and that are missing."""
-        return [digest for digest in tasked.problems if digest not in self.problems]
+        return [digest for digest in task_message.problems if digest not in self.problems]
 
     def overdue(self) -> dict[bytes, str]:
         """Return the missing problems, unless some have come since the last call.
@@ -133,7 +131,10 @@ class ProblemCache:
         Each has several megabytes, so requesting one that is in transit would only queue a
         duplicate.
         """
-        is_arriving, self._count = len(self.problems) > self._count, len(self.problems)
+        is_arriving, self._last_problem_count = (
+            len(self.problems) > self._last_problem_count,
+            len(self.problems),
+        )
         return {} if is_arriving else self.missing
 
     def data_digest(self, step: int, site: str) -> bytes | None:
@@ -144,37 +145,43 @@ class ProblemCache:
     def problem(self, step: int, site: str) -> MaskedProblem | None:
         """Return the whole problem of a task, or None if a part is missing."""
         task_message = self.tasks.get((step, site))
-        base = self._base(task_message) if task_message else None
+        base = self._scaled_problem(task_message) if task_message else None
         if task_message is None or base is None:
             return None
         linear = decode_checked_doubles(task_message.linear, len(base.linear))
         return None if linear is None else with_linear(base, linear)
 
-    def _base(self, tasked: Tasked) -> MaskedProblem | None:
+    def _scaled_problem(self, task_message: TaskMessage) -> MaskedProblem | None:
         """Return H', G', h' under a task's penalties; the latest are cached for each site."""
-        base, best_response = self.problems.get(tasked.base), self.problems.get(tasked.cheapest)
-        if base is None or not tasked.power:
+        base, best_response = (
+            self.problems.get(task_message.base),
+            self.problems.get(task_message.best_response),
+        )
+        if base is None or not task_message.penalty_exponent:
             return base
         if best_response is None or best_response.matrix.shape != base.matrix.shape:
             return None
-        if abs(tasked.power) > IntervalBalance.POWER_MAX:
+        if abs(task_message.penalty_exponent) > ResidualBalancing.EXPONENT_MAX:
             return None
-        key, cached = (tasked.base, tasked.cheapest, tasked.power), self._stiffened.get(tasked.site)
+        key, cached = (
+            (task_message.base, task_message.best_response, task_message.penalty_exponent),
+            self._scaled.get(task_message.site),
+        )
         if cached is None or cached[0] != key:
-            cached = self._stiffened[tasked.site] = (
+            cached = self._scaled[task_message.site] = (
                 key,
-                scale_penalty(base, best_response, tasked.power),
+                scale_penalty(base, best_response, task_message.penalty_exponent),
             )
         return cached[1]
 
 
-def solution_of(solved: Solved) -> DenseSolution | None:
+def decode_solution(message: SolutionMessage) -> DenseSolution | None:
     """Parse a solution from its wire form."""
-    if len(solved.variables) % 8 or len(solved.multipliers) % 8:
+    if len(message.variables) % 8 or len(message.multipliers) % 8:
         return None
     return DenseSolution(
-        y=np.frombuffer(solved.variables, dtype="<i8").astype(np.int64),
-        multipliers=np.frombuffer(solved.multipliers, dtype="<i8").astype(np.int64),
+        y=np.frombuffer(message.variables, dtype="<i8").astype(np.int64),
+        multipliers=np.frombuffer(message.multipliers, dtype="<i8").astype(np.int64),
     )
 
 
@@ -183,44 +190,50 @@ class Worker:
 
     Parameters
     ----------
-    me, agreement, signer
+    me, membership, signer
         The worker's name, the day's membership and the worker's signing key.
     records
         The journal's records, which hold only its submissions. Its tasks come from the ledger.
     """
 
     def __init__(
-        self, me: NodeId, agreement: LedgerAgreement, signer: Signs, records: Sequence[Any] = ()
+        self,
+        me: NodeId,
+        membership: LedgerMembership,
+        signer: SupportsSigning,
+        records: Sequence[Any] = (),
     ) -> None:
-        self.me, self.agreement, self._solver = me, agreement, TaskSolver(me, signer)
-        self.ledger = LedgerClient(me, agreement, [me], signer, records)
+        self.me, self.membership, self._solver = me, membership, TaskSolver(me, signer)
+        self.ledger = LedgerClient(me, membership, [me], signer, records)
         self.cache = ProblemCache()
         self._busy: set[str] = set()
-        self._solved: dict[tuple[int, str], Solved] = {}
+        self._solutions: dict[tuple[int, str], SolutionMessage] = {}
         self._submitted: dict[tuple[int, str], int] = {}
         self._is_closed = False
         for record in records:
-            if isinstance(record, Solved):
-                self._keep(record)
+            if isinstance(record, SolutionMessage):
+                self._store_solution(record)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        effects = self._take(event)
-        return [*effects, *self._act()]
+        effects = self._on_event(event)
+        return [*effects, *self._take_due_actions()]
 
-    def _take(self, event: Event) -> list[Effect]:
+    def _on_event(self, event: Event) -> list[Effect]:
         match event:
             case TimerFired(name) if name == START:
                 return self.ledger.start()
-            case TimerFired(name) if name == AGAIN:
-                return [*self.ledger.again(), *self._fetch()]
-            case Received(sender, Tasked() as new_task) if sender == self.agreement.operator:
-                missing = self.cache.missing_problems(new_task) if self.cache.put(new_task) else []
+            case TimerFired(name) if name == RETRY_TIMER:
+                return [*self.ledger.request_records(), *self._fetch_missing()]
+            case Received(sender, TaskMessage() as new_task) if sender == self.membership.operator:
+                missing = (
+                    self.cache.missing_problems(new_task) if self.cache.add_task(new_task) else []
+                )
                 return self._fetch_problems(dict.fromkeys(missing, new_task.site))
             case Received(_, ProblemData() as data):
-                self.cache.keep(data, frozenset(self.cache.missing))
-            case Received(sender, FetchSolved(step, site)):
-                message = self._solved.get((step, site))
+                self.cache.add_problem(data, frozenset(self.cache.missing))
+            case Received(sender, FetchSolution(step, site)):
+                message = self._solutions.get((step, site))
                 return [Send(sender, message)] if message else []
             case Computed(SolveTask() as task, submission):
                 return self._on_solution(task, submission)
@@ -228,13 +241,13 @@ class Worker:
                 return self.ledger.handle(event) or []
         return []
 
-    def _fetch(self) -> list[Effect]:
+    def _fetch_missing(self) -> list[Effect]:
         """Ask sites for problems, and the operator for tasks, that are missing."""
         view, cache = self.ledger.view, self.cache
         return [
             *self._fetch_problems(cache.overdue()),
             *(
-                Send(NodeId(self.agreement.operator), FetchTask(view.iteration, site))
+                Send(NodeId(self.membership.operator), FetchTask(view.iteration, site))
                 for site, task in view.tasks.items()
                 if self.me in task.workers and (view.iteration, site) not in cache.tasks
             ),
@@ -243,30 +256,30 @@ class Worker:
     def _fetch_problems(self, sites_by_digest: Mapping[bytes, str]) -> list[Effect]:
         """Ask sites for problems, by digest."""
         return [
-            Send(self.agreement.home(site), FetchProblem(site, digest))
+            Send(self.membership.process_of(site), FetchProblem(site, digest))
             for digest, site in sites_by_digest.items()
             if site in self.ledger.view.sites
         ]
 
-    def _act(self) -> list[Effect]:
+    def _take_due_actions(self) -> list[Effect]:
         """Start the assigned tasks whose data has arrived."""
         view = self.ledger.view
         effects: list[Effect] = []
         if view.is_closed and not self._is_closed and view.settlement is not None:
             self._is_closed = True
-            effects.append(Decide(Closed(view.iteration, self.agreement.day.encode())))
+            effects.append(Decide(DayClosed(view.iteration, self.membership.day.encode())))
         for site, task in view.tasks.items():
             step = view.iteration
             is_assigned = self.me in task.workers and self.me not in task.solutions
             if not is_assigned:
                 continue
-            if (step, site) in self._solved:
+            if (step, site) in self._solutions:
                 effects += self._submit(step, site, task)
                 continue
             problem = None if site in self._busy else self.cache.problem(step, site)
             if problem is None:
                 continue
-            assignment = assign(problem, site, step, self.cache.tasks[step, site].kind, self.me)
+            assignment = make_task(problem, site, step, self.cache.tasks[step, site].kind, self.me)
             if assignment.data == task.problem:
                 self._busy.add(site)
                 effects.append(
@@ -279,28 +292,28 @@ class Worker:
         self._busy.discard(site)
         if (step, site) not in self.cache.tasks:
             return []
-        message = Solved.of(site, step, self._prepare_submission(task, submission))
-        self._keep(message)
-        recipients = [*self.agreement.validators, self.agreement.operator]
+        message = SolutionMessage.of(site, step, self._prepare_submission(task, submission))
+        self._store_solution(message)
+        recipients = [*self.membership.validators, self.membership.operator]
         # Only the digest is on the ledger, so the worker has to store the solution itself.
         return [
             Persist(message),
-            *send_all([*recipients, self.agreement.groups[bus_of(site)]], message),
+            *send_all([*recipients, self.membership.process_by_bus[bus_of(site)]], message),
         ]
 
-    def _keep(self, solved: Solved) -> None:
-        oldest = solved.step - _STEPS_KEPT
-        self._solved = {k: s for k, s in self._solved.items() if k[0] > oldest}
+    def _store_solution(self, message: SolutionMessage) -> None:
+        oldest = message.step - _RETAINED_STEPS
+        self._solutions = {k: s for k, s in self._solutions.items() if k[0] > oldest}
         self._submitted = {k: a for k, a in self._submitted.items() if k[0] > oldest}
-        self._solved[solved.step, solved.site] = solved
+        self._solutions[message.step, message.site] = message
 
     def _submit(self, step: int, site: str, task: TaskView) -> list[Effect]:
         """Submit a solution once per assignment, because the ledger drops it on reassignment."""
         if self._submitted.get((step, site)) == task.attempt:
             return []
         self._submitted[step, site] = task.attempt
-        message = self._solved[step, site]
-        expected = (self.agreement.day, step, site, task.problem, message.claim.solution)
+        message = self._solutions[step, site]
+        expected = (self.membership.day, step, site, task.problem, message.commitment.solution)
         return self.ledger.clients.submit(self.me, Solve(*expected))
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002

@@ -3,48 +3,48 @@
 The protocols use Shamir sharing and have malicious security with abort, given an honest majority.
 """
 
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.comparison import (
     Mpc,
-    by_rank,
     clip,
     equal,
     less,
     minimum_maximum,
+    order_statistics,
     select,
     sort,
 )
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox, submit
 from veilgrid.mpc.messages import Aborted, Finished, Message, Submission
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.party.state import Program
-from veilgrid.mpc.rounds import Steps, together
-from veilgrid.mpc.shares import Shares, concatenate, public_matrix
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
+from veilgrid.mpc.shares import Shares, apply_public_matrix, concatenate
 
 __all__ = [
     "Aborted",
+    "CleartextEngine",
     "Engine",
-    "Enrolled",
+    "EnrolledClient",
     "Finished",
     "Mailbox",
     "Message",
     "Mpc",
+    "MpcCoroutine",
     "Party",
-    "Plain",
     "Program",
     "Shares",
-    "Steps",
     "Submission",
-    "by_rank",
+    "apply_public_matrix",
     "clip",
     "concatenate",
     "equal",
     "less",
     "minimum_maximum",
-    "public_matrix",
+    "order_statistics",
+    "run_concurrently",
     "select",
     "sort",
     "submit",
-    "together",
 ]

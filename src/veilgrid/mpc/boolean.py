@@ -24,23 +24,23 @@ import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.field import binary
-from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode, encode_words
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, UInt64Array, encode, encode_words
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import Arithmetic, multiply_pairwise
 from veilgrid.mpc.prss import Stream
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares, concatenate
 
 MASK_BITS: Final = 119
 """Bit length of each summand of a short mask, so that 35 summands plus a number fit 126 bits."""
 
-HIDING_BITS: Final = 40
+STATISTICAL_SECURITY_BITS: Final = 40
 """Statistical security of a short mask: its opening leaks with probability at most 2**-40."""
 
 UNIFORM_HIGH_WORD: Final = np.uint64(2**63 - 1)
 """High word of the largest summand of a mask that is uniform in the field."""
 
-COMPARABLE_BITS: Final = MASK_BITS - HIDING_BITS - 1
+COMPARABLE_BITS: Final = MASK_BITS - STATISTICAL_SECURITY_BITS - 1
 
 _HALF: Final = pow(2, -1, PRIME)
 
@@ -53,10 +53,10 @@ class _Split:
     integers that were added before the opening.
     """
 
-    summands: dict[tuple[int, ...], Words]
+    summands: dict[tuple[int, ...], UInt64Array]
     count: int
-    opened: Words
-    masks: dict[tuple[int, ...], Words]
+    opened: UInt64Array
+    masks: dict[tuple[int, ...], UInt64Array]
 
     def part(self, first: int, count: int) -> "_Split":
         """Return the split of a range of the numbers."""
@@ -83,12 +83,12 @@ def magnitude_bits(x: Shares) -> int:
     return bits
 
 
-def spare_bits(engine: Arithmetic) -> int:
+def guard_bit_count(engine: Arithmetic) -> int:
     """Return the number of low guard bits that absorb a mask's wrap-arounds modulo the prime."""
     return len(_all_sets(engine)).bit_length()
 
 
-def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
+def _split(engine: Arithmetic, x: Shares, offset: int) -> MpcCoroutine[_Split]:
     """Reveal the non-negative ``x + offset`` under a mask that is uniform in the field.
 
     Modulo ``2**127``, the summands add up to ``(x + offset) * 2**guard_bits`` plus a remainder
@@ -96,19 +96,19 @@ def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
     prime that is smaller than the number of summands, and each multiple subtracts one from the low
     bits.
     """
-    guard_bits = spare_bits(engine)
+    guard_bits = guard_bit_count(engine)
     scaled = (x + offset) * 2**guard_bits + (2**guard_bits - 1)
     return (yield from _reveal_masked(engine, scaled, 0, UNIFORM_HIGH_WORD))
 
 
-def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
+def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> MpcCoroutine[_Split]:
     """Reveal ``x + offset`` under a short mask; the summands add up to it plus ``shift``.
 
     A short mask hides only numbers within their bounds. By falsifying one product, a party could
     make a number as large as the field and learn what it was multiplied with. All pending
     multiplications are therefore verified first.
     """
-    yield from engine.settle()
+    yield from engine.verify_pending()
     high_word_mask = np.uint64(2 ** (MASK_BITS - 64) - 1)
     return (
         yield from _reveal_masked(
@@ -117,7 +117,9 @@ def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Step
     )
 
 
-def _reveal_masked(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
+def _reveal_masked(
+    engine: Arithmetic, x: Shares, extra: int, high_word_mask: np.uint64
+) -> MpcCoroutine[_Split]:
     """Open ``x`` under a mask, and return its split into summands.
 
     The high word of each set's mask is limited to ``high_word_mask``. All summands but the first
@@ -125,15 +127,15 @@ def _reveal_masked(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) ->
     those.
     """
     source, count = engine.source, len(x)
-    masks: dict[tuple[int, ...], Words] = {}
+    masks: dict[tuple[int, ...], UInt64Array] = {}
     for members in source.sets:
-        masks[members] = source.raw(members, 2 * count).reshape(count, 2).copy()
-        masks[members][:, 1] &= top
-    revealed = yield from engine.reveal(source.with_known(x.data, list(masks.values())))
+        masks[members] = source.next_set_words(members, 2 * count).reshape(count, 2).copy()
+        masks[members][:, 1] &= high_word_mask
+    revealed = yield from engine.reveal(source.add_known(x.data, list(masks.values())))
     all_sets = _all_sets(engine)
     offsets = np.repeat(encode([extra]), count, axis=0)
     opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, offsets))
-    summands: dict[tuple[int, ...], Words] = {}
+    summands: dict[tuple[int, ...], UInt64Array] = {}
     for members in source.sets:
         if members == all_sets[0]:
             rest = PRIME_FIELD.subtract(opened, masks[members])
@@ -147,9 +149,9 @@ def _all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
     return list(key_sets(engine.n, engine.degree))
 
 
-def _planes(
+def _share_summand_bits(
     engine: Arithmetic, split: _Split, count: int, padding: int = 0, first: int = 0
-) -> list[Words]:
+) -> list[UInt64Array]:
     """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
     width = (split.count + 63) // 64
     terms = []
@@ -157,11 +159,13 @@ def _planes(
         planes = np.zeros((count + padding, width), np.uint64)
         if members in split.summands:
             planes[:count] = binary.slice_bits(split.summands[members], first, count)
-        terms.append(engine.source.known_octal(members, planes))
+        terms.append(engine.source.share_known_bits(members, planes))
     return terms
 
 
-def carry_save_add(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
+def carry_save_add(
+    engine: Arithmetic, terms: list[UInt64Array]
+) -> MpcCoroutine[tuple[UInt64Array, UInt64Array]]:
     """Reduce the terms to two of the same sum with carry-save adders; this consumes the list."""
     while len(terms) > 2:
         groups = len(terms) // 3
@@ -169,7 +173,7 @@ def carry_save_add(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words,
         del terms[: 3 * groups]
         left ^= a
         right ^= a
-        majority = yield from engine.both(left[:, :-1], right[:, :-1])
+        majority = yield from engine.and_bits(left[:, :-1], right[:, :-1])
         shifted = np.zeros_like(a)
         np.bitwise_xor(majority, a[:, :-1], out=shifted[:, 1:])
         a ^= left
@@ -178,20 +182,22 @@ def carry_save_add(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words,
     return terms.pop(0), terms.pop()
 
 
-def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
+def _block_carries(
+    engine: Arithmetic, u: UInt64Array, v: UInt64Array
+) -> MpcCoroutine[tuple[UInt64Array, UInt64Array]]:
     """Return the generate and propagate bits of the blocks of a sum (plane, word, 3).
 
     The carry ripples within a block, which takes two gates per plane where a tree takes three.
     """
     size = _block_size(len(u))
-    generate = yield from engine.both(u[::size], v[::size])
+    generate = yield from engine.and_bits(u[::size], v[::size])
     propagate = u[::size] ^ v[::size]
     for position in range(1, size):
         a, b = u[position::size], v[position::size]
         count, carry = len(a), generate[: len(a)]
         # The propagate bit of the lowest block is never used.
         left = np.concatenate([a ^ carry, propagate[1:count]])
-        products = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
+        products = yield from engine.and_bits(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
         generate = np.concatenate([products[:count] ^ carry, generate[count:]])
         propagate[1:count] = products[count:]
     return generate, propagate
@@ -206,7 +212,9 @@ def _block_size(planes: int) -> int:
     return max(size for size in (1, 2, 3) if size <= planes and rounds(size) <= rounds(1))
 
 
-def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Words]:
+def carry_out(
+    engine: Arithmetic, generate: UInt64Array, propagate: UInt64Array
+) -> MpcCoroutine[UInt64Array]:
     """Return the final carry (word, 3), given generate and propagate bits (plane, word, 3)."""
     while generate.shape[0] > 1:
         pairs = generate.shape[0] // 2
@@ -214,23 +222,25 @@ def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Wo
         p_low, p_high = propagate[0 : 2 * pairs : 2], propagate[1 : 2 * pairs : 2]
         # The propagate bit of the lowest segment is never used.
         factors = np.concatenate([p_high, p_high[1:]])
-        products = yield from engine.both(factors, np.concatenate([g_low, p_low[1:]]))
+        products = yield from engine.and_bits(factors, np.concatenate([g_low, p_low[1:]]))
         g_rest, p_rest = generate[2 * pairs :], propagate[2 * pairs :]
         generate = np.concatenate([g_high ^ products[:pairs], g_rest])
         propagate = np.concatenate([p_low[:1], products[pairs:], p_rest])
-    carry: Words = generate[0]
+    carry: UInt64Array = generate[0]
     return carry
 
 
-def _add_all(engine: Arithmetic, terms: list[Words], positions: Sequence[int]) -> Steps[Words]:
+def _add_all(
+    engine: Arithmetic, terms: list[UInt64Array], positions: Sequence[int]
+) -> MpcCoroutine[UInt64Array]:
     """Add the terms, and return the bits of their sum at the given positions."""
     u, v = yield from carry_save_add(engine, terms)
     total = u ^ v
-    generate = yield from engine.both(u[:-1], v[:-1])
+    generate = yield from engine.and_bits(u[:-1], v[:-1])
     # The generate bits of all positions, then their propagate bits.
     wires, count = np.concatenate([generate, total[:-1]]), len(generate)
     for left, right, outputs in _prefix_levels(count, tuple(positions)):
-        products = yield from engine.both(wires[left], wires[right])
+        products = yield from engine.and_bits(wires[left], wires[right])
         wires[outputs[outputs >= count]] = 0
         wires[outputs] ^= products
     total[1:] ^= wires[:count]
@@ -257,43 +267,45 @@ def _prefix_levels(count: int, positions: tuple[int, ...]) -> list[npt.NDArray[n
     return levels[::-1]
 
 
-def _ones(template: Words) -> Words:
+def _ones(template: UInt64Array) -> UInt64Array:
     """Return shares of ones in the shape of ``template``."""
     ones = np.zeros(template.shape, np.uint64)
     ones[..., 0] = np.uint64(2**64 - 1)
     return ones
 
 
-def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
+def negative_bits(
+    engine: Arithmetic, x: Shares, dropped_bits: int = 0, offset: int = 0
+) -> MpcCoroutine[UInt64Array]:
     """Return bit-sliced shares (word, 3) of whether each element is negative [mpc 5.3].
 
     Ignoring the lowest ``dropped_bits`` rounds every summand down, so an element appears smaller by
     less than :func:`dropped_bits_error_max`. ``offset`` is added to each element beforehand.
     """
     bits, guard_bits = (
-        magnitude_bits(x.claim(x.bound + dropped_error_max(engine, dropped))),
-        spare_bits(engine),
+        magnitude_bits(x.with_bound(x.bound + dropped_bits_error_max(engine, dropped_bits))),
+        guard_bit_count(engine),
     )
-    invariant(0 <= dropped < bits, "a comparison does not drop all bits")
-    first = dropped + guard_bits if dropped else 0
-    split = yield from _split(engine, x, 2**bits + added)
-    terms = _planes(engine, split, bits + guard_bits + 1 - first, first=first)
+    invariant(0 <= dropped_bits < bits, "a comparison does not drop all bits")
+    first = dropped_bits + guard_bits if dropped_bits else 0
+    split = yield from _split(engine, x, 2**bits + offset)
+    terms = _share_summand_bits(engine, split, bits + guard_bits + 1 - first, first=first)
     del split
-    return (yield from _top_bits(engine, terms))
+    return (yield from _inverted_top_bit(engine, terms))
 
 
-def dropped_error_max(engine: Arithmetic, dropped: int) -> int:
+def dropped_bits_error_max(engine: Arithmetic, dropped_bits: int) -> int:
     """Return the maximum error of a sum whose summands lack their lowest ``dropped_bits``."""
-    return len(_all_sets(engine)) << dropped if dropped else 0
+    return len(_all_sets(engine)) << dropped_bits if dropped_bits else 0
 
 
-def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
+def _inverted_top_bit(engine: Arithmetic, terms: list[UInt64Array]) -> MpcCoroutine[UInt64Array]:
     """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
     u, v = yield from carry_save_add(engine, terms)
-    top: Words = u[-1] ^ v[-1] ^ _ones(u[-1])
+    top: UInt64Array = u[-1] ^ v[-1] ^ _ones(u[-1])
     blocks = yield from _block_carries(engine, u[:-1], v[:-1])
     del u, v
-    return top ^ (yield from top_carry(engine, *blocks))
+    return top ^ (yield from carry_out(engine, *blocks))
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,28 +314,28 @@ class SignBits:
 
     Attributes
     ----------
-    hidden : (word, 3)
+    shares : (word, 3)
         Bit-sliced shares.
-    known : (element,)
+    public_flags : (element,)
         Public flags of the elements that count as negative whatever their shared bit is.
     """
 
-    hidden: Words
-    known: npt.NDArray[np.bool_]
+    shares: UInt64Array
+    public_flags: npt.NDArray[np.bool_]
 
     @classmethod
-    def public(cls, known: npt.ArrayLike) -> "SignBits":
+    def public(cls, flags: npt.ArrayLike) -> "SignBits":
         """Return signs that are entirely public."""
-        return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
+        return cls(np.zeros((0, 3), np.uint64), np.asarray(flags, bool))
 
-    def without_padding(self) -> Words:
+    def without_padding(self) -> UInt64Array:
         """Return the shares with the unused bits of the last word set to zero."""
-        shares = self.hidden.copy()
-        shares[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
+        shares = self.shares.copy()
+        shares[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.public_flags) % 64)
         return shares
 
 
-def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
+def signs(engine: Arithmetic, x: Shares, dropped_bits: int) -> MpcCoroutine[SignBits]:
     """Compute shared sign bits for :func:`open_signs` [mpc 5.3].
 
     If the lowest ``dropped_bits`` of the summands are ignored, a sign is correct unless the element
@@ -331,32 +343,34 @@ def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
     """
     if not len(x):
         return SignBits.public([])
-    top = yield from negative_bits(engine, x, dropped, dropped_error_max(engine, dropped) // 2)
+    top = yield from negative_bits(
+        engine, x, dropped_bits, dropped_bits_error_max(engine, dropped_bits) // 2
+    )
     return SignBits(top, np.zeros(len(x), bool))
 
 
-def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[list[list[int]]]:
+def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCoroutine[list[list[int]]]:
     """Reveal several vectors of signs directly in GF(8), after one multiplication check."""
-    shares = np.concatenate([vector.hidden for vector in vectors])
+    shares = np.concatenate([vector.shares for vector in vectors])
     if len(shares):
-        yield from engine.agree()
-        shares = yield from engine.reveal_octal(shares)
+        yield from engine.verify_and_agree()
+        shares = yield from engine.reveal_gf8(shares)
     data = np.ascontiguousarray(shares[:, 0], "<u8").view(np.uint8)
     bits, offset, results = np.unpackbits(data, bitorder="little"), 0, []
     for vector in vectors:
-        opened = bits[offset : offset + len(vector.known)] if len(vector.hidden) else 0
-        results.append((vector.known.astype(np.uint8) | opened).tolist())
-        offset += 64 * len(vector.hidden)
+        opened = bits[offset : offset + len(vector.public_flags)] if len(vector.shares) else 0
+        results.append((vector.public_flags.astype(np.uint8) | opened).tolist())
+        offset += 64 * len(vector.shares)
     return results
 
 
-def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[bool]:
+def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCoroutine[bool]:
     """Reveal whether any element is negative, but not which one [mpc 5.2].
 
     If one is, each of 64 sums over random subsets of the signs is one with probability 1/2. The
     sums are multiplied by secret uniform values and added, so the opened total is zero or uniform.
     """
-    if any(vector.known.any() for vector in vectors):
+    if any(vector.public_flags.any() for vector in vectors):
         return True
     shares = np.concatenate([vector.without_padding() for vector in vectors])
     if not len(shares):
@@ -368,13 +382,13 @@ def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[bo
     # After these rotations, every bit position holds the sum of all.
     for rotation in np.array([32, 16, 8, 4, 2, 1], np.uint64):
         sums ^= (sums << rotation) | (sums >> (np.uint64(64) - rotation))
-    blinded = yield from engine.both(sums, engine.source.octal_random(64))
-    yield from engine.agree()
-    opened = yield from engine.reveal_octal(np.bitwise_xor.reduce(blinded, keepdims=True))
+    blinded = yield from engine.and_bits(sums, engine.source.gf8_random(64))
+    yield from engine.verify_and_agree()
+    opened = yield from engine.reveal_gf8(np.bitwise_xor.reduce(blinded, keepdims=True))
     return bool(opened.any())
 
 
-def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
+def truncate_approximately(engine: Arithmetic, x: Shares, shift: int) -> MpcCoroutine[Shares]:
     """Divide by ``2**shift``, with an error of at most the number of mask summands [mpc 5.5].
 
     This takes one masked opening. Every set drops the low bits of its own mask, and their carries
@@ -385,7 +399,7 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     split = yield from _split_short(engine, x, 2**size, 0)
     set_count = len(_all_sets(engine))
     quotient: Shares = _high_bits(engine, split, shift) - (2 ** (size - shift) + set_count // 2)
-    return quotient.claim((x.bound >> shift) + 1 + set_count)
+    return quotient.with_bound((x.bound >> shift) + 1 + set_count)
 
 
 def _high_bits(engine: Arithmetic, split: _Split, shift: int) -> Shares:
@@ -397,11 +411,11 @@ def _high_bits(engine: Arithmetic, split: _Split, shift: int) -> Shares:
     opened = PRIME_FIELD.from_words(split.opened)
     total = _shift_right(opened[:, 0], opened[:, 1], shift)
     masks = [_shift_right(mask[:, 0], mask[:, 1], shift) for mask in split.masks.values()]
-    mask_shares = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
+    mask_shares = engine.source.add_known(PRIME_FIELD.zeros(split.count), masks)
     return engine.wrap(PRIME_FIELD.subtract(total, mask_shares), 0)
 
 
-def _shift_right(low: Words, high: Words, shift: int) -> Words:
+def _shift_right(low: UInt64Array, high: UInt64Array, shift: int) -> UInt64Array:
     """Shift two-word numbers right by ``shift`` bits."""
     if shift >= 64:
         return np.stack([high >> np.uint64(shift - 64), np.zeros_like(high)], axis=1)
@@ -410,8 +424,8 @@ def _shift_right(low: Words, high: Words, shift: int) -> Words:
 
 
 def signs_unbounded(
-    engine: Arithmetic, x: Shares, honest_max: int, dropped: int
-) -> Steps[SignBits]:
+    engine: Arithmetic, x: Shares, honest_max: int, dropped_bits: int
+) -> MpcCoroutine[SignBits]:
     """Compute signs like :func:`signs`, but correctly for arbitrary field elements.
 
     An element above about ``2**125`` publicly counts as negative, because no honest element could
@@ -420,60 +434,64 @@ def signs_unbounded(
     """
     if not len(x):
         return SignBits.public([])
-    return (yield from signs_of_parts(engine, [(x.claim(honest_max), dropped)]))[0]
+    return (yield from signs_of_parts(engine, [(x.with_bound(honest_max), dropped_bits)]))[0]
 
 
 def signs_of_parts(
     engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
-) -> Steps[list[SignBits]]:
+) -> MpcCoroutine[list[SignBits]]:
     """Apply :func:`signs_unbounded` to vectors that each have their own bound and dropped bits."""
     honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "a short mask hides honest elements")
     set_count = len(_all_sets(engine))
     bits = MASK_BITS + set_count.bit_length()
-    centred = [x + dropped_error_max(engine, dropped_bits) // 2 for x, dropped_bits in parts]
+    centred = [x + dropped_bits_error_max(engine, dropped_bits) // 2 for x, dropped_bits in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
     first, out_of_range, circuits = 0, [], []
     for x, dropped_bits in parts:
         part, offset = (
             split.part(first, len(x)),
-            2**bits + dropped_error_max(engine, dropped_bits) // 2,
+            2**bits + dropped_bits_error_max(engine, dropped_bits) // 2,
         )
         low, high = offset - honest_max, offset + set_count * 2**MASK_BITS + honest_max
         out_of_range.append(_is_below(part.opened, low) | ~_is_below(part.opened, high))
         circuits.append(_bit_is_zero(engine, part, dropped_bits, bits))
         first += len(x)
-    return list(map(SignBits, (yield from together(*circuits)), out_of_range))
+    return list(map(SignBits, (yield from run_concurrently(*circuits)), out_of_range))
 
 
-def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, position: int) -> Steps[Words]:
+def _bit_is_zero(
+    engine: Arithmetic, split: _Split, dropped_bits: int, position: int
+) -> MpcCoroutine[UInt64Array]:
     """Return whether one bit of a sum is zero, from the summands without their lowest bits."""
-    return _top_bits(engine, _planes(engine, split, position + 1 - dropped, first=dropped))
+    return _inverted_top_bit(
+        engine, _share_summand_bits(engine, split, position + 1 - dropped_bits, first=dropped_bits)
+    )
 
 
-def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
+def _is_below(elements: UInt64Array, limit: int) -> npt.NDArray[np.bool_]:
     """Return which public elements are smaller than a number."""
     low, high = PRIME_FIELD.from_words(elements).T
     limit_high, limit_low = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
     return np.asarray((high < limit_high) | ((high == limit_high) & (low < limit_low)))
 
 
-def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
+def zero_bits(engine: Arithmetic, x: Shares) -> MpcCoroutine[UInt64Array]:
     """Return bit-sliced shares (word, 3) of whether each element is zero [mpc 5.4]."""
     bits = magnitude_bits(x)
     split = yield from _split_short(engine, x, 2**bits, 2**bits - 1)
-    terms = _planes(engine, split, bits + 1)
+    terms = _share_summand_bits(engine, split, bits + 1)
     u, v = yield from carry_save_add(engine, terms)
     return (yield from all_ones(engine, u ^ v))
 
 
-def all_ones(engine: Arithmetic, planes: Words) -> Steps[Words]:
+def all_ones(engine: Arithmetic, planes: UInt64Array) -> MpcCoroutine[UInt64Array]:
     """Return the conjunction (word, 3) of all planes (plane, word, 3)."""
     while planes.shape[0] > 1:
         pairs = planes.shape[0] // 2
-        products = yield from engine.both(planes[:pairs], planes[pairs : 2 * pairs])
+        products = yield from engine.and_bits(planes[:pairs], planes[pairs : 2 * pairs])
         planes = np.concatenate([products, planes[2 * pairs :]])
-    first: Words = planes[0]
+    first: UInt64Array = planes[0]
     return first
 
 
@@ -483,17 +501,17 @@ class DaBits:
 
     Attributes
     ----------
-    octal : (plane, word, 3)
+    gf8_shares : (plane, word, 3)
         Uniform elements; their first bit is the random bit.
     sign : (plane count, 2)
         Prime-field shares of 1 for a random bit 0 and of -1 for a bit 1, plane by plane.
     """
 
-    octal: Words
-    sign: Words
+    gf8_shares: UInt64Array
+    sign: UInt64Array
 
 
-def generate_dabits(engine: Arithmetic, planes: int, count: int) -> Steps[DaBits]:
+def generate_dabits(engine: Arithmetic, planes: int, count: int) -> MpcCoroutine[DaBits]:
     """Generate random bits in both fields; only the multiplications need communication."""
     source = engine.source
     width = (count + 63) // 64
@@ -503,125 +521,139 @@ def generate_dabits(engine: Arithmetic, planes: int, count: int) -> Steps[DaBits
         if members not in source.sets:
             signs.append(PRIME_FIELD.zeros(planes * count))
             continue
-        random_words = source.raw(members, planes * width * 3).reshape(planes, width, 3)
-        gf8_shares ^= source.known_elements(members, random_words)
-        signs.append(source.known(PRIME_FIELD, members, _signs(random_words[..., 0], count)))
+        random_words = source.next_set_words(members, planes * width * 3).reshape(planes, width, 3)
+        gf8_shares ^= source.share_known_gf8(members, random_words)
+        signs.append(source.share_known(PRIME_FIELD, members, _signs(random_words[..., 0], count)))
     (sign,) = yield from multiply_pairwise(engine, signs, 1)
     return DaBits(gf8_shares, sign)
 
 
-def _signs(planes: Words, count: int) -> Words:
+def _signs(planes: UInt64Array, count: int) -> UInt64Array:
     """Return 1 - 2 b for the first ``count`` bits of each packed plane (plane, word)."""
     data = np.ascontiguousarray(planes, "<u8").view(np.uint8)
     bits = np.unpackbits(data, axis=1, count=count, bitorder="little")
     return encode_words(1 - 2 * bits.astype(np.int64))
 
 
-def _repeat_constant(value: int, count: int) -> Words:
+def _repeat_constant(value: int, count: int) -> UInt64Array:
     return np.repeat(encode([value]), count, axis=0)
 
 
-def bits_to_numbers(engine: Arithmetic, planes: Words, count: int, twins: DaBits) -> Steps[Shares]:
+def bits_to_numbers(
+    engine: Arithmetic, planes: UInt64Array, count: int, dabits: DaBits
+) -> MpcCoroutine[Shares]:
     """Turn bit-sliced bits (plane, word, 3) into numbers 0 and 1, plane by plane [mpc 5.2]."""
-    sign = yield from _opened_signs(engine, planes, count, twins)
-    product = PRIME_FIELD.multiply(sign, twins.sign)
+    sign = yield from _opened_signs(engine, planes, count, dabits)
+    product = PRIME_FIELD.multiply(sign, dabits.sign)
     ones = _repeat_constant(1, sign.shape[0])
     half = PRIME_FIELD.vector([_HALF])
     return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, product)), 1)
 
 
-def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: DaBits) -> Steps[Words]:
+def _opened_signs(
+    engine: Arithmetic, planes: UInt64Array, count: int, dabits: DaBits
+) -> MpcCoroutine[UInt64Array]:
     """Reveal the bits masked by the random bits: 1 where they are equal, -1 where they differ."""
-    invariant(planes.shape == twins.octal.shape, "there is one daBit for each bit")
-    flat = (planes ^ twins.octal).reshape(-1, 3)
-    opened = yield from engine.reveal_octal(flat)
+    invariant(planes.shape == dabits.gf8_shares.shape, "there is one daBit for each bit")
+    flat = (planes ^ dabits.gf8_shares).reshape(-1, 3)
+    opened = yield from engine.reveal_gf8(flat)
     return _signs(opened[:, 0].reshape(planes.shape[:2]), count)
 
 
-def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
+def is_negative(engine: Arithmetic, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[Shares]:
     """Return 1 where an element is negative, else 0.
 
     Non-negative elements below :func:`dropped_bits_error_max` may also give 1.
     """
-    bits, dabits = yield from together(
-        negative_bits(engine, x, dropped), generate_dabits(engine, 1, len(x))
+    bits, dabits = yield from run_concurrently(
+        negative_bits(engine, x, dropped_bits), generate_dabits(engine, 1, len(x))
     )
     return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), dabits))
 
 
-def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Shares]:
+def select_if_negative(engine: Arithmetic, x: Shares, values: Shares) -> MpcCoroutine[Shares]:
     """Return ``values`` where ``x`` is negative, else 0, with no extra round for the selection.
 
     The random bit that masks the comparison's result is multiplied with ``values`` while the
     comparison is still running.
     """
-    bits, (dabits, signed) = yield from together(
-        negative_bits(engine, x), signed_values(engine, values)
+    bits, (dabits, signed) = yield from run_concurrently(
+        negative_bits(engine, x), multiply_by_dabit_signs(engine, values)
     )
     return (yield from select_by_bits(engine, bits, values, dabits, signed))
 
 
 def select_by_bits(
-    engine: Arithmetic, bits: Words, values: Shares, twins: DaBits, signed: Words
-) -> Steps[Shares]:
+    engine: Arithmetic,
+    bits: UInt64Array,
+    values: Shares,
+    dabits: DaBits,
+    signed_values: UInt64Array,
+) -> MpcCoroutine[Shares]:
     """Return ``values`` where a bit is one, else 0, given the values times the daBits' signs."""
-    sign = yield from _opened_signs(engine, bits[np.newaxis], len(values), twins)
-    rest = PRIME_FIELD.subtract(values.data, PRIME_FIELD.multiply(sign, signed))
+    sign = yield from _opened_signs(engine, bits[np.newaxis], len(values), dabits)
+    rest = PRIME_FIELD.subtract(values.data, PRIME_FIELD.multiply(sign, signed_values))
     half = PRIME_FIELD.vector([_HALF])
     return engine.wrap(PRIME_FIELD.scale(half, rest), values.bound)
 
 
-def signed_values(engine: Arithmetic, values: Shares) -> Steps[tuple[DaBits, Words]]:
+def multiply_by_dabit_signs(
+    engine: Arithmetic, values: Shares
+) -> MpcCoroutine[tuple[DaBits, UInt64Array]]:
     """Generate daBits, and return them with the products of their signs and ``values``."""
     dabits = yield from generate_dabits(engine, 1, len(values))
     signed = yield from engine.product(PRIME_FIELD, dabits.sign, values.data, 1)
     return dabits, signed
 
 
-def is_zero(engine: Arithmetic, x: Shares) -> Steps[Shares]:
+def is_zero(engine: Arithmetic, x: Shares) -> MpcCoroutine[Shares]:
     """Return 1 where an element is zero, else 0."""
-    bits, dabits = yield from together(zero_bits(engine, x), generate_dabits(engine, 1, len(x)))
+    bits, dabits = yield from run_concurrently(
+        zero_bits(engine, x), generate_dabits(engine, 1, len(x))
+    )
     return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), dabits))
 
 
-def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
+def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> MpcCoroutine[UInt64Array]:
     """Return the low ``bits`` bits of non-negative elements, bit-sliced (plane, word, 3)."""
-    size, guard_bits = max(magnitude_bits(x), bits), spare_bits(engine)
+    size, guard_bits = max(magnitude_bits(x), bits), guard_bit_count(engine)
     split = yield from _split(engine, x, 2**size)
-    terms = _planes(engine, split, guard_bits + bits)
+    terms = _share_summand_bits(engine, split, guard_bits + bits)
     return (yield from _add_all(engine, terms, range(guard_bits, guard_bits + bits)))
 
 
-def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
+def decompose(engine: Arithmetic, x: Shares, bits: int) -> MpcCoroutine[list[Shares]]:
     """Return the low ``bits`` bits of non-negative elements as numbers, lowest first."""
-    planes, dabits = yield from together(
+    planes, dabits = yield from run_concurrently(
         decompose_planes(engine, x, bits), generate_dabits(engine, bits, len(x))
     )
     flat = yield from bits_to_numbers(engine, planes, len(x), dabits)
     return [flat[k * len(x) : (k + 1) * len(x)] for k in range(bits)]
 
 
-def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
+def truncate(engine: Arithmetic, x: Shares, shift: int) -> MpcCoroutine[Shares]:
     """Divide by ``2**shift`` and round down exactly [mpc 5.5].
 
     Only the carries out of the low bits go through a circuit: the low bits of each summand are
     known to the set that knows the summand.
     """
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
-    size, guard_bits = max(magnitude_bits(x), shift), spare_bits(engine)
+    size, guard_bits = max(magnitude_bits(x), shift), guard_bit_count(engine)
     split = yield from _split(engine, x, 2**size)
     all_sets, low_bits = _all_sets(engine), shift + guard_bits
     extra = (len(all_sets) - 1).bit_length()
     positions = [*range(guard_bits), *range(low_bits, low_bits + extra)]
-    sum_bits, dabits = yield from together(
-        _add_all(engine, _planes(engine, split, low_bits, extra), positions),
+    sum_bits, dabits = yield from run_concurrently(
+        _add_all(engine, _share_summand_bits(engine, split, low_bits, extra), positions),
         generate_dabits(engine, guard_bits + extra, len(x)),
     )
     numbers = yield from bits_to_numbers(engine, sum_bits, len(x), dabits)
     low = PRIME_FIELD.zeros(len(x))
     low_mask = np.array([(2**low_bits - 1) & (2**64 - 1), (2**low_bits - 1) >> 64], np.uint64)
     for members, summand in split.summands.items():
-        low = PRIME_FIELD.add(low, engine.source.known(PRIME_FIELD, members, summand & low_mask))
+        low = PRIME_FIELD.add(
+            low, engine.source.share_known(PRIME_FIELD, members, summand & low_mask)
+        )
     for k, position in enumerate(positions):
         part = numbers[k * len(x) : (k + 1) * len(x)]
         low = PRIME_FIELD.subtract(low, (part * 2**position).data)
@@ -629,10 +661,10 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     inverse = PRIME_FIELD.vector([pow(2**low_bits, -1, PRIME)])
     quotient = engine.wrap(PRIME_FIELD.scale(inverse, shifted), 2 ** (size - shift + 1))
     result: Shares = quotient - 2 ** (size - shift)
-    return result.claim((x.bound >> shift) + 1)
+    return result.with_bound((x.bound >> shift) + 1)
 
 
-def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
+def random_bits(engine: Arithmetic, count: int) -> MpcCoroutine[Shares]:
     """Return prime-field shares of secret random bits."""
     dabits = yield from generate_dabits(engine, 1, count)
     ones = _repeat_constant(1, count)
@@ -640,9 +672,9 @@ def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
     return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, dabits.sign)), 1)
 
 
-def below_public(
+def compare_random_with_thresholds(
     engine: Arithmetic, thresholds: Sequence[int], bits: int, count: int
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Sample ``count`` secret uniform numbers and compare each with all public thresholds.
 
     Returns
@@ -656,29 +688,29 @@ def below_public(
         for bit in range(bits):
             if limit >> bit & 1:
                 limits[bit, index // 64] |= np.uint64(1 << (index % 64))
-    samples = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
+    samples = _repeated_random_bits(engine, bits * count, width).reshape(bits, count * width, 3)
     public = np.zeros_like(samples)
     public[..., 0] = np.tile(limits, count)
     inverted = samples ^ _ones(samples)
     propagate = inverted ^ public
     generate = inverted & public[..., :1]
-    below, dabits = yield from together(
-        top_carry(engine, generate, propagate), generate_dabits(engine, count, len(thresholds))
+    below, dabits = yield from run_concurrently(
+        carry_out(engine, generate, propagate), generate_dabits(engine, count, len(thresholds))
     )
     return (
         yield from bits_to_numbers(engine, below.reshape(count, width, 3), len(thresholds), dabits)
     )
 
 
-def _spread_bits(engine: Arithmetic, count: int, width: int) -> Words:
+def _repeated_random_bits(engine: Arithmetic, count: int, width: int) -> UInt64Array:
     """Return shares of random bits, each repeated over ``width`` words: (bit, word, 3)."""
     source = engine.source
     total = np.zeros((count, width, 3), np.uint64)
     for members in source.sets:
-        random_words = source.raw(members, (count + 63) // 64)
+        random_words = source.next_set_words(members, (count + 63) // 64)
         bits = (
             random_words[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)
         ) & 1
         words = np.repeat((np.uint64(0) - bits.astype(np.uint64))[:, np.newaxis], width, axis=1)
-        total ^= source.known_octal(members, words)
+        total ^= source.share_known_bits(members, words)
     return total

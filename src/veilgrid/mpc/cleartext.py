@@ -9,12 +9,12 @@ from collections.abc import Iterable, Sequence
 
 from veilgrid.errors import invariant
 from veilgrid.mpc.boolean import SignBits, magnitude_bits
-from veilgrid.mpc.field.fields import Words, decode, encode
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.field.fields import UInt64Array, decode, encode
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares, check_bound
 
 
-class Plain:
+class CleartextEngine:
     """An engine without parties: each number is its own share and nothing is sent.
 
     Parameters
@@ -33,21 +33,23 @@ class Plain:
         numbers = [int(value) for value in values]
         return self._vector(numbers, max((abs(number) for number in numbers), default=0))
 
-    def wrap(self, data: Words, bound: int) -> Shares:
+    def wrap(self, data: UInt64Array, bound: int) -> Shares:
         """Wrap field elements whose magnitude is at most ``bound``."""
         return Shares(data, bound)
 
     def _vector(self, numbers: Sequence[int], bound: int) -> Shares:
         return self.wrap(encode(numbers), bound)
 
-    def multiply(self, a: Shares, b: Shares) -> Steps[Shares]:
+    def multiply(self, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
         """Multiply element by element."""
         longest = max(len(a), len(b))
         left = a.repeat(longest) if len(a) == 1 < longest else a
         right = b.repeat(longest) if len(b) == 1 < longest else b
-        return (yield from self.inner(left, right, 1))
+        return (yield from self.inner_product(left, right, 1))
 
-    def inner(self, a: Shares, b: Shares, columns: int | None = None) -> Steps[Shares]:
+    def inner_product(
+        self, a: Shares, b: Shares, columns: int | None = None
+    ) -> MpcCoroutine[Shares]:
         """Return the inner product of the whole vectors, or of each row of ``columns`` elements."""
         yield from ()
         width = len(a) if columns is None else columns
@@ -56,94 +58,101 @@ class Plain:
         sums = [sum(products[k : k + width]) for k in range(0, len(products), width)]
         return self._vector(sums, bound)
 
-    def inner_each(self, a: Shares, b: Shares) -> Steps[Shares]:
+    def inner_products_with(self, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
         """Return the inner product of ``a`` with each part of ``b`` that is as long as ``a``."""
-        return (yield from self.inner(a.tile(len(b) // len(a)), b, len(a)))
+        return (yield from self.inner_product(a.tile(len(b) // len(a)), b, len(a)))
 
-    def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:  # noqa: ARG002
+    def is_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[Shares]:  # noqa: ARG002
         """Return 1 where an element is below zero, else 0."""
         yield from ()
         magnitude_bits(x)
         return self._vector([int(value < 0) for value in decode(x.data)], 1)
 
-    def prepare(
+    def prepare_masks(
         self,
         sizes: Sequence[int],
-        like: Shares,
+        template: Shares,
         *,
-        is_beside: bool = False,  # noqa: ARG002
-    ) -> Steps[list[None]]:
+        is_concurrent: bool = False,  # noqa: ARG002
+    ) -> MpcCoroutine[list[None]]:
         """Do nothing: cleartext comparisons need no masks."""
         yield from ()
-        magnitude_bits(like)
+        magnitude_bits(template)
         return [None] * len(sizes)
 
-    def where_negative(self, x: Shares, values: Shares, masks: object = None) -> Steps[Shares]:  # noqa: ARG002
+    def select_if_negative(
+        self,
+        x: Shares,
+        values: Shares,
+        masks: object = None,  # noqa: ARG002
+    ) -> MpcCoroutine[Shares]:
         """Return ``values`` where ``x`` is below zero, else 0."""
         is_negative = yield from self.is_negative(x)
         return (yield from self.multiply(is_negative, values))
 
-    def is_zero(self, x: Shares) -> Steps[Shares]:
+    def is_zero(self, x: Shares) -> MpcCoroutine[Shares]:
         """Return 1 where an element is zero, else 0."""
         yield from ()
         magnitude_bits(x)
         return self._vector([int(value == 0) for value in decode(x.data)], 1)
 
-    def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
+    def truncate_approximately(self, x: Shares, shift: int) -> MpcCoroutine[Shares]:
         """Divide by ``2**shift`` and round down."""
         return (yield from self.truncate(x, shift))
 
-    def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:  # noqa: ARG002
+    def open_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[list[int]]:  # noqa: ARG002
         """Return which elements are below zero."""
         yield from ()
         magnitude_bits(x)
         return [int(value < 0) for value in decode(x.data)]
 
-    def signs(self, x: Shares, dropped: int = 0) -> Steps[SignBits]:
+    def signs(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[SignBits]:
         """Return which elements are below zero, for :meth:`open_signs`."""
-        return SignBits.public((yield from self.open_negative(x, dropped)))
+        return SignBits.public((yield from self.open_negative(x, dropped_bits)))
 
     signs_unbounded = signs
 
-    def open_signs(self, *vectors: SignBits) -> Steps[list[list[int]]]:
+    def open_signs(self, *vectors: SignBits) -> MpcCoroutine[list[list[int]]]:
         """Return which elements are below zero, for several vectors."""
         yield from ()
-        return [vector.known.astype(int).tolist() for vector in vectors]
+        return [vector.public_flags.astype(int).tolist() for vector in vectors]
 
-    def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
+    def is_any_negative(self, *parts: tuple[Shares, int]) -> MpcCoroutine[bool]:
         """Return whether any element of some vectors is below zero."""
         yield from ()
         return any(value < 0 for x, _ in parts for value in decode(x.data))
 
-    def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
+    def truncate(self, x: Shares, shift: int) -> MpcCoroutine[Shares]:
         """Divide by ``2**shift`` and round down."""
         yield from ()
         return self._vector([value >> shift for value in decode(x.data)], (x.bound >> shift) + 1)
 
     truncate_bounded = truncate
 
-    def preprocess(self, count: int, times: int) -> Steps[None]:  # noqa: ARG002
+    def preprocess(self, count: int, batch_count: int) -> MpcCoroutine[None]:  # noqa: ARG002
         """Do nothing: cleartext comparisons need no preprocessing."""
         yield from ()
 
-    def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
+    def decompose(self, x: Shares, bits: int) -> MpcCoroutine[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
         yield from ()
         values = decode(x.data)
         return [self._vector([value >> k & 1 for value in values], 1) for k in range(bits)]
 
-    def random_bits(self, count: int) -> Steps[Shares]:
+    def random_bits(self, count: int) -> MpcCoroutine[Shares]:
         """Return random bits."""
         yield from ()
-        return self._vector([sample & 1 for sample in self._draws(count)], 1)
+        return self._vector([sample & 1 for sample in self._sample(count)], 1)
 
-    def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
+    def compare_random_with_thresholds(
+        self, thresholds: Sequence[int], bits: int, count: int
+    ) -> MpcCoroutine[Shares]:
         """Sample numbers of ``bits`` bits and return, for each, which thresholds it is below."""
         yield from ()
-        samples = [sample >> (128 - bits) for sample in self._draws(count)]
+        samples = [sample >> (128 - bits) for sample in self._sample(count)]
         return self._vector([int(sample < limit) for sample in samples for limit in thresholds], 1)
 
-    def _draws(self, count: int) -> list[int]:
+    def _sample(self, count: int) -> list[int]:
         first, self._count = self._count, self._count + count
         seed = b"plain %d " % self._seed
         return [
@@ -151,25 +160,25 @@ class Plain:
             for k in range(first, first + count)
         ]
 
-    def same(self, public: bytes) -> Steps[None]:  # noqa: ARG002
+    def check_same_public(self, public: bytes) -> MpcCoroutine[None]:  # noqa: ARG002
         """Do nothing: there is no other party to compare public values with."""
         yield from ()
 
-    def check(self) -> Steps[None]:
+    def check(self) -> MpcCoroutine[None]:
         """Do nothing: there is no party that could cheat."""
         yield from ()
 
-    agree = check
+    verify_and_agree = check
 
-    def open(self, x: Shares) -> Steps[list[int]]:
+    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
         """Return the numbers."""
         yield from ()
         return decode(x.data)
 
-    def run(self, steps: Steps[object]) -> object:
+    def run(self, coroutine: MpcCoroutine[object]) -> object:
         """Run a program to its end and return its result."""
         try:
-            next(steps)
+            next(coroutine)
         except StopIteration as stop:
             return stop.value
         invariant(False, "a cleartext computation sends no messages")

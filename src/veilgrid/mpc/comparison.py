@@ -1,7 +1,7 @@
 """Secure comparison, selection, sorting and order statistics [mpc 5.6].
 
 Every function runs with :class:`~veilgrid.mpc.engine.Engine` on shares and with
-:class:`~veilgrid.mpc.cleartext.Plain` on numbers; ``mpc`` stands for either.
+:class:`~veilgrid.mpc.cleartext.CleartextEngine` on numbers; ``mpc`` stands for either.
 """
 
 from collections.abc import Sequence
@@ -13,52 +13,52 @@ import numpy.typing as npt
 
 from veilgrid.errors import invariant
 from veilgrid.mpc.boolean import COMPARABLE_BITS
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.comparison_masks import Masks
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.lagrange import key_sets
-from veilgrid.mpc.rounds import Steps
-from veilgrid.mpc.shares import Shares, concatenate, place_at
+from veilgrid.mpc.rounds import MpcCoroutine
+from veilgrid.mpc.shares import Shares, concatenate, replace_at
 from veilgrid.mpc.shuffle import shuffle
 
-Mpc = Engine | Plain
+Mpc = Engine | CleartextEngine
 Indices = npt.NDArray[np.int64]
 
-SHUFFLED_MIN: Final = 64
+SHUFFLE_SORT_LENGTH_MIN: Final = 64
 _PARTITION_COST: Final = 36_000
 """The cost of one more partition step, in comparisons times the number of PRSS keys."""
 
 
-def less(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
+def less(mpc: Mpc, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
     """Return 1 where ``a`` is below ``b``, else 0."""
     return (yield from mpc.is_negative(a - b))
 
 
-def equal(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
+def equal(mpc: Mpc, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
     """Return 1 where ``a`` equals ``b``, else 0."""
     return (yield from mpc.is_zero(a - b))
 
 
-def select(mpc: Mpc, chosen: Shares, if_one: Shares, if_zero: Shares) -> Steps[Shares]:
+def select(mpc: Mpc, condition: Shares, if_one: Shares, if_zero: Shares) -> MpcCoroutine[Shares]:
     """Return ``if_one`` where ``condition`` is 1 and ``if_zero`` where it is 0."""
-    difference = yield from mpc.multiply(chosen, if_one - if_zero)
-    return (if_zero + difference).claim(max(if_one.bound, if_zero.bound))
+    difference = yield from mpc.multiply(condition, if_one - if_zero)
+    return (if_zero + difference).with_bound(max(if_one.bound, if_zero.bound))
 
 
-def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> Steps[Shares]:
+def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> MpcCoroutine[Shares]:
     """Clip ``x`` to the range from ``lower`` to ``upper``; ``lower`` must not exceed ``upper``."""
     count = len(x)
     low, high = lower + [0] * count, upper + [0] * count
-    corrections = yield from mpc.where_negative(
+    corrections = yield from mpc.select_if_negative(
         concatenate([x - low, high - x]), concatenate([low - x, high - x])
     )
     bound = max(x.bound, lower.bound, upper.bound)
-    return (x + corrections[:count] + corrections[count:]).claim(bound)
+    return (x + corrections[:count] + corrections[count:]).with_bound(bound)
 
 
 def minimum_maximum(
     mpc: Mpc, x: Shares, masks: Sequence[Masks] | Sequence[None] = ()
-) -> Steps[tuple[Shares, Shares]]:
+) -> MpcCoroutine[tuple[Shares, Shares]]:
     """Return the smallest and the largest element; see :func:`maxima` for ``masks``.
 
     The masks must have been prepared for two groups.
@@ -69,23 +69,25 @@ def minimum_maximum(
 
 def maxima(
     mpc: Mpc, x: Shares, groups: int = 1, masks: Sequence[Masks] | Sequence[None] = ()
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return the maximum of each of several groups of equal length, using a tournament.
 
     ``masks``, if given, come from ``mpc.prepare_masks`` with the sizes of
     :func:`tournament_stage_sizes`.
     """
-    for mask in masks or [None] * len(tournament(len(x) // groups)):
+    for mask in masks or [None] * len(tournament_stage_sizes(len(x) // groups)):
         indices = np.arange(len(x)).reshape(groups, -1)
         size = indices.shape[1] // 2 * 2
         first, second = x[indices[:, 0:size:2].ravel()], x[indices[:, 1:size:2].ravel()]
-        increase = yield from mpc.where_negative(first - second, second - first, mask)
-        updated = place_at(x, indices[:, 0:size:2].ravel(), (first + increase).claim(x.bound))
+        increase = yield from mpc.select_if_negative(first - second, second - first, mask)
+        updated = replace_at(
+            x, indices[:, 0:size:2].ravel(), (first + increase).with_bound(x.bound)
+        )
         x = updated[indices[:, 0::2].ravel()]
     return x
 
 
-def tournament(count: int, groups: int = 1) -> list[int]:
+def tournament_stage_sizes(count: int, groups: int = 1) -> list[int]:
     """Return how many pairs each stage of a tournament compares."""
     sizes = []
     while count > 1:
@@ -112,15 +114,15 @@ def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
     return tuple(stages)
 
 
-def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
+def sort(mpc: Mpc, x: Shares) -> MpcCoroutine[Shares]:
     """Sort in ascending order without revealing the permutation."""
     has_bits_for_index = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
-    if isinstance(mpc, Engine) and has_bits_for_index and len(x) >= SHUFFLED_MIN:
+    if isinstance(mpc, Engine) and has_bits_for_index and len(x) >= SHUFFLE_SORT_LENGTH_MIN:
         return (yield from sample_sort(mpc, x))
     return (yield from merge_sort(mpc, x))
 
 
-def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
+def sample_sort(mpc: Engine, x: Shares) -> MpcCoroutine[Shares]:
     """Shuffle, then partition at pivots using comparisons whose results are opened.
 
     Ties are broken by the original index. All keys therefore differ, and the opened order is
@@ -153,21 +155,21 @@ def _pivot_pairs(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
     return order[first], order[first + distance]
 
 
-def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
+def merge_sort(mpc: Mpc, x: Shares) -> MpcCoroutine[Shares]:
     """Sort with a sorting network, which opens no comparison."""
     stages = merge_network(len(x))
-    masks = yield from mpc.prepare([len(first) for first, _ in stages], x - x)
+    masks = yield from mpc.prepare_masks([len(first) for first, _ in stages], x - x)
     for (first, second), mask in zip(stages, masks, strict=True):
         a, b = x[first], x[second]
-        difference = yield from mpc.where_negative(b - a, b - a, mask)
-        x = place_at(x, first, (a + difference).claim(x.bound))
-        x = place_at(x, second, (b - difference).claim(x.bound))
+        difference = yield from mpc.select_if_negative(b - a, b - a, mask)
+        x = replace_at(x, first, (a + difference).with_bound(x.bound))
+        x = replace_at(x, second, (b - difference).with_bound(x.bound))
     return x
 
 
-def by_rank(
+def order_statistics(
     mpc: Mpc, x: Shares, ranks: list[int], bits: int, weights: list[int] | None = None
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return the elements of the given ranks (from 1) without sorting.
 
     With ``weights``, which are public and non-negative, each element counts as often as its weight.
@@ -187,16 +189,16 @@ def by_rank(
     for position in range(bits - 1, -1, -1):
         bit = planes[position].tile(len(ranks))
         ones = yield from mpc.multiply(active, bit)
-        zeros = (active - ones).claim(1)
+        zeros = (active - ones).with_bound(1)
         counted = zeros if weights is None else zeros * (weights * len(ranks))
-        below = counted.sum(count).claim(total)
+        below = counted.sum(count).with_bound(total)
         # The result's bit is one if fewer elements than the rank have a zero here.
         result_bit = yield from mpc.is_negative(below - remaining_ranks)
         repeated_bit = result_bit.repeat(count)
         products = yield from mpc.multiply(
             concatenate([repeated_bit, result_bit]), concatenate([ones - zeros, below])
         )
-        active = (zeros + products[: len(repeated_bit)]).claim(1)
-        remaining_ranks = (remaining_ranks - products[len(repeated_bit) :]).claim(total)
+        active = (zeros + products[: len(repeated_bit)]).with_bound(1)
+        remaining_ranks = (remaining_ranks - products[len(repeated_bit) :]).with_bound(total)
         selected = selected + result_bit * 2**position
-    return selected.claim(2**bits - 1)
+    return selected.with_bound(2**bits - 1)

@@ -18,16 +18,16 @@ import numpy as np
 from veilgrid.errors import invariant
 from veilgrid.mpc import boolean
 from veilgrid.mpc.field import binary
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import Arithmetic
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares
 
 STAGES_MIN: Final = 15
 """Minimum number of sequential comparisons for which precomputation saves rounds."""
 
-_GROUP: Final = 3
+_GROUP_SIZE: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,38 +38,38 @@ class Masks:
     ----------
     bits
         Maximum bit length of the numbers that may be compared.
-    total : (64 word, 2)
+    field_shares : (64 word, 2)
         Shares of the masks in the prime field.
-    top : (word, 3)
+    top_bit : (word, 3)
         The mask bit above the number and its guard bits.
     products : (7, group, word, 3)
         Bits 0, 1, 2 of each group, then their products 01, 02, 12, 012.
     """
 
     bits: int
-    total: Words
-    top: Words
-    products: Words
+    field_shares: UInt64Array
+    top_bit: UInt64Array
+    products: UInt64Array
 
     def part(self, first: int, words: int) -> "Masks":
         """Return the masks of a range of words."""
         last = first + words
         return Masks(
             self.bits,
-            self.total[64 * first : 64 * last],
-            self.top[first:last],
+            self.field_shares[64 * first : 64 * last],
+            self.top_bit[first:last],
             np.ascontiguousarray(self.products[:, :, first:last]),
         )
 
 
-def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[Masks]]:
+def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> MpcCoroutine[list[Masks]]:
     """Precompute masks for batches of ``sizes`` comparisons of numbers of up to ``bits`` bits."""
     words = [(size + 63) // 64 for size in sizes]
-    width, top_position = sum(words), bits + boolean.spare_bits(engine)
-    field_shares, terms = draw(engine, width, top_position + 1)
+    width, top_position = sum(words), bits + boolean.guard_bit_count(engine)
+    field_shares, terms = sample_mask_summands(engine, width, top_position + 1)
     u, v = yield from boolean.carry_save_add(engine, terms)
     planes = yield from _ripple_add(engine, u, v)
-    low = np.zeros((-(-top_position // _GROUP) * _GROUP, width, 3), np.uint64)
+    low = np.zeros((-(-top_position // _GROUP_SIZE) * _GROUP_SIZE, width, 3), np.uint64)
     low[:top_position] = planes[:top_position]
     masks = Masks(
         bits, field_shares, planes[top_position], (yield from group_products(engine, low))
@@ -78,15 +78,17 @@ def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[M
     return [masks.part(int(start), count) for start, count in zip(starts, words, strict=False)]
 
 
-def group_products(engine: Arithmetic, planes: Words) -> Steps[Words]:
+def group_products(engine: Arithmetic, planes: UInt64Array) -> MpcCoroutine[UInt64Array]:
     """Return bits in groups of three with their products, as :attr:`Masks.products`."""
-    r0, r1, r2 = (planes[k::_GROUP] for k in range(_GROUP))
-    pairs = yield from engine.both(np.concatenate([r0, r0, r1]), np.concatenate([r1, r2, r2]))
-    triple = yield from engine.both(pairs[: len(r0)], r2)
+    r0, r1, r2 = (planes[k::_GROUP_SIZE] for k in range(_GROUP_SIZE))
+    pairs = yield from engine.and_bits(np.concatenate([r0, r0, r1]), np.concatenate([r1, r2, r2]))
+    triple = yield from engine.and_bits(pairs[: len(r0)], r2)
     return np.stack([r0, r1, r2, *np.split(pairs, 3), triple])
 
 
-def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[Words, list[Words]]:
+def sample_mask_summands(
+    engine: Arithmetic, width: int, planes: int, first: int = 0
+) -> tuple[UInt64Array, list[UInt64Array]]:
     """Sample masks; return their shares, and shares of each summand's bits from ``first`` on."""
     source, count = engine.source, 64 * width
     field_shares = PRIME_FIELD.zeros(count)
@@ -95,54 +97,54 @@ def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[W
     for members in key_sets(engine.n, engine.degree):
         bits = zeros
         if members in source.sets:
-            summand = source.raw(members, 2 * count).reshape(count, 2).copy()
+            summand = source.next_set_words(members, 2 * count).reshape(count, 2).copy()
             summand[:, 1] &= boolean.UNIFORM_HIGH_WORD
             field_shares = PRIME_FIELD.add(
-                field_shares, source.known(PRIME_FIELD, members, summand)
+                field_shares, source.share_known(PRIME_FIELD, members, summand)
             )
             bits = binary.slice_bits(summand, first, planes)
-        terms.append(source.known_octal(members, bits))
+        terms.append(source.share_known_bits(members, bits))
     return field_shares, terms
 
 
-def _ripple_add(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
+def _ripple_add(engine: Arithmetic, u: UInt64Array, v: UInt64Array) -> MpcCoroutine[UInt64Array]:
     """Add with a ripple-carry adder (one gate per bit), for all masks in the same rounds."""
     carry = np.zeros_like(u[0])
     sum_bits = [u[0] ^ v[0]]
     for position in range(u.shape[0] - 1):
-        product = yield from engine.both(u[position] ^ carry, v[position] ^ carry)
+        product = yield from engine.and_bits(u[position] ^ carry, v[position] ^ carry)
         carry = product ^ carry
         sum_bits.append(u[position + 1] ^ v[position + 1] ^ carry)
     return np.stack(sum_bits)
 
 
-def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
+def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> MpcCoroutine[UInt64Array]:
     """Return bit-sliced shares (word, 3) of whether each element is below zero."""
-    count, guard_bits = len(x), boolean.spare_bits(engine)
+    count, guard_bits = len(x), boolean.guard_bit_count(engine)
     invariant(
         boolean.magnitude_bits(x) <= masks.bits, "the masks were made for numbers of this size"
     )
     bits = masks.bits + guard_bits
     # The number of wrap-arounds of number plus mask is added to the guard bits.
     shifted = ((x + 2**masks.bits) * 2**guard_bits).data
-    opened = yield from engine.reveal(PRIME_FIELD.add(shifted, masks.total[:count]))
+    opened = yield from engine.reveal(PRIME_FIELD.add(shifted, masks.field_shares[:count]))
     groups = masks.products.shape[1]
-    public = np.zeros((_GROUP * groups, masks.top.shape[0]), np.uint64)
+    public = np.zeros((_GROUP_SIZE * groups, masks.top_bit.shape[0]), np.uint64)
     planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), 0, bits + 1)
     public[:bits] = planes[:bits]
     inverted = ~public
     generate, propagate = compare_groups(masks.products, inverted)
-    borrow = yield from boolean.top_carry(engine, generate, propagate)
+    borrow = yield from boolean.carry_out(engine, generate, propagate)
     # The number's bit is the sum of the revealed bit, the mask's bit and the borrow. It is one for
     # non-negative numbers.
-    public_bit = np.zeros_like(masks.top)
+    public_bit = np.zeros_like(masks.top_bit)
     public_bit[:, 0] = ~planes[bits]
-    return masks.top ^ borrow ^ public_bit
+    return masks.top_bit ^ borrow ^ public_bit
 
 
-def compare_groups(products: Words, inverted: Words) -> tuple[Words, Words]:
+def compare_groups(products: UInt64Array, inverted: UInt64Array) -> tuple[UInt64Array, UInt64Array]:
     """Return where a group of the mask exceeds, and where it equals, that of the opened number."""
-    n0, n1, n2 = (inverted[k::_GROUP, :, np.newaxis] for k in range(_GROUP))
+    n0, n1, n2 = (inverted[k::_GROUP_SIZE, :, np.newaxis] for k in range(_GROUP_SIZE))
     r0, r1, r2, r01, r02, r12, r012 = products
     below = (r1 & n1) ^ (r01 & n0) ^ (r0 & (n0 & n1))
     above = (r12 & n1) ^ (r012 & n0) ^ (r02 & (n0 & n1))
@@ -154,8 +156,12 @@ def compare_groups(products: Words, inverted: Words) -> tuple[Words, Words]:
     return generate, equal ^ always
 
 
-def where_negative(engine: Arithmetic, x: Shares, values: Shares, masks: Masks) -> Steps[Shares]:
+def select_if_negative(
+    engine: Arithmetic, x: Shares, values: Shares, masks: Masks
+) -> MpcCoroutine[Shares]:
     """Return ``values`` where ``x`` is below zero, else 0."""
     comparison = negative_bits(engine, x, masks)
-    bits, (dabits, signed) = yield from together(comparison, boolean.signed_values(engine, values))
+    bits, (dabits, signed) = yield from run_concurrently(
+        comparison, boolean.multiply_by_dabit_signs(engine, values)
+    )
     return (yield from boolean.select_by_bits(engine, bits, values, dabits, signed))

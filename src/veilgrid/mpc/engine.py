@@ -1,7 +1,7 @@
 """The MPC engine: one party's operations on shares, from which programs are built [mpc 4].
 
 Programs are plain generators: ``product = yield from mpc.multiply(a, b)``. They run unchanged with
-:class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.Plain` on numbers.
+:class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.CleartextEngine` on numbers.
 
 Multiplications and AND gates are optimistic: they stay *pending* until one batch check verifies
 them, which happens before any result is opened. Long vectors are opened through *kings*, as in
@@ -19,11 +19,17 @@ import numpy.typing as npt
 from veilgrid.errors import invariant
 from veilgrid.mpc import boolean, comparison_masks, preprocessing
 from veilgrid.mpc.field import binary
-from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
-from veilgrid.mpc.field.lagrange import constants, key_sets, octal_parity, octal_weights, weights
+from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, UInt64Array, decode, encode
+from veilgrid.mpc.field.lagrange import (
+    constants,
+    gf8_parity_rows,
+    gf8_reconstruction_weights,
+    key_sets,
+    reconstruction_weights,
+)
 from veilgrid.mpc.interface import CheckFailed, ShareSource, canonical, read_elements
 from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
-from veilgrid.mpc.rounds import EMPTY, Round, Steps, dissenting_parties, together
+from veilgrid.mpc.rounds import EMPTY, MpcCoroutine, Round, dissenting_parties, run_concurrently
 from veilgrid.mpc.shamir import open_shares
 from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
@@ -42,7 +48,7 @@ PUBLIC_MISMATCH: Final = (
 """Abort reason if public parameters differ; nothing that depends on a share was sent by then."""
 
 
-def check_same_public(public: bytes, degree: int) -> Steps[None]:
+def check_same_public(public: bytes, degree: int) -> MpcCoroutine[None]:
     """Check in one round that all parties hold the same public parameters [mpc 3.2]."""
     digest = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
     incoming = yield Round(digest, label="public numbers")
@@ -68,18 +74,18 @@ class Engine:
         self.degree = source.degree
         self.digest = digest
         self.products: list[ProductClaim] = []
-        self.gates: list[tuple[Words, Words, Words]] = []
+        self.gates: list[tuple[UInt64Array, UInt64Array, UInt64Array]] = []
         self.product_count = self.gate_count = 0
-        self.stock = preprocessing.NO_STOCK
+        self.preprocessing = preprocessing.NO_PREPROCESSING
         self._pending = {"products": 0, "gates": 0}
-        self._running = 0
-        self._is_settled = True
-        self._agreed = b""
+        self._running_check_count = 0
+        self._is_verified = True
+        self._agreed_digest = b""
         self._weights = {
-            field.name: field.vector([weights(field, self.n)[self.me - 1]])
+            field.name: field.vector([reconstruction_weights(field, self.n)[self.me - 1]])
             for field in (PRIME_FIELD, BINARY_FIELD)
         }
-        self._octal_weight = np.uint64(octal_weights(self.n)[self.me - 1])
+        self._gf8_weight = np.uint64(gf8_reconstruction_weights(self.n)[self.me - 1])
 
     # -- local operations -----------------------------------------------------------------------
 
@@ -89,24 +95,26 @@ class Engine:
         bound = max((abs(number) for number in numbers), default=0)
         return Shares(encode(numbers), bound)
 
-    def wrap(self, data: Words, bound: int) -> Shares:
+    def wrap(self, data: UInt64Array, bound: int) -> Shares:
         """Wrap this party's raw shares; the caller guarantees a magnitude of at most ``bound``."""
         return Shares(data, bound)
 
-    def uniform(self, count: int) -> Words:
+    def uniform(self, count: int) -> UInt64Array:
         """Return this party's shares of secret uniform field elements."""
         return self.source.random(PRIME_FIELD, count)
 
     # -- multiplication -------------------------------------------------------------------------
 
-    def multiply(self, a: Shares, b: Shares) -> Steps[Shares]:
+    def multiply(self, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
         """Multiply element by element; a vector of one element is broadcast."""
         longest = max(len(a), len(b))
         left = a.repeat(longest) if len(a) == 1 < longest else a
         right = b.repeat(longest) if len(b) == 1 < longest else b
-        return (yield from self.inner(left, right, 1))
+        return (yield from self.inner_product(left, right, 1))
 
-    def inner(self, a: Shares, b: Shares, columns: int | None = None) -> Steps[Shares]:
+    def inner_product(
+        self, a: Shares, b: Shares, columns: int | None = None
+    ) -> MpcCoroutine[Shares]:
         """Return the inner product of the whole vectors, or of each row of ``columns`` elements.
 
         Each row costs the communication of one multiplication, whatever the number of columns.
@@ -117,7 +125,7 @@ class Engine:
         data = yield from self.product(PRIME_FIELD, a.data, b.data, width)
         return self.wrap(data, bound)
 
-    def inner_each(self, a: Shares, b: Shares) -> Steps[Shares]:
+    def inner_products_with(self, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
         """Return the inner product of ``a`` with each part of ``b`` that is as long as ``a``.
 
         However many parts there are, their check involves only vectors as long as ``a``.
@@ -125,24 +133,26 @@ class Engine:
         width = len(a)
         invariant(width > 0 and len(b) % width == 0, "every part is as long as the vector")
         bound = check_bound(a.bound * b.bound * width, "product")
-        rows = [PRIME_FIELD.inner(a.data, part) for part in b.data.reshape(-1, width, 2)]
+        rows = [PRIME_FIELD.inner_product(a.data, part) for part in b.data.reshape(-1, width, 2)]
         result = yield from self.reduce_degree(PRIME_FIELD, np.concatenate(rows))
         self.products.append((a.data, b.data, result))
         self.product_count += len(rows)
         yield from self._check_if_due("products", width)
         return self.wrap(result, bound)
 
-    def product(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:
+    def product(
+        self, field: Field, a: UInt64Array, b: UInt64Array, width: int
+    ) -> MpcCoroutine[UInt64Array]:
         """Multiply shares of a field and remember the operands for the check [mpc 4.3]."""
-        result = yield from self.inner_unchecked(field, a, b, width)
+        result = yield from self.inner_product_unchecked(field, a, b, width)
         self.products.append((a, b, result))
         self.product_count += result.shape[0]
         yield from self._check_if_due("products", a.shape[0])
         return result
 
-    def permuted(
-        self, members: tuple[int, ...], data: Words, sources: npt.NDArray[np.intp]
-    ) -> Steps[Words]:
+    def permute(
+        self, members: tuple[int, ...], data: UInt64Array, sources: npt.NDArray[np.intp]
+    ) -> MpcCoroutine[UInt64Array]:
         """Return shares of ``data[sources]``, a permutation that only ``members`` know [mpc 5.6].
 
         The permutation matrix is never built. The other parties' shares of it are zero, so their
@@ -150,53 +160,55 @@ class Engine:
         """
         source = self.source
 
-        def transposed(weights: Words) -> Words:
+        def transposed(weights: UInt64Array) -> UInt64Array:
             unpermuted = np.empty_like(weights)
             unpermuted[sources] = weights
-            return source.known(PRIME_FIELD, members, unpermuted)
+            return source.share_known(PRIME_FIELD, members, unpermuted)
 
-        local = source.known(PRIME_FIELD, members, data[sources])
+        local = source.share_known(PRIME_FIELD, members, data[sources])
         result = yield from self.reduce_degree(PRIME_FIELD, local)
         self.products.append((transposed, data, result))
         self.product_count += len(result)
         yield from self._check_if_due("products", len(result))
         return result
 
-    def inner_unchecked(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:
+    def inner_product_unchecked(
+        self, field: Field, a: UInt64Array, b: UInt64Array, width: int
+    ) -> MpcCoroutine[UInt64Array]:
         """Return shares of the inner product of each ``width`` elements."""
         if width == 1:
             local = field.multiply(a, b)
         else:
             shape = (-1, width, *a.shape[1:])
-            local = field.rows(a.reshape(shape), b.reshape(shape))
+            local = field.row_inner_products(a.reshape(shape), b.reshape(shape))
         return (yield from self.reduce_degree(field, local))
 
-    def reduce_degree(self, field: Field, local: Words) -> Steps[Words]:
+    def reduce_degree(self, field: Field, local: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Turn products of shares into shares of products (degree reduction) [mpc 4.3].
 
         Each party's product, masked, is a summand of the masked result, which is opened.
         """
         invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
         if len(local) <= _CHUNK:
-            mask, summands = self._masked(field, local)
+            mask, summands = self._mask_products(field, local)
         else:  # Work in pieces that fit in the processor's cache.
             mask, summands = np.empty_like(local), np.empty_like(local)
             for first in range(0, len(local), _CHUNK):
                 part = slice(first, first + _CHUNK)
-                mask[part], summands[part] = self._masked(field, local[part])
+                mask[part], summands[part] = self._mask_products(field, local[part])
         opened = yield from self._gather(field, summands)
         return field.subtract(opened, mask)
 
-    def _masked(self, field: Field, local: Words) -> tuple[Words, Words]:
+    def _mask_products(self, field: Field, local: UInt64Array) -> tuple[UInt64Array, UInt64Array]:
         """Return shares of the masks and this party's summands of the masked products."""
         mask, summands = self.source.random(field, len(local)), self.source.zero(field, len(local))
         field.accumulate(summands, self._weights[field.name], field.add(local, mask))
         return mask, summands
 
-    def _gather(self, field: Field, summands: Words) -> Steps[Words]:
+    def _gather(self, field: Field, summands: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Open an additively shared vector: by broadcast if it is short, else through kings."""
         flat = canonical(field, summands)
-        if not self.by_kings(flat.size):
+        if not self.uses_kings(flat.size):
             incoming = yield Round(flat, label="product")
             return self._total(field, [message.shared for message in incoming])
         private = self.slices(flat, field.words)
@@ -210,14 +222,14 @@ class Engine:
         return totals.reshape(-1, *summands.shape[1:])[: len(summands)]
 
     @staticmethod
-    def by_kings(words: int) -> bool:
+    def uses_kings(words: int) -> bool:
         """Return whether a vector of this length is opened through kings.
 
         A king is the party that collects one slice of the vector and broadcasts its sum [mpc 4.3].
         """
         return words >= KING_WORDS
 
-    def slices(self, flat: Words, width: int) -> tuple[Words, ...]:
+    def slices(self, flat: UInt64Array, width: int) -> tuple[UInt64Array, ...]:
         """Cut a vector of elements of ``width`` words into equal slices, one per king."""
         size = -(-flat.size // (width * self.n)) * width
         parts = (flat[king * size : (king + 1) * size] for king in range(self.n))
@@ -227,20 +239,20 @@ class Engine:
         )
 
     @staticmethod
-    def _total(field: Field, parts: list[Words]) -> Words:
+    def _total(field: Field, parts: list[UInt64Array]) -> UInt64Array:
         return field.combine(constants(field, (1,) * len(parts)), read_elements(field, parts))
 
-    def both(self, a: Words, b: Words) -> Steps[Words]:
+    def and_bits(self, a: UInt64Array, b: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Return the conjunction of bit-sliced shared bits, shape (..., word, 3) [mpc 5.1]."""
         invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
         shape = a.shape
         left = np.ascontiguousarray(a).reshape(-1, 3)
         right = np.ascontiguousarray(b).reshape(-1, 3)
         count = left.shape[0]
-        mask = self.source.octal_random(count)
-        summands = self.source.octal_zero(count)
-        binary.octal_accumulate(summands, self._octal_weight, left, right, mask)
-        if not self.by_kings(summands.size):
+        mask = self.source.gf8_random(count)
+        summands = self.source.gf8_zero(count)
+        binary.gf8_accumulate(summands, self._gf8_weight, left, right, mask)
+        if not self.uses_kings(summands.size):
             incoming = yield Round(summands.reshape(-1), label="and")
             opened = self._xor([message.shared for message in incoming])
         else:
@@ -252,7 +264,7 @@ class Engine:
         yield from self._check_if_due("gates", 64 * count)
         return result.reshape(shape)
 
-    def _xor_by_kings(self, flat: Words) -> Steps[Words]:
+    def _xor_by_kings(self, flat: UInt64Array) -> MpcCoroutine[UInt64Array]:
         private = self.slices(flat, 3)
         size = private[0].size
         incoming = yield Round(EMPTY, private=private, private_length=size, label="and to kings")
@@ -261,13 +273,13 @@ class Engine:
         return np.concatenate([message.shared for message in incoming])[: flat.size]
 
     @staticmethod
-    def _xor(parts: list[Words]) -> Words:
+    def _xor(parts: list[UInt64Array]) -> UInt64Array:
         total = parts[0] ^ parts[1]
         for part in parts[2:]:
             total ^= part
         return total
 
-    def _check_if_due(self, kind: str, size: int) -> Steps[None]:
+    def _check_if_due(self, kind: str, size: int) -> MpcCoroutine[None]:
         """Count unverified multiplications, and verify them once there are too many."""
         self._pending[kind] += size
         if self._pending[kind] >= PENDING_MAX[kind]:
@@ -275,14 +287,16 @@ class Engine:
 
     # -- comparison, truncation and bits -----------------------------------------------------------
 
-    def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
+    def is_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[Shares]:
         """Return 1 for negative elements; with ``dropped_bits``, possibly also just above zero."""
         if batch := self._take_preprocessing(len(x)):
             bits = yield from preprocessing.negative_bits(self, x, batch)
-            return (yield from boolean.bits_to_numbers(self, bits[np.newaxis], len(x), batch.twins))
-        return (yield from boolean.is_negative(self, x, dropped))
+            return (
+                yield from boolean.bits_to_numbers(self, bits[np.newaxis], len(x), batch.dabits)
+            )
+        return (yield from boolean.is_negative(self, x, dropped_bits))
 
-    def preprocess(self, count: int, times: int) -> Steps[None]:
+    def preprocess(self, count: int, batch_count: int) -> MpcCoroutine[None]:
         """Preprocess ``batch_count`` batches of ``count`` comparisons, unless one batch is left.
 
         The next small batches of comparisons consume them. This must not run concurrently with
@@ -290,113 +304,119 @@ class Engine:
         """
         if (
             self.n <= preprocessing.PARTIES_MAX
-            and len(self.stock) < count <= preprocessing.BATCH_MAX
+            and len(self.preprocessing) < count <= preprocessing.BATCH_MAX
         ):
-            self.stock = yield from preprocessing.preprocess(self, count * times)
+            self.preprocessing = yield from preprocessing.preprocess(self, count * batch_count)
 
     def _take_preprocessing(self, count: int) -> preprocessing.PreprocessedBatch | None:
         """Take the preprocessing for ``count`` comparisons, if there is enough and it pays off."""
-        if not 0 < count <= min(len(self.stock), preprocessing.BATCH_MAX):
+        if not 0 < count <= min(len(self.preprocessing), preprocessing.BATCH_MAX):
             return None
-        batch, self.stock = self.stock.take(count)
+        batch, self.preprocessing = self.preprocessing.take(count)
         return batch
 
-    def where_negative(
+    def select_if_negative(
         self, x: Shares, values: Shares, masks: "comparison_masks.Masks | None" = None
-    ) -> Steps[Shares]:
+    ) -> MpcCoroutine[Shares]:
         """Return ``values`` where ``x`` is below zero, else 0."""
         if masks is not None:
-            return (yield from comparison_masks.where_negative(self, x, values, masks))
-        return (yield from boolean.where_negative(self, x, values))
+            return (yield from comparison_masks.select_if_negative(self, x, values, masks))
+        return (yield from boolean.select_if_negative(self, x, values))
 
-    def prepare(
-        self, sizes: Sequence[int], like: Shares, *, is_beside: bool = False
-    ) -> "Steps[list[comparison_masks.Masks] | list[None]]":
+    def prepare_masks(
+        self, sizes: Sequence[int], template: Shares, *, is_concurrent: bool = False
+    ) -> "MpcCoroutine[list[comparison_masks.Masks] | list[None]]":
         """Precompute masks for sequential comparisons of numbers with the bound of ``template``.
 
         ``sizes`` has the number of comparisons of each batch. If this runs concurrently with other
         work (``is_concurrent``), it pays off even for few batches.
         """
-        if (not is_beside and len(sizes) < comparison_masks.STAGES_MIN) or not sizes:
+        if (not is_concurrent and len(sizes) < comparison_masks.STAGES_MIN) or not sizes:
             return [None] * len(sizes)
-        return (yield from comparison_masks.prepare(self, sizes, boolean.magnitude_bits(like)))
+        return (yield from comparison_masks.prepare(self, sizes, boolean.magnitude_bits(template)))
 
-    def is_zero(self, x: Shares) -> Steps[Shares]:
+    def is_zero(self, x: Shares) -> MpcCoroutine[Shares]:
         """Return 1 where an element is zero, else 0."""
         return (yield from boolean.is_zero(self, x))
 
-    def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
+    def truncate(self, x: Shares, shift: int) -> MpcCoroutine[Shares]:
         """Divide by ``2**shift`` and round down."""
         return (yield from boolean.truncate(self, x, shift))
 
-    def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
+    def truncate_bounded(self, x: Shares, shift: int) -> MpcCoroutine[Shares]:
         """Truncate exactly, with preprocessing if available; ``x`` must be within its bound."""
         set_count = len(key_sets(self.n, self.degree))
-        if set_count * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
+        if set_count * len(x) > min(len(self.preprocessing), preprocessing.BATCH_MAX):
             return (yield from self.truncate(x, shift))
-        upper = (yield from self.truncate_nearly(x, shift)) + set_count // 2
+        upper = (yield from self.truncate_approximately(x, shift)) + set_count // 2
         remainders = [x - (upper - step) * 2**shift for step in range(set_count)]
-        is_too_high = yield from self.is_negative(concatenate(remainders).claim(set_count << shift))
+        is_too_high = yield from self.is_negative(
+            concatenate(remainders).with_bound(set_count << shift)
+        )
         corrections = [
             is_too_high[step * len(x) : (step + 1) * len(x)] for step in range(set_count)
         ]
-        return (upper - sum(corrections)).claim((x.bound >> shift) + 1)
+        return (upper - sum(corrections)).with_bound((x.bound >> shift) + 1)
 
-    def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
+    def truncate_approximately(self, x: Shares, shift: int) -> MpcCoroutine[Shares]:
         """Divide by ``2**shift`` in one round, with an error of a few units."""
-        return (yield from boolean.truncate_nearly(self, x, shift))
+        return (yield from boolean.truncate_approximately(self, x, shift))
 
-    def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
+    def open_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[list[int]]:
         """Reveal which elements are negative; ``dropped_bits`` make this inexact near zero."""
-        return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
+        return (yield from self.open_signs((yield from self.signs(x, dropped_bits))))[0]
 
-    def signs(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
+    def signs(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[boolean.SignBits]:
         """Compute shared signs, to be opened together with others by :meth:`open_signs`."""
         if batch := self._take_preprocessing(len(x)):
             bits = yield from preprocessing.negative_bits(self, x, batch)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from boolean.signs(self, x, dropped))
+        return (yield from boolean.signs(self, x, dropped_bits))
 
-    def signs_unbounded(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
+    def signs_unbounded(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[boolean.SignBits]:
         """Compute shared signs of elements that a malicious client may put out of bounds."""
-        if dropped >= preprocessing.UNSEEN_BITS and (batch := self._take_preprocessing(len(x))):
-            bits = yield from preprocessing.upper_half(self, x.data, batch)
+        if dropped_bits >= preprocessing.IGNORED_LOW_BITS and (
+            batch := self._take_preprocessing(len(x))
+        ):
+            bits = yield from preprocessing.top_bit_of_elements(self, x.data, batch)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from boolean.signs_unbounded(self, x, x.bound, dropped))
+        return (yield from boolean.signs_unbounded(self, x, x.bound, dropped_bits))
 
-    def open_signs(self, *vectors: boolean.SignBits) -> Steps[list[list[int]]]:
+    def open_signs(self, *vectors: boolean.SignBits) -> MpcCoroutine[list[list[int]]]:
         """Reveal which elements are negative, for several vectors after one check."""
         return (yield from boolean.open_signs(self, vectors))
 
-    def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
+    def is_any_negative(self, *parts: tuple[Shares, int]) -> MpcCoroutine[bool]:
         """Reveal whether any element is negative; each part is a vector and its dropped bits."""
         used = [(x, dropped_bits) for x, dropped_bits in parts if len(x)]
-        bits = yield from together(*(boolean.negative_bits(self, *part) for part in used))
+        bits = yield from run_concurrently(*(boolean.negative_bits(self, *part) for part in used))
         no_flags = [np.zeros(len(x), bool) for x, _ in used]
         vectors = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, no_flags)]
         return (yield from boolean.is_any_negative(self, vectors))
 
-    def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
+    def decompose(self, x: Shares, bits: int) -> MpcCoroutine[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
         return (yield from boolean.decompose(self, x, bits))
 
-    def random_bits(self, count: int) -> Steps[Shares]:
+    def random_bits(self, count: int) -> MpcCoroutine[Shares]:
         """Return shares of secret random bits."""
         return (yield from boolean.random_bits(self, count))
 
-    def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
+    def compare_random_with_thresholds(
+        self, thresholds: Sequence[int], bits: int, count: int
+    ) -> MpcCoroutine[Shares]:
         """Sample secret uniform numbers and return, for each, which thresholds it is below."""
-        return (yield from boolean.below_public(self, thresholds, bits, count))
+        return (yield from boolean.compare_random_with_thresholds(self, thresholds, bits, count))
 
     # -- public values --------------------------------------------------------------------------
 
-    def same(self, public: bytes) -> Steps[None]:
+    def check_same_public(self, public: bytes) -> MpcCoroutine[None]:
         """Check that all parties hold the same public values before using them [mpc 3.2]."""
         yield from check_same_public(public, self.degree)
 
     # -- opening --------------------------------------------------------------------------------
 
-    def reveal(self, data: Words) -> Steps[Words]:
+    def reveal(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Open prime-field shares that are masked by a secret uniform number [mpc 4.4].
 
         There is no error correction: inconsistent shares abort the computation.
@@ -410,24 +430,24 @@ class Engine:
         self._preserve_agreement(was_agreed)
         return opening.values
 
-    def reveal_octal(self, data: Words) -> Steps[Words]:
+    def reveal_gf8(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Open bit-sliced shares (word, 3) that are masked by a secret uniform element."""
         was_agreed = self._is_agreed
         incoming = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
         shares = np.array([message.shared for message in incoming])
-        rows = np.array(octal_parity(self.n, self.degree), np.uint64)
-        totals = [binary.octal_combine(row, shares) for row in rows]
+        rows = np.array(gf8_parity_rows(self.n, self.degree), np.uint64)
+        totals = [binary.gf8_combine(row, shares) for row in rows]
         if any(map(np.count_nonzero, totals[1:])):
             raise CheckFailed("shares of a masked opening of bits contradict each other")
         self._preserve_agreement(was_agreed)
         return totals[0].reshape(data.shape)
 
-    def coin(self) -> Steps[int]:
+    def coin(self) -> MpcCoroutine[int]:
         """Return an unpredictable public random number (a common coin)."""
         opened = yield from self.reveal(self.uniform(1))
         return PRIME_FIELD.numbers(opened)[0]
 
-    def check(self, *last: Steps[None]) -> Steps[bool]:
+    def check(self, *final_round: MpcCoroutine[None]) -> MpcCoroutine[bool]:
         """Verify all pending multiplications, and return whether there were any [mpc 6].
 
         The coroutines in ``final_round`` run in the last round of the check, if there is one.
@@ -438,30 +458,30 @@ class Engine:
         self._pending = {"products": 0, "gates": 0}
         is_due = bool(products or gates)
         if is_due:
-            self._running += 1
-            self._is_settled = False
-            yield from verify_all(self, products, gates, *last)
-            self._running -= 1
+            self._running_check_count += 1
+            self._is_verified = False
+            yield from verify_all(self, products, gates, *final_round)
+            self._running_check_count -= 1
         return is_due
 
-    def settle(self) -> Steps[None]:
+    def verify_pending(self) -> MpcCoroutine[None]:
         """Verify any pending multiplications, so that all numbers are within their bounds.
 
         The transcripts must agree as well. Otherwise a party that learns the coin from one party
         before sending its part of a product to another could make the latter's check pass.
         """
-        if self.products or self.gates or self._running or not self._is_settled:
-            yield from self.agree()
+        if self.products or self.gates or self._running_check_count or not self._is_verified:
+            yield from self.verify_and_agree()
 
-    def _wait_for_checks(self) -> Steps[bool]:
+    def _wait_for_checks(self) -> MpcCoroutine[bool]:
         """Wait for concurrent checks, which have taken over the pending multiplications."""
         has_waited = False
-        while self._running:
+        while self._running_check_count:
             has_waited = True
             yield Round(EMPTY, label="wait")
         return has_waited
 
-    def agree(self) -> Steps[None]:
+    def verify_and_agree(self) -> MpcCoroutine[None]:
         """Verify pending multiplications and that all transcripts agree [mpc 6.4].
 
         This takes no round if both are already known.
@@ -471,20 +491,20 @@ class Engine:
         if (has_waited or not has_compared) and not self._is_agreed:
             yield from self._compare_transcripts()
 
-    def _compare_transcripts(self) -> Steps[None]:
+    def _compare_transcripts(self) -> MpcCoroutine[None]:
         """Compare the parties' digests of all earlier broadcasts."""
         digest = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
         incoming = yield Round(digest, label="agree")
         if any(not np.array_equal(message.shared, digest) for message in incoming):
             raise CheckFailed("the parties received different messages")
-        self._agreed = self.digest()
+        self._agreed_digest = self.digest()
         # One running check is the current one; any other will add to the transcript.
-        self._is_settled = self._running <= 1
+        self._is_verified = self._running_check_count <= 1
 
     @property
     def _is_agreed(self) -> bool:
         """True if the transcript is verified and known to be the same for all parties."""
-        return self._agreed == self.digest() and not self.products and not self.gates
+        return self._agreed_digest == self.digest() and not self.products and not self.gates
 
     def _preserve_agreement(self, was_agreed: bool) -> None:
         """Record that a consistent opening preserves agreement on the transcript.
@@ -493,9 +513,9 @@ class Engine:
         sends different shares to two others then fails the consistency check of at least one.
         """
         if was_agreed and 2 * self.degree < self.n:
-            self._agreed = self.digest()
+            self._agreed_digest = self.digest()
 
-    def open(self, x: Shares) -> Steps[list[int]]:
+    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
         """Open to all parties, after everything it depends on has been verified."""
         values = yield from self.open_elements(x.data)
         if values and max(max(values), -min(values)) > x.bound:
@@ -503,13 +523,13 @@ class Engine:
             raise CheckFailed("an opened result exceeds its bound")
         return values
 
-    def open_elements(self, data: Words) -> Steps[list[int]]:
+    def open_elements(self, data: UInt64Array) -> MpcCoroutine[list[int]]:
         """Reveal field elements as signed integers of any size, after all verification."""
         return decode((yield from self.open_words(data)))
 
-    def open_words(self, data: Words) -> Steps[Words]:
+    def open_words(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Open field elements and return them as words."""
-        yield from self.agree()
+        yield from self.verify_and_agree()
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="output")
         shares = read_elements(PRIME_FIELD, [message.shared for message in incoming])

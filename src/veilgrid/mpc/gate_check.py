@@ -25,15 +25,17 @@ from numba.extending import intrinsic
 from veilgrid.mpc.field.binary import product, transpose
 from veilgrid.mpc.field.jit import compiled
 
-Words = npt.NDArray[np.uint64]
+UInt64Array = npt.NDArray[np.uint64]
 
-_OCTET = np.uint64(255)
-_LOWEST = 0x0101010101010101
-_BUCKET = 32
+_BYTE_MASK = np.uint64(255)
+_LOW_BIT_OF_EACH_BYTE = 0x0101010101010101
+_BUCKET_WORDS = 32
 
 
 @compiled
-def tables(factors: Words, scales: Words, basis: Words) -> Words:
+def build_lookup_tables(
+    factors: UInt64Array, scales: UInt64Array, basis: UInt64Array
+) -> UInt64Array:
     """Return look-up tables (scale, plane, 256) of the sums of the factors of a byte's set bits.
 
     Each sum is multiplied by the table's scale and by the plane's basis element.
@@ -66,7 +68,7 @@ def _add_pairs(typing_context: Any, buckets: Any, x: Any, y: Any, z: Any, weight
             return result
 
         def rotations(b: Any) -> Any:
-            low_masks = [(255 >> rotation) * _LOWEST for rotation in range(8)]
+            low_masks = [(255 >> rotation) * _LOW_BIT_OF_EACH_BYTE for rotation in range(8)]
             down = builder.and_(builder.lshr(b, lanes(list(range(8)))), lanes(low_masks))
             up = builder.shl(b, lanes(list(range(8, 0, -1))))
             return builder.or_(down, builder.and_(up, builder.not_(lanes(low_masks))))
@@ -91,7 +93,14 @@ def _add_pairs(typing_context: Any, buckets: Any, x: Any, y: Any, z: Any, weight
 
 
 @compiled
-def gram(x: Words, y: Words, z: Words, alpha: Words, beta: Words, basis: Words) -> Words:
+def gram_matrix(
+    x: UInt64Array,
+    y: UInt64Array,
+    z: UInt64Array,
+    alpha: UInt64Array,
+    beta: UInt64Array,
+    basis: UInt64Array,
+) -> UInt64Array:
     """Return the weighted inner products of all pairs of blocks, of shape (9, block).
 
     Row ``r`` holds block ``l`` of x times block ``l + r`` of y, modulo 8, and the last row holds z.
@@ -99,22 +108,22 @@ def gram(x: Words, y: Words, z: Words, alpha: Words, beta: Words, basis: Words) 
     weight. Arithmetic in the large field is therefore needed once at the end instead of for every
     gate.
     """
-    storage = np.zeros(9 * 128 * _BUCKET + 8, np.uint64)
+    storage = np.zeros(9 * 128 * _BUCKET_WORDS + 8, np.uint64)
     buckets = storage[-(np.int64(storage.ctypes.data) // 8) % 8 :]  # Align to cache lines.
     for i in range(x.shape[0]):
         left, right = (x[i, 0], x[i, 1], x[i, 2]), (y[i, 0], y[i, 1], y[i, 2])
         _add_pairs(buckets, left, right, (z[i, 0], z[i, 1], z[i, 2]), alpha[i])
-    sums = np.zeros((_BUCKET, 64), np.uint64)
-    row = np.empty(_BUCKET, np.uint64)
+    sums = np.zeros((_BUCKET_WORDS, 64), np.uint64)
+    row = np.empty(_BUCKET_WORDS, np.uint64)
     for position in range(62, -1, -1):
         first, half = 128 * (position // 7), 1 << (position % 7)
         row.fill(0)
         for low in range(first, first + half):
-            lower, upper = buckets[_BUCKET * low :], buckets[_BUCKET * (low + half) :]
-            for k in range(_BUCKET):
+            lower, upper = buckets[_BUCKET_WORDS * low :], buckets[_BUCKET_WORDS * (low + half) :]
+            for k in range(_BUCKET_WORDS):
                 row[k] ^= upper[k]
                 lower[k] ^= upper[k]
-        for k in range(_BUCKET):
+        for k in range(_BUCKET_WORDS):
             sums[k, position] = row[k]
     out = np.zeros((9, 8), np.uint64)
     for k in range(27):
@@ -128,7 +137,7 @@ def gram(x: Words, y: Words, z: Words, alpha: Words, beta: Words, basis: Words) 
 
 
 @compiled
-def at_points(sums: Words, delta: Words, rows: Words) -> Words:
+def evaluate_at_points(sums: UInt64Array, delta: UInt64Array, rows: UInt64Array) -> UInt64Array:
     """Evaluate the product polynomial from the Gram matrix ``sums``, at one point per row.
 
     Each row holds the Lagrange coefficients of the eight blocks at its point.
@@ -145,18 +154,18 @@ def at_points(sums: Words, delta: Words, rows: Words) -> Words:
 
 
 @compiled
-def _look(planes: Words, i: int, s: int, table: Words, scale: int) -> Any:
+def _look_up_byte(planes: UInt64Array, i: int, s: int, table: UInt64Array, scale: int) -> Any:
     """Return the sum of the table entries for byte ``s`` of word ``i`` in all three planes."""
     shift = np.uint64(8 * s)
     return (
-        table[scale, 0, (planes[i, 0] >> shift) & _OCTET]
-        ^ table[scale, 1, (planes[i, 1] >> shift) & _OCTET]
-        ^ table[scale, 2, (planes[i, 2] >> shift) & _OCTET]
+        table[scale, 0, (planes[i, 0] >> shift) & _BYTE_MASK]
+        ^ table[scale, 1, (planes[i, 1] >> shift) & _BYTE_MASK]
+        ^ table[scale, 2, (planes[i, 2] >> shift) & _BYTE_MASK]
     )
 
 
 @compiled
-def weighted(x: Words, alpha: Words, table: Words) -> Words:
+def fold_blocks_weighted(x: UInt64Array, alpha: UInt64Array, table: UInt64Array) -> UInt64Array:
     """Combine the blocks of ``x`` and apply the weights of words and bytes: (byte, word).
 
     The weights of the bytes are the scales of the table.
@@ -164,27 +173,27 @@ def weighted(x: Words, alpha: Words, table: Words) -> Words:
     out = np.empty((8, x.shape[0]), np.uint64)
     for s in range(8):
         for i in range(x.shape[0]):
-            out[s, i] = product(_look(x, i, s, table, s), alpha[i])
+            out[s, i] = product(_look_up_byte(x, i, s, table, s), alpha[i])
     return out
 
 
 @compiled
-def spread(y: Words, table: Words) -> Words:
+def fold_blocks(y: UInt64Array, table: UInt64Array) -> UInt64Array:
     """Combine the blocks of ``y``, using a table with one scale: (byte, word)."""
     out = np.empty((8, y.shape[0]), np.uint64)
     for s in range(8):
         for i in range(y.shape[0]):
-            out[s, i] = _look(y, i, s, table, 0)
+            out[s, i] = _look_up_byte(y, i, s, table, 0)
     return out
 
 
 @compiled
-def joined(planes: Words, table: Words) -> Words:
+def fold_blocks_and_bytes(planes: UInt64Array, table: UInt64Array) -> UInt64Array:
     """Combine the blocks, and then the bytes with the scales of the table: (word,)."""
     out = np.empty(planes.shape[0], np.uint64)
     for i in range(planes.shape[0]):
         total = np.uint64(0)
         for s in range(8):
-            total ^= _look(planes, i, s, table, s)
+            total ^= _look_up_byte(planes, i, s, table, s)
         out[i] = total
     return out

@@ -6,12 +6,12 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.machine import NodeId
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 DOMAIN: Final = "mpc/2/said"
 
 
-class Said(msgspec.Struct, frozen=True, tag=True):
+class RoundMessage(msgspec.Struct, frozen=True, tag="Said"):
     """One party's message in one round.
 
     Attributes
@@ -65,7 +65,7 @@ class Alarm(msgspec.Struct, frozen=True, tag=True):
     receipts: list[Receipt]
 
 
-class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
+class RetransmissionRequest(msgspec.Struct, frozen=True, tag="Ask"):
     """Request to retransmit the message of ``sender`` in a round, which ``requester`` lacks.
 
     A private payload is returned encrypted under the public ``encryption_key``, which the requester
@@ -75,28 +75,28 @@ class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
     session: bytes
     round: int
     sender: int
-    asker: int
-    box: bytes = b""
+    requester: int = msgspec.field(name="asker")
+    encryption_key: bytes = msgspec.field(default=b"", name="box")
     signature: bytes = b""
 
 
-class Sealed(msgspec.Struct, frozen=True, tag=True):
+class EncryptedRetransmission(msgspec.Struct, frozen=True, tag="Sealed"):
     """The private payload of ``sender`` with its signature, encrypted for ``requester``."""
 
     session: bytes
     round: int
     sender: int
-    asker: int
-    box: bytes
-    inside: bytes
+    requester: int = msgspec.field(name="asker")
+    encryption_key: bytes = msgspec.field(name="box")
+    ciphertext: bytes = msgspec.field(name="inside")
     signature: bytes
 
 
-class Relay(msgspec.Struct, frozen=True, tag=True):
+class RelayedBroadcast(msgspec.Struct, frozen=True, tag="Relay"):
     """A broadcast of ``sender``, forwarded by another party."""
 
     sender: int
-    said: Said
+    broadcast: RoundMessage = msgspec.field(name="said")
 
 
 class Submission(msgspec.Struct, frozen=True, tag=True):
@@ -111,7 +111,7 @@ class Submission(msgspec.Struct, frozen=True, tag=True):
         seed for each set of ``n - degree`` parties.
     commitments
         Digest of each set's seed, in the order of the sets.
-    boxes
+    party_payloads
         For each party, the encrypted seeds of its sets, or a MAC if the client has registered keys.
     """
 
@@ -120,11 +120,18 @@ class Submission(msgspec.Struct, frozen=True, tag=True):
     form: str
     correction: bytes
     commitments: list[bytes]
-    boxes: list[bytes]
+    party_payloads: list[bytes] = msgspec.field(name="boxes")
     signature: bytes
 
 
-Message = Said | Alarm | AskAgain | Sealed | Relay | Submission
+Message = (
+    RoundMessage
+    | Alarm
+    | RetransmissionRequest
+    | EncryptedRetransmission
+    | RelayedBroadcast
+    | Submission
+)
 
 
 class Finished(msgspec.Struct, frozen=True, tag=True):
@@ -134,13 +141,13 @@ class Finished(msgspec.Struct, frozen=True, tag=True):
     ----------
     result
         The value that the program returned.
-    round_count, octets_sent
+    round_count, bytes_sent
         Communication rounds, and bytes that this party sent.
     """
 
     result: Any
     round_count: int
-    octets_sent: int
+    bytes_sent: int = msgspec.field(name="octets_sent")
 
 
 class Aborted(msgspec.Struct, frozen=True, tag=True):
@@ -167,7 +174,7 @@ class Aborted(msgspec.Struct, frozen=True, tag=True):
 Outcome = Finished | Aborted
 
 
-def fingerprint(message: Said) -> bytes:
+def fingerprint(message: RoundMessage) -> bytes:
     """Return the transcript hash of a broadcast, followed by the digest of its payload."""
     return message.transcript + hashlib.sha256(message.shared).digest()
 
@@ -185,13 +192,17 @@ def private_statement(
     return head + hashlib.sha256(private).digest()
 
 
-def sign_broadcast(message: Said, sender: int, signer: Signs, digest: bytes | None = None) -> Said:
+def sign_broadcast(
+    message: RoundMessage, sender: int, signer: SupportsSigning, digest: bytes | None = None
+) -> RoundMessage:
     """Sign the broadcast part of a message. ``digest`` is its fingerprint, if already known."""
     text = statement(message.session, message.round, sender, digest or fingerprint(message))
     return msgspec.structs.replace(message, signature=signer.sign(DOMAIN, text))
 
 
-def sign_private(message: Said, sender: int, receiver: int, signer: Signs) -> Said:
+def sign_private(
+    message: RoundMessage, sender: int, receiver: int, signer: SupportsSigning
+) -> RoundMessage:
     """Sign the private part of a message."""
     text = private_statement(message.session, message.round, sender, receiver, message.private)
     return msgspec.structs.replace(message, private_signature=signer.sign(DOMAIN, text))

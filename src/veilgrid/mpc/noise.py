@@ -10,17 +10,17 @@ from functools import cache
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
 
-DRAW_BITS = 62
+SAMPLE_BITS = 62
 """Each probability is rounded to a multiple of 2**-62."""
 
 SIGMA_MAX = 4000.0
 
 
 @cache
-def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
+def gaussian_thresholds(sigma: float) -> tuple[int, tuple[int, ...]]:
     """Return the smallest value and the cumulative probability of every value but the last.
 
     Parameters
@@ -52,25 +52,25 @@ def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
     for value in range(-cutoff, cutoff):
         cumulative = context.add(cumulative, masses[abs(value)])
         thresholds.append(
-            int(context.multiply(context.divide(cumulative, total), Decimal(2**DRAW_BITS)))
+            int(context.multiply(context.divide(cumulative, total), Decimal(2**SAMPLE_BITS)))
         )
     return -cutoff, tuple(thresholds)
 
 
-def gaussian_slack(sigma: float) -> float:
+def gaussian_distance_bound(sigma: float) -> float:
     """Return a bound on the statistical distance between sampled and exact distribution."""
-    return (19 * sigma + 5) * 2.0**-DRAW_BITS
+    return (19 * sigma + 5) * 2.0**-SAMPLE_BITS
 
 
-def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> Steps[Shares]:
+def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> MpcCoroutine[Shares]:
     """Return shares of independent samples from the discrete Gaussian around zero."""
-    lowest, thresholds = gaussian_steps(sigma)
-    below = yield from mpc.below_public(thresholds, DRAW_BITS, count)
+    lowest, thresholds = gaussian_thresholds(sigma)
+    below = yield from mpc.compare_random_with_thresholds(thresholds, SAMPLE_BITS, count)
     exceeded_count = -below.sum(len(thresholds)) + len(thresholds)
-    return (exceeded_count + lowest).claim(-lowest)
+    return (exceeded_count + lowest).with_bound(-lowest)
 
 
-def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:
+def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> MpcCoroutine[Shares]:
     """Return ``x * factor`` divided by ``2**shift`` and rounded down.
 
     Two values that differ by at most ``d`` then differ by at most ``factor * d / 2**shift``,

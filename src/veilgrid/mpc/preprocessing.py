@@ -15,9 +15,9 @@ import numpy as np
 
 from veilgrid.mpc import boolean, comparison_masks
 from veilgrid.mpc.field import binary
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
 from veilgrid.mpc.interface import Arithmetic
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares
 
 PARTIES_MAX: Final = 4
@@ -26,7 +26,7 @@ PARTIES_MAX: Final = 4
 BATCH_MAX: Final = 4096
 """Largest batch that uses preprocessing; beyond it, the gates cost more than the saved rounds."""
 
-UNSEEN_BITS: Final = 48
+IGNORED_LOW_BITS: Final = 48
 """Number of low bits of an element that are ignored when computing its top bit."""
 
 _FIRST_BIT: Final = 45
@@ -50,23 +50,23 @@ class PreprocessedBatch:
     ----------
     masks : (64 word, 2)
         Shares of masks that are uniform in the prime field.
-    top, products
+    top_bit, products
         The bits of the masks, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
     terms : (13, group, word, 3)
         For the upper levels, masks of wires and their products: see :func:`_wire_masks`.
-    twins
+    dabits
         Random bits shared in both fields, which convert the results to the prime field.
     """
 
-    masks: Words
-    top: Words
-    products: Words
-    terms: Words
-    twins: boolean.DaBits
+    masks: UInt64Array
+    top_bit: UInt64Array
+    products: UInt64Array
+    terms: UInt64Array
+    dabits: boolean.DaBits
 
 
 @dataclass(frozen=True, slots=True)
-class Stock:
+class PreprocessingStore:
     """One party's shares of preprocessed comparisons.
 
     Attributes
@@ -79,15 +79,15 @@ class Stock:
         Number of words that have been consumed.
     """
 
-    bits: Words
-    numbers: Words
+    bits: UInt64Array
+    numbers: UInt64Array
     used: int = 0
 
     def __len__(self) -> int:
         """Return how many comparisons are left."""
         return 64 * (len(self.bits) - self.used)
 
-    def take(self, count: int) -> "tuple[PreprocessedBatch, Stock]":
+    def take(self, count: int) -> "tuple[PreprocessedBatch, PreprocessingStore]":
         """Return the preprocessing for ``count`` comparisons, and the remaining material."""
         words = -(-count // 64)
         part = slice(self.used, self.used + words)
@@ -101,38 +101,44 @@ class Stock:
         )
 
 
-NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64))
+NO_PREPROCESSING: Final = PreprocessingStore(
+    np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64)
+)
 
 
 # -- offline phase --------------------------------------------------------------------------------
 
 
-def preprocess(engine: Arithmetic, count: int) -> Steps[Stock]:
+def preprocess(engine: Arithmetic, count: int) -> MpcCoroutine[PreprocessingStore]:
     """Run the offline phase for at least ``count`` comparisons."""
     words = -(-count // 64)
-    masks, summands = comparison_masks.draw(engine, words, _MASK_BITS + 1, _FIRST_BIT)
-    (top, products), terms, dabits = yield from together(
+    masks, summands = comparison_masks.sample_mask_summands(
+        engine, words, _MASK_BITS + 1, _FIRST_BIT
+    )
+    (top, products), terms, dabits = yield from run_concurrently(
         _mask_bits(engine, summands),
         _wire_masks(engine, words),
         boolean.generate_dabits(engine, 1, 64 * words),
     )
-    planes = [array.reshape(-1, words, 3) for array in (top, dabits.octal, products, terms)]
+    planes = [array.reshape(-1, words, 3) for array in (top, dabits.gf8_shares, products, terms)]
     numbers = np.stack([array.reshape(words, 64, 2) for array in (masks, dabits.sign)], axis=1)
-    yield from engine.agree()
-    return Stock(np.concatenate(planes).transpose(1, 0, 2), numbers)
+    yield from engine.verify_and_agree()
+    return PreprocessingStore(np.concatenate(planes).transpose(1, 0, 2), numbers)
 
 
-def _mask_bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words]]:
+def _mask_bits(
+    engine: Arithmetic, summands: list[UInt64Array]
+) -> MpcCoroutine[tuple[UInt64Array, UInt64Array]]:
     """Return the top bit of a sum, and the other bits with their products in groups of three.
 
     Carries ripple within all blocks at once, then from block to block.
     """
     u, v = yield from boolean.carry_save_add(engine, summands)
     a, b = (term[:-1].reshape(-1, _BLOCK, *term.shape[1:]).swapaxes(0, 1) for term in (u, v))
-    generate, propagate = [(yield from engine.both(a[0], b[0]))], [a[0] ^ b[0]]
+    generate, propagate = [(yield from engine.and_bits(a[0], b[0]))], [a[0] ^ b[0]]
     for left, right in zip(a[1:], b[1:], strict=True):
         carry = generate[-1]
-        products = yield from engine.both(
+        products = yield from engine.and_bits(
             np.array([left ^ carry, propagate[-1]]), np.array([right ^ carry, left ^ right])
         )
         generate.append(products[0] ^ carry)
@@ -140,10 +146,11 @@ def _mask_bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, 
     block_carries = [generate[-1][0]]
     for block in range(1, len(a[0]) - 1):
         block_carries.append(
-            generate[-1][block] ^ (yield from engine.both(propagate[-1][block], block_carries[-1]))
+            generate[-1][block]
+            ^ (yield from engine.and_bits(propagate[-1][block], block_carries[-1]))
         )
     carries = np.array(generate)
-    carries[:, 1:] ^= yield from engine.both(
+    carries[:, 1:] ^= yield from engine.and_bits(
         np.array(propagate)[:, 1:], np.array([block_carries] * _BLOCK)
     )
     total = u ^ v
@@ -151,7 +158,7 @@ def _mask_bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, 
     return total[-1], (yield from comparison_masks.group_products(engine, total[:-1]))
 
 
-def _wire_masks(engine: Arithmetic, words: int) -> Steps[Words]:
+def _wire_masks(engine: Arithmetic, words: int) -> MpcCoroutine[UInt64Array]:
     """Return random masks for the wires of all upper groups, and the products that they need.
 
     Let ``a0, a1, a2`` mask the propagate bits of three adjacent wires and ``b0, b1`` the generate
@@ -161,21 +168,29 @@ def _wire_masks(engine: Arithmetic, words: int) -> Steps[Words]:
     source, shape = engine.source, (5, sum(_GROUPS), words)
     bits = np.zeros((*shape, 3), np.uint64)
     for members in source.sets:
-        bits ^= source.known_octal(members, source.raw(members, int(np.prod(shape))).reshape(shape))
-    lower = np.concatenate([bits[:4], (yield from engine.both(bits[[0, 2]], bits[[1, 1]]))])
-    return np.concatenate([lower, bits[4:], (yield from engine.both(lower, bits[[4] * 6]))])
+        bits ^= source.share_known_bits(
+            members, source.next_set_words(members, int(np.prod(shape))).reshape(shape)
+        )
+    lower = np.concatenate([bits[:4], (yield from engine.and_bits(bits[[0, 2]], bits[[1, 1]]))])
+    return np.concatenate([lower, bits[4:], (yield from engine.and_bits(lower, bits[[4] * 6]))])
 
 
 # -- online phase ---------------------------------------------------------------------------------
 
 
-def negative_bits(engine: Arithmetic, x: Shares, batch: PreprocessedBatch) -> Steps[Words]:
+def negative_bits(
+    engine: Arithmetic, x: Shares, batch: PreprocessedBatch
+) -> MpcCoroutine[UInt64Array]:
     """Return bit-sliced shares (word, 3) of whether each element is below zero, exactly."""
     boolean.magnitude_bits(x)
-    return (yield from upper_half(engine, (x.claim(0) * 2**UNSEEN_BITS).data, batch))
+    return (
+        yield from top_bit_of_elements(engine, (x.with_bound(0) * 2**IGNORED_LOW_BITS).data, batch)
+    )
 
 
-def upper_half(engine: Arithmetic, elements: Words, batch: PreprocessedBatch) -> Steps[Words]:
+def top_bit_of_elements(
+    engine: Arithmetic, elements: UInt64Array, batch: PreprocessedBatch
+) -> MpcCoroutine[UInt64Array]:
     """Return shares of the top bit of arbitrary elements, each increased by less than ``2**47``.
 
     The increase is the sum of the ignored low bits of the mask's summands.
@@ -193,17 +208,17 @@ def upper_half(engine: Arithmetic, elements: Words, batch: PreprocessedBatch) ->
     # The element's bit is the sum of the revealed bit, the mask's bit and the borrow.
     public_bit = np.zeros_like(generate[0])
     public_bit[:, 0] = planes[-1]
-    top: Words = batch.top ^ generate[0] ^ public_bit
+    top: UInt64Array = batch.top_bit ^ generate[0] ^ public_bit
     return top
 
 
 def _combine_groups(
-    engine: Arithmetic, generate: Words, propagate: Words, terms: Words
-) -> Steps[tuple[Words, Words]]:
+    engine: Arithmetic, generate: UInt64Array, propagate: UInt64Array, terms: UInt64Array
+) -> MpcCoroutine[tuple[UInt64Array, UInt64Array]]:
     """Return the generate and propagate bits of groups of three wires, using one opening."""
     wires = [propagate[0::3], propagate[1::3], generate[0::3], generate[1::3], propagate[2::3]]
     masked = np.array(wires) ^ terms[[0, 1, 2, 3, 6]]
-    opened = yield from engine.reveal_octal(masked.reshape(-1, 3))
+    opened = yield from engine.reveal_gf8(masked.reshape(-1, 3))
     p0, p1, g0, g1, p2 = opened.reshape(masked.shape)[..., :1]
     # Each wire is its mask plus the opened bit. The highest wire is a factor of every term.
     a0, a1, b0, b1, a0a1, b0a1 = terms[7:] ^ (p2 & terms[:6])

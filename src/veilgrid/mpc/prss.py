@@ -14,12 +14,18 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from veilgrid.errors import invariant
 from veilgrid.mpc.field import binary
-from veilgrid.mpc.field.fields import PRIME_FIELD, Field, Words, words_of
-from veilgrid.mpc.field.lagrange import constants, key_sets, octal_spike, spike, spikes
+from veilgrid.mpc.field.fields import PRIME_FIELD, Field, UInt64Array, words_of
+from veilgrid.mpc.field.lagrange import (
+    constants,
+    gf8_prss_coefficient,
+    key_sets,
+    prss_coefficient,
+    prss_coefficients,
+)
 
 Members = tuple[int, ...]
 
-_FROM_ZERO: Final = modes.CTR(bytes(16))
+_CTR_FROM_ZERO: Final = modes.CTR(bytes(16))
 _ZEROS: Final = memoryview(bytes(1 << 18))
 _BUFFER_WORDS: Final = 1 << 11
 """Number of words that are generated ahead and buffered."""
@@ -36,36 +42,36 @@ class Stream:
         Number of words to skip.
     """
 
-    __slots__ = ("_ahead", "_encryptor")
+    __slots__ = ("_buffer", "_encryptor")
 
     def __init__(self, key: bytes, label: bytes, first: int = 0) -> None:
         invariant(first % 2 == 0, "the stream starts at an AES block of two words")
         seed = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + key).digest()[:16]
-        mode = modes.CTR((first // 2).to_bytes(16, "big")) if first else _FROM_ZERO
+        mode = modes.CTR((first // 2).to_bytes(16, "big")) if first else _CTR_FROM_ZERO
         self._encryptor = Cipher(algorithms.AES(seed), mode).encryptor()
-        self._ahead = np.empty(0, np.uint64)
+        self._buffer = np.empty(0, np.uint64)
 
-    def words(self, count: int) -> Words:
+    def words(self, count: int) -> UInt64Array:
         """Return the next ``count`` words."""
-        if count <= self._ahead.size:
-            buffered, self._ahead = self._ahead[:count], self._ahead[count:]
+        if count <= self._buffer.size:
+            buffered, self._buffer = self._buffer[:count], self._buffer[count:]
             return buffered
         out = np.empty(count + _BUFFER_WORDS, np.uint64)
         self.fill(out)
-        self._ahead = out[count:].copy()
+        self._buffer = out[count:].copy()
         return out[:count]
 
-    def fill(self, out: Words) -> None:
+    def fill(self, out: UInt64Array) -> None:
         """Write the next words into a flat array, which is at least as long as the buffer."""
-        filled = self._ahead.size
-        out[:filled], self._ahead = self._ahead, self._ahead[:0]
+        filled = self._buffer.size
+        out[:filled], self._buffer = self._buffer, self._buffer[:0]
         rest = out[filled:].view(np.uint8).data
         for first in range(0, len(rest), len(_ZEROS)):
             block = rest[first : first + len(_ZEROS)]
             self._encryptor.update_into(_ZEROS[: len(block)], block)
 
 
-def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> Words:
+def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> UInt64Array:
     """Expand a client's seed for one set into words.
 
     They equal the first words of a :class:`Stream` labelled with ``client``, the members and the
@@ -73,17 +79,19 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     domain separator: the empty one gives the words that secret-share the client's input, and every
     other one gives independent words.
     """
-    return words_of(client_octets(seed, members, count, purpose))
+    return words_of(client_bytes(seed, members, count, purpose))
 
 
-def client_octets(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> bytes:
+def client_bytes(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> bytes:
     """Return the result of :func:`client_words` as bytes."""
     label = b"client" + bytes(members) + purpose
     key = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + seed).digest()[:16]
-    return Cipher(algorithms.AES(key), _FROM_ZERO).encryptor().update(bytes(8 * count))
+    return Cipher(algorithms.AES(key), _CTR_FROM_ZERO).encryptor().update(bytes(8 * count))
 
 
-def lasting_words(key: bytes, members: Members, count: int, purpose: bytes, first: int) -> Words:
+def long_term_words(
+    key: bytes, members: Members, count: int, purpose: bytes, first: int
+) -> UInt64Array:
     """Expand a set's key for a purpose, independently of the session."""
     out = np.empty(count, np.uint64)
     Stream(key, b"lasting" + bytes(members) + purpose, first).fill(out)
@@ -120,70 +128,72 @@ class Keyring:
             pair: Stream(key, b"pair" + bytes(pair) + session) for pair, key in pair_keys.items()
         }
         invariant(len(self._pairs) == n - 1, "a party shares one key with each other party")
-        self._octal_spikes = np.array(
-            [octal_spike(n, members, me) for members in self.sets], np.uint64
+        self._gf8_prss_coefficients = np.array(
+            [gf8_prss_coefficient(n, members, me) for members in self.sets], np.uint64
         )
 
     def for_session(self, session: bytes) -> "Keyring":
         """Return the same keys for another session, in which they expand to other numbers."""
         return Keyring(self.me, self.n, self.degree, self._set_keys, self._pair_keys, session)
 
-    def known(self, field: Field, members: Members, vector: Words) -> Words:
+    def share_known(self, field: Field, members: Members, vector: UInt64Array) -> UInt64Array:
         """Return this party's share of a vector that ``members`` know; non-members ignore it."""
         if self.me not in members:
             return field.zeros(vector.shape[0])
-        factor = constants(field, (spike(field, self.n, members, self.me),))
+        factor = constants(field, (prss_coefficient(field, self.n, members, self.me),))
         return field.scale(factor, vector)
 
-    def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
+    def add_known(self, shares: UInt64Array, known: Sequence[UInt64Array]) -> UInt64Array:
         """Add to ``shares`` this party's shares of one known vector for each of its sets."""
         blocks = np.array([vector.reshape(-1, 2) for vector in (shares, *known)])
         return PRIME_FIELD.combine(_known_share_factors(self.n, self.degree, self.me), blocks)
 
-    def known_octal(self, members: Members, planes: Words) -> Words:
+    def share_known_bits(self, members: Members, planes: UInt64Array) -> UInt64Array:
         """Return this party's bit-sliced share of packed bits that exactly ``members`` know."""
         out = np.zeros((*planes.shape, 3), np.uint64)
         if self.me in members:
-            factor = octal_spike(self.n, members, self.me)
+            factor = gf8_prss_coefficient(self.n, members, self.me)
             for bit in range(3):
                 if factor >> bit & 1:
                     out[..., bit] = planes
         return out
 
-    def known_elements(self, members: Members, elements: Words) -> Words:
+    def share_known_gf8(self, members: Members, elements: UInt64Array) -> UInt64Array:
         """Return a bit-sliced share of GF(8) elements that one of this party's sets knows."""
-        factor = np.array([octal_spike(self.n, members, self.me)], np.uint64)
-        return binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
+        factor = np.array([gf8_prss_coefficient(self.n, members, self.me)], np.uint64)
+        return binary.gf8_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
 
-    def raw(self, members: Members, count: int) -> Words:
+    def next_set_words(self, members: Members, count: int) -> UInt64Array:
         """Return the next ``count`` words of the stream that only ``members`` can compute."""
         return self._sets[members].words(count)
 
-    def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:
+    def long_term_words(
+        self, members: Members, count: int, purpose: bytes, first: int = 0
+    ) -> UInt64Array:
         """Expand the key of ``members`` into words that are the same in all sessions."""
-        return lasting_words(self._set_keys[members], members, count, purpose, first)
+        return long_term_words(self._set_keys[members], members, count, purpose, first)
 
-    def random(self, field: Field, count: int) -> Words:
+    def random(self, field: Field, count: int) -> UInt64Array:
         """Return shares of ``count`` secret uniform elements."""
         words = field.blocks(_next_words(self._sets, count * field.words))
-        return field.combine(spikes(field, self.n, self.degree, self.me), words)
+        return field.combine(prss_coefficients(field, self.n, self.degree, self.me), words)
 
-    def zero(self, field: Field, count: int) -> Words:
+    def zero(self, field: Field, count: int) -> UInt64Array:
         """Return this party's additive share of a vector of zeros."""
         words = field.blocks(_next_words(self._pairs, count * field.words))
         return field.combine(_signs(field, self.me, tuple(self._pairs)), words)
 
-    def octal_random(self, count: int) -> Words:
+    def gf8_random(self, count: int) -> UInt64Array:
         """Return bit-sliced shares of ``64 count`` uniform elements of GF(8)."""
-        return binary.octal_combine(self._octal_spikes, _next_words(self._sets, 3 * count))
+        return binary.gf8_combine(self._gf8_prss_coefficients, _next_words(self._sets, 3 * count))
 
-    def octal_zero(self, count: int) -> Words:
+    def gf8_zero(self, count: int) -> UInt64Array:
         """Return this party's bit-sliced additive share of zeros."""
-        total: Words = np.bitwise_xor.reduce(_next_words(self._pairs, 3 * count))
+        total: UInt64Array = np.bitwise_xor.reduce(_next_words(self._pairs, 3 * count))
         return total.reshape(count, 3)
 
 
-def _next_words(streams: Mapping[Members, Stream], count: int) -> Words:
+def _next_words(streams: Mapping[Members, Stream], count: int) -> UInt64Array:
     """Return the next words of each stream: (stream, word)."""
     if count < _BUFFER_WORDS:
         return np.array([stream.words(count) for stream in streams.values()])
@@ -194,15 +204,15 @@ def _next_words(streams: Mapping[Members, Stream], count: int) -> Words:
 
 
 @cache
-def _known_share_factors(n: int, degree: int, me: int) -> Words:
+def _known_share_factors(n: int, degree: int, me: int) -> UInt64Array:
     """Return one, followed by the factors with which this party shares its sets' values."""
-    return np.concatenate([PRIME_FIELD.vector([1]), spikes(PRIME_FIELD, n, degree, me)])
+    return np.concatenate([PRIME_FIELD.vector([1]), prss_coefficients(PRIME_FIELD, n, degree, me)])
 
 
 @cache
-def _signs(field: Field, me: int, pairs: tuple[Members, ...]) -> Words:
+def _signs(field: Field, me: int, pairs: tuple[Members, ...]) -> UInt64Array:
     """Return 1 or -1 for each pair, with opposite signs at its two parties."""
-    return field.vector(1 if me == pair[0] else field.minus(0, 1) for pair in pairs)
+    return field.vector(1 if me == pair[0] else field.subtract_scalars(0, 1) for pair in pairs)
 
 
 def derive_keys(

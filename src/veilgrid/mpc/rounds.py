@@ -6,7 +6,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 import numpy as np
 
-from veilgrid.mpc.field.fields import Words
+from veilgrid.mpc.field.fields import UInt64Array
 
 T = TypeVar("T")
 
@@ -28,9 +28,9 @@ class Round(msgspec.Struct, frozen=True):
         What the round is for; it appears in profiles and in the leakage audit.
     """
 
-    shared: Words
+    shared: UInt64Array
     lengths: tuple[int, ...] | None = None
-    private: tuple[Words, ...] | None = None
+    private: tuple[UInt64Array, ...] | None = None
     private_length: int = 0
     label: str = "open"
 
@@ -60,17 +60,17 @@ def wrong_length_senders(
 class Incoming(msgspec.Struct, frozen=True):
     """One party's message in a round, as arrays of 64-bit words."""
 
-    shared: Words
-    private: Words
+    shared: UInt64Array
+    private: UInt64Array
 
 
-Steps = Generator[Round, list[Incoming], T]
+MpcCoroutine = Generator[Round, list[Incoming], T]
 """An MPC program: a generator that yields once per round and returns its result."""
 
 EMPTY = np.empty(0, np.uint64)
 
 
-def dissenting_parties(values: Sequence[Words], degree: int) -> tuple[int, ...] | None:
+def dissenting_parties(values: Sequence[UInt64Array], degree: int) -> tuple[int, ...] | None:
     """Return the parties that differ from the value sent by more than ``degree`` parties.
 
     The result is ``None`` if all agree, and empty if there is no unique such value.
@@ -84,35 +84,37 @@ def dissenting_parties(values: Sequence[Words], degree: int) -> tuple[int, ...] 
     return tuple(number for number, encoding in enumerate(encodings, 1) if encoding != quorum[0])
 
 
-def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
+def run_concurrently(*coroutines: MpcCoroutine[Any]) -> MpcCoroutine[tuple[Any, ...]]:
     """Run programs concurrently, merging their messages round by round."""
-    results: list[Any] = [None] * len(steps)
+    results: list[Any] = [None] * len(coroutines)
     waiting: dict[int, Round] = {}
-    for index in range(len(steps)):
-        _advance(steps, index, None, waiting, results)
+    for index in range(len(coroutines)):
+        _advance(coroutines, index, None, waiting, results)
     while waiting:
         if len(waiting) == 1:
             index, outgoing = waiting.popitem()
-            _advance(steps, index, (yield outgoing), waiting, results)
+            _advance(coroutines, index, (yield outgoing), waiting, results)
             continue
         order = sorted(waiting)
         rounds = [waiting[index] for index in order]
         incoming = yield _merge(rounds)
         waiting.clear()
         for index, part in zip(order, _split(rounds, incoming), strict=True):
-            _advance(steps, index, part, waiting, results)
+            _advance(coroutines, index, part, waiting, results)
     return tuple(results)
 
 
 def _advance(
-    steps: Sequence[Steps[Any]],
+    coroutines: Sequence[MpcCoroutine[Any]],
     index: int,
     incoming: list[Incoming] | None,
     waiting: dict[int, Round],
     results: list[Any],
 ) -> None:
     try:
-        waiting[index] = next(steps[index]) if incoming is None else steps[index].send(incoming)
+        waiting[index] = (
+            next(coroutines[index]) if incoming is None else coroutines[index].send(incoming)
+        )
     except StopIteration as stop:
         results[index] = stop.value
 
@@ -121,7 +123,7 @@ def _merge(rounds: list[Round]) -> Round:
     n = next((len(outgoing.lengths) for outgoing in rounds if outgoing.lengths is not None), 0)
     sizes = [outgoing.lengths or (outgoing.shared.size,) * n for outgoing in rounds]
     lengths = tuple(map(sum, zip(*sizes, strict=True))) if n else None
-    private: tuple[Words, ...] | None = None
+    private: tuple[UInt64Array, ...] | None = None
     with_private = [outgoing for outgoing in rounds if outgoing.private is not None]
     if with_private:
         n = len(with_private[0].private or ())

@@ -12,8 +12,8 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
-from veilgrid.mpc.field.fields import PRIME_FIELD, Field, Words
-from veilgrid.mpc.field.lagrange import constants, evaluation_point, lagrange, parity
+from veilgrid.mpc.field.fields import PRIME_FIELD, Field, UInt64Array
+from veilgrid.mpc.field.lagrange import constants, evaluation_point, lagrange, parity_rows
 from veilgrid.secret import Randomness
 
 PARTY_COUNT_MIN, PARTY_COUNT_MAX = 3, 7
@@ -34,7 +34,7 @@ class Reconstruction:
         Whether all shares lie on polynomials of the degree.
     """
 
-    values: Words | None
+    values: UInt64Array | None
     cheaters: tuple[int, ...]
     is_consistent: bool
 
@@ -57,7 +57,7 @@ def check_degree(n: int, degree: int) -> None:
         raise InputError(findings)
 
 
-def share(secrets: Words, n: int, degree: int, randomness: Randomness) -> list[Words]:
+def share(secrets: UInt64Array, n: int, degree: int, randomness: Randomness) -> list[UInt64Array]:
     """Share each element of a prime-field vector with a fresh polynomial of the given degree.
 
     Returns
@@ -69,7 +69,7 @@ def share(secrets: Words, n: int, degree: int, randomness: Randomness) -> list[W
     count = secrets.shape[0]
     coefficients = [
         PRIME_FIELD.from_words(
-            np.frombuffer(randomness.octets(16 * count), np.uint64) & _top(count)
+            np.frombuffer(randomness.random_bytes(16 * count), np.uint64) & _element_masks(count)
         )
         for _ in range(degree)
     ]
@@ -78,18 +78,20 @@ def share(secrets: Words, n: int, degree: int, randomness: Randomness) -> list[W
     return [PRIME_FIELD.combine(PRIME_FIELD.vector(row), blocks) for row in powers]
 
 
-def _top(count: int) -> Words:
+def _element_masks(count: int) -> UInt64Array:
     return np.tile(np.array([2**64 - 1, 2**63 - 1], np.uint64), count)
 
 
-def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> Reconstruction:
+def open_shares(
+    field: Field, shares: Sequence[UInt64Array] | UInt64Array, degree: int
+) -> Reconstruction:
     """Reconstruct a vector from all parties' shares, in order, and identify wrong shares.
 
     Errors are corrected and attributed only with ``3 degree + 1`` parties or more, because only
     then can ``degree`` corrupt parties not pass for honest. With fewer, errors are only detected.
     """
     n = len(shares)
-    blocks, rows = np.asarray(shares), parity(field, n, degree)
+    blocks, rows = np.asarray(shares), parity_rows(field, n, degree)
     values, *syndromes = (field.combine(constants(field, row), blocks) for row in rows)
     syndromes = [field.from_words(syndrome.reshape(-1)) for syndrome in syndromes]
     if not any(map(np.count_nonzero, syndromes)):
@@ -99,18 +101,22 @@ def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> R
 
 
 def _correct(
-    field: Field, blocks: Words, values: Words, suspects: npt.ArrayLike, degree: int
+    field: Field,
+    blocks: UInt64Array,
+    values: UInt64Array,
+    is_inconsistent: npt.ArrayLike,
+    degree: int,
 ) -> Reconstruction:
     """Find the unique small set of parties without which all shares are consistent."""
     n = blocks.shape[0]
     if n < 3 * degree + 1:
         return Reconstruction(None, (), False)
-    positions = np.flatnonzero(suspects)
+    positions = np.flatnonzero(is_inconsistent)
     columns = [field.numbers(block[positions]) for block in blocks]
     for size in range(1, (n - degree - 1) // 2 + 1):
         for corrupt in combinations(range(1, n + 1), size):
             honest = [i for i in range(1, n + 1) if i not in corrupt]
-            if _agree(field, columns, honest, degree):
+            if _are_consistent(field, columns, honest, degree):
                 factors = lagrange(
                     field, [evaluation_point(field, i) for i in honest[: degree + 1]], 0
                 )
@@ -122,7 +128,7 @@ def _correct(
     return Reconstruction(None, (), False)
 
 
-def _agree(
+def _are_consistent(
     field: Field, columns: Sequence[Sequence[int]], parties: Sequence[int], degree: int
 ) -> bool:
     """Return whether the shares of ``parties`` lie on polynomials of the degree."""
@@ -133,7 +139,9 @@ def _agree(
         for index, claimed in enumerate(columns[party - 1]):
             value = 0
             for factor, i in zip(factors, first, strict=True):
-                value = field.plus(value, field.times(factor, columns[i - 1][index]))
+                value = field.add_scalars(
+                    value, field.multiply_scalars(factor, columns[i - 1][index])
+                )
             if value != claimed:
                 return False
     return True

@@ -7,7 +7,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
-from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, Words, encode, encode_words
+from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, UInt64Array, encode, encode_words
 from veilgrid.mpc.field.prime import apply_matrix, row_sums
 
 
@@ -39,7 +39,7 @@ class Shares:
 
     __slots__ = ("bound", "data")
 
-    def __init__(self, data: Words, bound: int) -> None:
+    def __init__(self, data: UInt64Array, bound: int) -> None:
         self.data, self.bound = data, check_bound(bound, "value")
 
     def __len__(self) -> int:
@@ -127,9 +127,9 @@ class Shares:
             total = sum(abs(int(weight)) for weight in weights)
             encoded = encode(weights)
         bound = check_bound(self.bound * total, "weighted sum")
-        return Shares(PRIME_FIELD.inner(self.data, encoded), bound)
+        return Shares(PRIME_FIELD.inner_product(self.data, encoded), bound)
 
-    def claim(self, bound: int) -> "Shares":
+    def with_bound(self, bound: int) -> "Shares":
         """Return the same shares with a bound that the caller guarantees and must justify."""
         return Shares(self.data, bound)
 
@@ -142,14 +142,14 @@ def concatenate(parts: Iterable[Shares]) -> Shares:
     return Shares(np.concatenate([part.data for part in vectors]), bound)
 
 
-def place_at(target: Shares, index: Any, values: Shares) -> Shares:
+def replace_at(target: Shares, index: Any, values: Shares) -> Shares:
     """Return ``target`` with the elements at ``index`` replaced by ``values``."""
     data = target.data.copy()
     data[index] = values.data
     return Shares(data, max(target.bound, values.bound))
 
 
-def public_matrix(
+def apply_public_matrix(
     matrix: "Sequence[Sequence[int]] | npt.NDArray[np.int64]", vector: Shares
 ) -> Shares:
     """Multiply a public integer matrix (row, column) with a shared vector (column).

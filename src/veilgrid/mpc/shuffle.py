@@ -11,18 +11,18 @@ import numpy as np
 
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import Arithmetic
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
 
 
-def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]]:
+def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> MpcCoroutine[list[Shares]]:
     """Apply the same secret permutation to vectors of equal length."""
     count, data = len(vectors[0]), np.concatenate([vector.data for vector in vectors])
     starts = count * np.arange(len(vectors))[:, np.newaxis]
     for members in key_sets(engine.n, engine.degree):
         sources = np.arange(count)
         if members in engine.source.sets:
-            sources = np.lexsort(engine.source.raw(members, 2 * count).reshape(2, count))
-        data = yield from engine.permuted(members, data, (starts + sources).ravel())
+            sources = np.lexsort(engine.source.next_set_words(members, 2 * count).reshape(2, count))
+        data = yield from engine.permute(members, data, (starts + sources).ravel())
     parts = np.split(data, len(vectors))
     return [engine.wrap(part, vector.bound) for part, vector in zip(parts, vectors, strict=True)]

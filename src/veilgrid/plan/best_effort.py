@@ -31,7 +31,7 @@ LOAD_PENALTY: Final = 300.0
 TOLERANCE_MWH: Final = 1e-6
 """A smaller shortfall is within the solver's tolerance and is not reported."""
 
-MARGINS: Final = (1e-4, 1e-3, 1e-2, 1e-1)
+SHORTFALL_MARGINS: Final = (1e-4, 1e-3, 1e-2, 1e-1)
 """Fractions by which the shortfalls are increased in turn until the remainder is feasible; losses
 differ between the first plan and the last."""
 
@@ -54,7 +54,7 @@ class Shortfall:
         Name of the bus.
     device
         Name of the device; ``None`` for the site's load.
-    what
+    kind
         ``energy``, ``final energy``, ``heat`` or ``load``.
     mwh : > 0
     first, last
@@ -63,7 +63,7 @@ class Shortfall:
 
     site: str
     device: str | None
-    what: str
+    kind: str
     mwh: float
     first: int
     last: int
@@ -72,27 +72,29 @@ class Shortfall:
     def __str__(self) -> str:
         owner = f"device {self.device}" if self.device else "load"
         amount = f"{1000.0 * self.mwh:.4g} kWh" if self.mwh < 1.0 else f"{self.mwh:.4g} MWh"
-        if self.what == "final energy":
+        if self.kind == "final energy":
             return f"bus {self.site}, {owner}: {amount} are missing at the end"
         begin, end = self.horizon.local_time(self.first), self.horizon.local_time(self.last + 1)
         intervals = f"intervals {self.first} to {self.last}"
         if self.first == self.last:
             intervals = f"interval {self.first}"
         return (
-            f"bus {self.site}, {owner}: {amount}{' of heat' * (self.what == 'heat')} are missing "
+            f"bus {self.site}, {owner}: {amount}{' of heat' * (self.kind == 'heat')} are missing "
             f"between {begin:%H:%M} and {end:%H:%M}, {intervals}"
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class BestEffort:
+class BestEffortPlan:
     """A plan with its shortfalls, largest first; there are none if all demands are met."""
 
     plan: DayPlan
-    lacking: tuple[Shortfall, ...]
+    shortfalls: tuple[Shortfall, ...]
 
 
-def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: Any) -> BestEffort:
+def plan_best_effort(
+    day: Day | Scenario, scheme: str = "exchange", **options: Any
+) -> BestEffortPlan:
     """Plan a day on which not every demand can be met.
 
     Parameters
@@ -108,12 +110,12 @@ def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: A
         replace(day, sites=tuple(relaxed.site for relaxed in relaxed_sites)), "central"
     )
     if not central_plan.outcome.setpoints:
-        return BestEffort(plan=plan_day(day, scheme, **options), lacking=())
+        return BestEffortPlan(plan=plan_day(day, scheme, **options), shortfalls=())
     slacks = [
         relaxed.slacks(x)
         for relaxed, x in zip(relaxed_sites, central_plan.outcome.setpoints, strict=True)
     ]
-    for margin in MARGINS:
+    for margin in SHORTFALL_MARGINS:
         reductions = [
             relaxed.add_margin(amounts, margin)
             for relaxed, amounts in zip(relaxed_sites, slacks, strict=True)
@@ -130,8 +132,8 @@ def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: A
         for relaxed, amounts in zip(relaxed_sites, reductions, strict=True)
         for shortfall in relaxed.shortfalls(amounts, day)
     ]
-    return BestEffort(
-        plan=plan, lacking=tuple(sorted(shortfalls, key=lambda shortfall: -shortfall.mwh))
+    return BestEffortPlan(
+        plan=plan, shortfalls=tuple(sorted(shortfalls, key=lambda shortfall: -shortfall.mwh))
     )
 
 
@@ -140,10 +142,10 @@ class _Demand:
     """A constraint row that may be violated, with its largest slack and its time window."""
 
     device: str
-    what: str
+    kind: str
     row: int
     sign: float
-    limit: float
+    slack_max: float
     first: int
     last: int
 
@@ -164,26 +166,26 @@ class _RelaxedSite:
         """Return the slacks of a solution: an energy for each demand, then (interval,) powers."""
         return np.maximum(x[len(self.original.linear) :], 0.0)
 
-    def add_margin(self, missed: Floats, share: float) -> Floats:
+    def add_margin(self, slacks: Floats, margin: float) -> Floats:
         """Increase the slacks by a fraction, but not beyond the demands."""
         limit = self.site.upper[len(self.original.linear) :]
-        return np.asarray(np.minimum(missed * (1.0 + share), limit))
+        return np.asarray(np.minimum(slacks * (1.0 + margin), limit))
 
-    def reduce_demands(self, missed: Floats) -> Site:
+    def reduce_demands(self, slacks: Floats) -> Site:
         """Return the original site with its demands reduced by the slacks."""
         site = self.original
-        if not missed.any():
+        if not slacks.any():
             return site
         lower = self.site.lower[: len(site.lower)].copy()
         row_lower, row_upper = site.row_lower.copy(), site.row_upper.copy()
-        for demand, amount in zip(self.demands, missed, strict=False):
-            if demand.what == "final energy":
-                lower[_first_energy(site, demand.device) + demand.last] -= amount
+        for demand, amount in zip(self.demands, slacks, strict=False):
+            if demand.kind == "final energy":
+                lower[_first_energy_variable(site, demand.device) + demand.last] -= amount
                 continue
             row_lower[demand.row] -= demand.sign * amount
             if site.row_upper[demand.row] == site.row_lower[demand.row]:
                 row_upper[demand.row] = row_lower[demand.row]
-        unserved = missed[len(self.demands) :]
+        unserved = slacks[len(self.demands) :]
         meter_rows = _row_slices(site).get(("contract", "net demand"))
         if meter_rows is not None:
             row_lower[meter_rows] -= unserved
@@ -195,23 +197,23 @@ class _RelaxedSite:
             row_upper=row_upper,
             uncontrolled=np.clip(site.uncontrolled, lower, site.upper),
             load_p=site.load_p - unserved,
-            load_q=site.load_q - unserved * _reactive_share(site),
+            load_q=site.load_q - unserved * _reactive_ratio(site),
         )
 
-    def shortfalls(self, missed: Floats, day: Day) -> Iterator[Shortfall]:
+    def shortfalls(self, slacks: Floats, day: Day) -> Iterator[Shortfall]:
         """Describe the slacks, merging consecutive intervals into one shortfall."""
         base, hours, name = day.network.base_mva, day.horizon.hours, str(self.original.name)
         entries: list[tuple[str | None, str, float, int, int]] = []
-        for demand, amount in zip(self.demands, missed, strict=False):
-            entries.append((demand.device, demand.what, amount * base, demand.first, demand.last))
-        for interval, power in enumerate(missed[len(self.demands) :]):
+        for demand, amount in zip(self.demands, slacks, strict=False):
+            entries.append((demand.device, demand.kind, amount * base, demand.first, demand.last))
+        for interval, power in enumerate(slacks[len(self.demands) :]):
             entries.append((None, "load", power * base * hours, interval, interval))
         merged: list[Shortfall] = []
         for device, kind, mwh, first, last in entries:
             if mwh <= TOLERANCE_MWH:
                 continue
             previous = merged[-1] if merged else None
-            if previous and (previous.device, previous.what, previous.last + 1) == (
+            if previous and (previous.device, previous.kind, previous.last + 1) == (
                 device,
                 kind,
                 first,
@@ -222,7 +224,7 @@ class _RelaxedSite:
                 Shortfall(
                     site=name,
                     device=device,
-                    what=kind,
+                    kind=kind,
                     mwh=mwh,
                     first=first,
                     last=last,
@@ -256,7 +258,7 @@ def _relax_site(day: Day, site: Site) -> _RelaxedSite:
         # The metered power was fixed where there is only load; now it may be lower.
         lower[len(site.spans) * count :] = 0.0
     zeros = sparse.csr_matrix((count, len(demands)))
-    reactive = sparse.diags(_reactive_share(site))
+    reactive = sparse.diags(_reactive_ratio(site))
     relaxed = replace(
         site,
         quadratic=np.append(site.quadratic, np.zeros(slack_count)),
@@ -268,12 +270,14 @@ def _relax_site(day: Day, site: Site) -> _RelaxedSite:
             ]
         ),
         lower=np.append(lower, np.zeros(slack_count)),
-        upper=np.concatenate([site.upper, [demand.limit for demand in demands], site.load_p]),
+        upper=np.concatenate([site.upper, [demand.slack_max for demand in demands], site.load_p]),
         matrix=assemble_blocks(submatrices, (height, width + slack_count)).tocsc(),
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, zeros, unserved])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, zeros, reactive])),
         uncontrolled=np.append(site.uncontrolled, np.zeros(slack_count)),
-        least=np.append(site.least, np.zeros(slack_count)) if len(site.least) else site.least,
+        min_when_on=np.append(site.min_when_on, np.zeros(slack_count))
+        if len(site.min_when_on)
+        else site.min_when_on,
     )
     return _RelaxedSite(site, relaxed, demands)
 
@@ -287,7 +291,7 @@ def _row_slices(site: Site) -> dict[tuple[str, str], slice]:
     return slices
 
 
-def _reactive_share(site: Site) -> Floats:
+def _reactive_ratio(site: Site) -> Floats:
     """Return the reactive load that goes with a unit of active load, (interval,)."""
     active = np.where(site.load_p > 0.0, site.load_p, 1.0)
     return np.where(site.load_p > 0.0, site.load_q / active, 0.0)
@@ -305,7 +309,7 @@ def _find_demands(site: Site) -> Iterator[_Demand]:
                 row = rows.start + interval
                 yield _Demand(device, "heat", row, sign, np.inf, interval, interval)
         elif constraint == "stored energy":
-            energy = _first_energy(site, device)
+            energy = _first_energy_variable(site, device)
             # The energy of a car does not depend on the interval before its arrival.
             arrivals = [t for t in range(1, count) if not matrix[rows.start + t, energy + t - 1]]
             for first, end in pairwise([0, *arrivals, count]):
@@ -321,6 +325,6 @@ def _find_demands(site: Site) -> Iterator[_Demand]:
                 yield _Demand(device, "energy", row, sign, limit, int(first), int(last))
 
 
-def _first_energy(site: Site, device: str) -> int:
+def _first_energy_variable(site: Site, device: str) -> int:
     """Return the variable that holds a device's energy after the first interval."""
     return next(s.start for s in site.spans if (s.device, s.group) == (device, "energy"))

@@ -19,13 +19,13 @@ from veilgrid.tables.units import format_power
 if TYPE_CHECKING:
     import pandas as pd
 
-KEEP_OPTION = "--energy-from-files"
+ENERGY_FROM_FILES_OPTION = "--energy-from-files"
 """The option of ``veilgrid run`` that lets each day start with the energy of its own files."""
-_INITIAL = "energy_initial_mwh"
+_INITIAL_ENERGY_FIELD = "energy_initial_mwh"
 
 
 @dataclass(frozen=True, slots=True)
-class Store:
+class BatteryEnergy:
     """The capacity and initial energy of a battery, in per-unit power times hours."""
 
     device: str
@@ -33,7 +33,7 @@ class Store:
     initial: float
 
 
-def batteries_of(site: Site) -> list[Store]:
+def batteries_of(site: Site) -> list[BatteryEnergy]:
     """Return the batteries of a site that have a capacity."""
     first_rows = accumulate((length for *_, length in site.row_names), initial=0)
     initial = {
@@ -46,11 +46,11 @@ def batteries_of(site: Site) -> list[Store]:
         if span.kind == "battery" and span.group == "energy":
             capacity = float(site.upper[span.start : span.start + site.interval_count].max())
             if capacity > 0.0:
-                batteries.append(Store(span.device, capacity, initial[span.device]))
+                batteries.append(BatteryEnergy(span.device, capacity, initial[span.device]))
     return batteries
 
 
-def stored_at_end(devices: "pd.DataFrame") -> dict[str, float]:
+def final_stored_energy(devices: "pd.DataFrame") -> dict[str, float]:
     """Return each device's stored energy after the last interval, in MWh.
 
     ``devices`` is the table of that name of a planned day; without a plan it is empty.
@@ -60,26 +60,28 @@ def stored_at_end(devices: "pd.DataFrame") -> dict[str, float]:
 
 
 @dataclass(frozen=True, slots=True)
-class DayEnd:
+class EndOfDayState:
     """The state that a day hands to the next one.
 
     Attributes
     ----------
     name, month
         Name of the day's scenario, and the month in which it starts, as ``2026-05``.
-    stored
+    stored_mwh
         MWh by device; empty if the day has no plan.
-    peaks
+    peaks_mw
         Highest import of the month so far, MW by bus, for sites with a peak charge.
     """
 
     name: str
     month: str
-    stored: Mapping[str, float]
-    peaks: Mapping[str, float]
+    stored_mwh: Mapping[str, float]
+    peaks_mw: Mapping[str, float]
 
     @classmethod
-    def of(cls, scenario: Scenario, devices: "pd.DataFrame", buses: "pd.DataFrame") -> "DayEnd":
+    def of(
+        cls, scenario: Scenario, devices: "pd.DataFrame", buses: "pd.DataFrame"
+    ) -> "EndOfDayState":
         """Return the end of a day from the tables of its plan."""
         planned = buses.groupby("bus")["net_demand_mw"].max().dropna()
         peaks = {
@@ -89,19 +91,19 @@ class DayEnd:
             for contract in scenario.contracts
             if contract.peak_price > 0.0
         }
-        return cls(scenario.name, _month(scenario), stored_at_end(devices), peaks)
+        return cls(scenario.name, _month(scenario), final_stored_energy(devices), peaks)
 
-    def continued_by(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
+    def apply_to(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
         """Return the next day, starting from this state, with a warning on the carried values.
 
         With ``is_energy_kept``, the day keeps the initial energies of its own files.
         """
         if not is_energy_kept:
-            scenario = start_after_day(scenario, self.stored, self.name)
+            scenario = start_after_day(scenario, self.stored_mwh, self.name)
         higher_peaks = {
-            str(contract.bus): self.peaks[contract.bus]
+            str(contract.bus): self.peaks_mw[contract.bus]
             for contract in scenario.contracts
-            if self.peaks.get(contract.bus, 0.0) > contract.peak_reached_mw
+            if self.peaks_mw.get(contract.bus, 0.0) > contract.peak_reached_mw
         }
         if not higher_peaks:
             return scenario
@@ -126,17 +128,26 @@ def _month(scenario: Scenario) -> str:
     return f"{scenario.horizon.local_time(0):%Y-%m}"
 
 
-def start_after_day(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
+def start_after_day(
+    scenario: Scenario, stored_mwh: Mapping[str, float], previous_name: str
+) -> Scenario:
     """Return a day that starts with the final energy of the previous day, with a warning."""
-    if not stored and any(hasattr(device, _INITIAL) for device in scenario.devices):
-        problem = f"is that of the files: {before} ended without a plan"
+    if not stored_mwh and any(
+        hasattr(device, _INITIAL_ENERGY_FIELD) for device in scenario.devices
+    ):
+        problem = f"is that of the files: {previous_name} ended without a plan"
         warnings = (*scenario.remarks, Finding("stored energy", problem))
         return replace(scenario, remarks=warnings)
-    return begun_with(scenario, stored, f"{before} ended with", f"{KEEP_OPTION} keeps those")
+    return with_initial_energy(
+        scenario,
+        stored_mwh,
+        f"{previous_name} ended with",
+        f"{ENERGY_FROM_FILES_OPTION} keeps those",
+    )
 
 
-def begun_with(
-    scenario: Scenario, stored: Mapping[str, float], source: str, advice: str = ""
+def with_initial_energy(
+    scenario: Scenario, stored_mwh: Mapping[str, float], source: str, advice: str = ""
 ) -> Scenario:
     """Return a day that starts with the given stored energy, with a warning that says so.
 
@@ -144,7 +155,7 @@ def begun_with(
     ----------
     scenario
         The day as defined in its files.
-    stored : MWh by device
+    stored_mwh : MWh by device
         Devices that are not listed keep the value from their files.
     source, advice
         The origin of the energy, as in "the 3 kWh that six-bus ended with", and how to avoid
@@ -155,14 +166,19 @@ def begun_with(
     carried: list[tuple[float, float]] = []
     for device in scenario.devices:
         updated = device
-        if device.name in stored and getattr(device, "window_end", None) is not None:
+        if device.name in stored_mwh and getattr(device, "window_end", None) is not None:
             problem = f"is a car: it arrives with the energy of its files, not that {source}"
             warnings.append(Finding(device.name, problem))
-        elif device.name in stored and hasattr(device, _INITIAL):
-            initial, capacity = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
-            energy = round(min(max(stored[device.name], 0.0), capacity), 9)
-            updated = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]
-            errors = chain(updated.findings(scenario.horizon), updated.unmet(scenario.horizon))
+        elif device.name in stored_mwh and hasattr(device, _INITIAL_ENERGY_FIELD):
+            initial, capacity = (
+                getattr(device, _INITIAL_ENERGY_FIELD),
+                getattr(device, "energy_max_mwh", 0.0),
+            )
+            energy = round(min(max(stored_mwh[device.name], 0.0), capacity), 9)
+            updated = replace(device, **{_INITIAL_ENERGY_FIELD: energy})  # type: ignore[type-var]
+            errors = chain(
+                updated.validate(scenario.horizon), updated.unmet_requirements(scenario.horizon)
+            )
             error = next(errors, None)
             if error is not None:
                 problem = (

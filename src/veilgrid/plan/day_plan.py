@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from veilgrid.coordination.optimality_gap import DayCertificate
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     RunStatus,
 )
 from veilgrid.errors import Finding
@@ -18,7 +18,7 @@ from veilgrid.grid.ac_power_flow import ElectricalCheck
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import margin_pu
-from veilgrid.plan.infeasibility import Obstacle, obstacles
+from veilgrid.plan.infeasibility import InfeasibleLimit, find_infeasible_limits
 from veilgrid.plan.schemes import is_joint
 from veilgrid.plan.settlement import Settlement
 
@@ -77,8 +77,8 @@ class DayPlan:
 
     scheme: str
     day: Day
-    outcome: Coordination
-    alone: Coordination
+    outcome: CoordinationResult
+    alone: CoordinationResult
     limits: Limits
     certificate: DayCertificate | None = None
     ac_check: ElectricalCheck | None = None
@@ -93,9 +93,9 @@ class DayPlan:
         return margin_pu(self.day.network, self.limits)
 
     @property
-    def obstacles(self) -> tuple[Obstacle, ...]:
+    def obstacles(self) -> tuple[InfeasibleLimit, ...]:
         """The limits that make the day infeasible, worst first; empty if it is feasible."""
-        return obstacles(self.day, self.limits, self.outcome)
+        return find_infeasible_limits(self.day, self.limits, self.outcome)
 
     @property
     def iteration_count_total(self) -> int:
@@ -130,10 +130,10 @@ class DayPlan:
         ``devices`` has power and stored energy, ``buses`` the sites' demand and prices, and
         ``settlement`` the payments; times are local. Without a plan they have no rows.
         """
-        from veilgrid.plan.tables import tables_of
+        from veilgrid.plan.tables import build_tables
 
         accounts = self.settlement.accounts if self.settlement else ()
-        return tables_of(self.day, self.outcome, accounts).named()
+        return build_tables(self.day, self.outcome, accounts).by_name()
 
     def phase_voltages(self) -> "pd.DataFrame":
         """Return ``voltage_pu`` by ``bus``, ``phase`` and ``interval``, by three-phase power flow.
@@ -159,7 +159,7 @@ class DayPlan:
         return plan_figure(self.day, self.tables(), self.scheme, picture)
 
 
-def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:
+def plan_cost(scheme: str, day: Day, outcome: CoordinationResult) -> float:
     """Return the cost of set-points under a scheme, in the scenario's currency.
 
     Without joint planning, each site pays the tariff for its own import and export; nothing is

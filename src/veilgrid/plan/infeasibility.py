@@ -3,13 +3,13 @@
 import math
 from dataclasses import dataclass
 
-from veilgrid.coordination.outcome import Coordination
+from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Obstacle:
+class InfeasibleLimit:
     """One limit that cannot be met.
 
     Attributes
@@ -49,7 +49,9 @@ class Obstacle:
         )
 
 
-def obstacles(day: Day, limits: Limits, outcome: Coordination) -> tuple[Obstacle, ...]:
+def find_infeasible_limits(
+    day: Day, limits: Limits, outcome: CoordinationResult
+) -> tuple[InfeasibleLimit, ...]:
     """Describe each limit that cannot be met once, worst first within its unit.
 
     Parameters
@@ -59,9 +61,9 @@ def obstacles(day: Day, limits: Limits, outcome: Coordination) -> tuple[Obstacle
     outcome
         The result of coordination; only an infeasible one has violations.
     """
-    worst: dict[tuple[str, str, int], Obstacle] = {}
+    worst: dict[tuple[str, str, int], InfeasibleLimit] = {}
     for row, interval, amount in outcome.violations:
-        violation = _obstacle(day, limits, row, interval, amount)
+        violation = _describe_violation(day, limits, row, interval, amount)
         key = (violation.limit, violation.bus, violation.interval)
         # A rating is a polygon, whose most violated side gives the violation.
         if key not in worst or violation.short_by > worst[key].short_by:
@@ -71,19 +73,21 @@ def obstacles(day: Day, limits: Limits, outcome: Coordination) -> tuple[Obstacle
     )
 
 
-def _obstacle(day: Day, limits: Limits, number: int, interval: int, amount: float) -> Obstacle:
-    kind, bus = limits.describe(number)
+def _describe_violation(
+    day: Day, limits: Limits, row: int, interval: int, amount: float
+) -> InfeasibleLimit:
+    kind, bus = limits.describe(row)
     name = str(day.network.buses[bus].name)
     if kind == "rating":
         short_by = amount * day.network.base_mva
-        return Obstacle(limit=kind, bus=name, interval=interval, short_by=short_by)
+        return InfeasibleLimit(limit=kind, bus=name, interval=interval, short_by=short_by)
     sign = 1.0 if kind == "voltage_min" else -1.0
     squared = limits.squared_min if kind == "voltage_min" else limits.squared_max
-    bound = float(squared or 0.0) + sign * limits.narrowing(number, interval)
+    bound = float(squared or 0.0) + sign * limits.narrowing(row, interval)
     reached = math.sqrt(max(bound - sign * amount, 0.0))
     nominal = float(day.network.tree.base_pu[bus])
     bound, reached = nominal * math.sqrt(bound), nominal * reached
-    return Obstacle(
+    return InfeasibleLimit(
         limit=kind,
         bus=name,
         interval=interval,

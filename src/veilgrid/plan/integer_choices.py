@@ -15,29 +15,35 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from veilgrid.coordination.baselines import (
-    Central,
-    central,
+    CentralProblem,
     fix_standalone_decisions,
-    stack,
-    unstack,
+    plan_central,
+    split_setpoints,
+    stack_site_problems,
 )
-from veilgrid.coordination.integer_choices import (
+from veilgrid.coordination.integer_decisions import (
     cancel_simultaneous_flow,
     fix_day_decisions,
     has_integer_decisions,
     violates_decisions,
 )
-from veilgrid.coordination.optimality_gap import NEGLIGIBLE, PRIMAL_MAX, SMALL, certify, turnover
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.optimality_gap import (
+    EXACT_VARIABLE_COUNT_MAX,
+    NEGLIGIBLE_GAP,
+    PRIMAL_MAX,
+    certify,
+    reference_cost,
+)
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
-EARLIER: Final = 5e-7
+TIE_BREAK_COST: Final = 5e-7
 """Cost increase per interval, relative to the highest price; it breaks ties towards earlier use."""
 
-DEFERRABLE: Final = ("ev_charger", "flexible_load")
+DEFERRABLE_KINDS: Final = ("ev_charger", "flexible_load")
 """Device kinds whose consumption can be shifted; in small problems batteries count as well."""
 
 SWEEP_COUNT_MAX: Final = 4
@@ -46,21 +52,21 @@ SWEEP_COUNT_MAX: Final = 4
 RUN_COUNT_MAX: Final = 3
 """The maximum number of coordination runs for one day."""
 
-GAIN_MIN: Final = 1e-5
+IMPROVEMENT_MIN: Final = 1e-5
 """The saving, relative to the scale of the day's costs, that justifies another sweep or run."""
 
-Run = Callable[[Day, object], Coordination]
+ConvexSolver = Callable[[Day, object], CoordinationResult]
 """Coordinates a day from a warm start."""
 
 
-class _Plan(NamedTuple):
+class _Candidate(NamedTuple):
     setpoints: list[Floats]
     cost: float
-    is_exceeding: bool
+    violates_limits: bool
     """True if a network limit is violated."""
 
     @classmethod
-    def of(cls, day: Day, limits: Limits, setpoints: list[Floats]) -> "_Plan":
+    def of(cls, day: Day, limits: Limits, setpoints: list[Floats]) -> "_Candidate":
         """Evaluate the cost and the feasibility of set-points."""
         excess = 0.0 if limits.are_absent else float(limits.excess(day.flows(setpoints)).max())
         return cls(setpoints, day.cost(setpoints), excess > PRIMAL_MAX)
@@ -68,94 +74,94 @@ class _Plan(NamedTuple):
     @property
     def rank(self) -> tuple[bool, float]:
         """A sort key under which feasibility comes before cost; lower is better."""
-        return self.is_exceeding, self.cost
+        return self.violates_limits, self.cost
 
 
-class Choosing(StrEnum):
+class DecisionStage(StrEnum):
     """The stage at which sites make their integer decisions, and with what knowledge."""
 
-    AFTERWARDS = "afterwards"
+    SEQUENTIAL_AFTER_RUN = "afterwards"
     """After a run, one site at a time, given the sum of the other sites' plans."""
-    TOGETHER = "together"
+    CENTRAL_AFTER_RUN = "together"
     """After a run, by an operator who sees all sites and solves small problems jointly."""
-    BEFORE = "before"
+    CENTRAL_BEFORE_RUN = "before"
     """By such an operator, but before the run, whose plan is final because others verify it."""
-    BIDDING = "bidding"
+    LOCAL_BEFORE_RUN = "bidding"
     """By each site on its own before the run, so that nobody else learns a site's devices."""
-    ALONE = "alone"
+    STANDALONE = "alone"
     """Independently, because there is no joint plan."""
 
 
-def coordinated(
-    run: Run,
+def coordinate_with_decisions(
+    solve: ConvexSolver,
     day: Day,
     limits: Limits,
-    start: object,
-    choosing: Choosing,
-    alone: Sequence[Floats],
-) -> Coordination:
+    warm_start: object,
+    stage: DecisionStage,
+    standalone: Sequence[Floats],
+) -> CoordinationResult:
     """Coordinate a day so that its devices can carry out the plan.
 
     Parameters
     ----------
-    run
+    solve
         The solver of the convex relaxation.
     day, limits
         The day and the network's limits.
-    start
+    warm_start
         The warm start of the first run.
-    choosing
+    stage
         The stage at which the scheme lets sites make their integer decisions.
-    alone
+    standalone
         The sites' stand-alone set-points, which are used if they cost less than the joint plan.
     """
-    if choosing is Choosing.ALONE:
-        outcome = run(day, start)
-    elif choosing is Choosing.BIDDING:
-        outcome = run(with_bidding_decisions(day), start)
-    elif choosing is Choosing.BEFORE:
-        outcome = run(_fix_central_decisions(day, limits, alone), start)
+    if stage is DecisionStage.STANDALONE:
+        outcome = solve(day, warm_start)
+    elif stage is DecisionStage.LOCAL_BEFORE_RUN:
+        outcome = solve(with_local_decisions(day), warm_start)
+    elif stage is DecisionStage.CENTRAL_BEFORE_RUN:
+        outcome = solve(_fix_central_decisions(day, limits, standalone), warm_start)
     else:
-        is_central = choosing is Choosing.TOGETHER
-        joint = _alternate_runs_and_decisions(run, day, limits, start, is_central=is_central)
-        outcome = _prefer_cheaper_standalone(day, limits, joint, alone)
+        is_central = stage is DecisionStage.CENTRAL_AFTER_RUN
+        joint = _alternate_runs_and_decisions(solve, day, limits, warm_start, is_central=is_central)
+        outcome = _prefer_cheaper_standalone(day, limits, joint, standalone)
     pairs = zip(day.sites, outcome.setpoints, strict=False)
     return replace(outcome, setpoints=[cancel_simultaneous_flow(site, x) for site, x in pairs])
 
 
-def with_bidding_decisions(day: Day) -> Day:
+def with_local_decisions(day: Day) -> Day:
     """Return the day after each site has made its integer decisions independently."""
     return replace(day, sites=tuple(fix_standalone_decisions(day, site) for site in day.sites))
 
 
-def _fix_central_decisions(day: Day, limits: Limits, alone: Sequence[Floats]) -> Day:
+def _fix_central_decisions(day: Day, limits: Limits, standalone: Sequence[Floats]) -> Day:
     """Return the day with the integer decisions of a central plan fixed as bounds."""
     if not any(has_integer_decisions(site) for site in day.sites):
         return day
     outcome = _alternate_runs_and_decisions(
-        lambda bounded, _: central(bounded, limits), day, limits, None, is_central=True
+        lambda bounded, _: plan_central(bounded, limits), day, limits, None, is_central=True
     )
-    outcome = _prefer_cheaper_standalone(day, limits, outcome, alone)
+    outcome = _prefer_cheaper_standalone(day, limits, outcome, standalone)
     return fix_day_decisions(day, outcome.setpoints, outcome.price_p) if outcome.setpoints else day
 
 
 def _prefer_cheaper_standalone(
-    day: Day, limits: Limits, outcome: Coordination, alone: Sequence[Floats]
-) -> Coordination:
+    day: Day, limits: Limits, outcome: CoordinationResult, standalone: Sequence[Floats]
+) -> CoordinationResult:
     """Use the stand-alone set-points if they are cheaper in total and violate no limit."""
     if not _is_usable(outcome):
         return outcome
-    joint, separate = (_Plan.of(day, limits, list(x)) for x in (outcome.setpoints, alone))
-    cost_to_beat = joint.cost - NEGLIGIBLE * turnover(day, joint.cost)
-    is_better = separate.rank < (joint.is_exceeding, cost_to_beat)
+    joint, separate = (_Candidate.of(day, limits, list(x)) for x in (outcome.setpoints, standalone))
+    cost_to_beat = joint.cost - NEGLIGIBLE_GAP * reference_cost(day, joint.cost)
+    is_better = separate.rank < (joint.violates_limits, cost_to_beat)
     return replace(outcome, setpoints=separate.setpoints) if is_better else outcome
 
 
 def _alternate_runs_and_decisions(
-    run: Run, day: Day, limits: Limits, start: object, *, is_central: bool
-) -> Coordination:
+    solve: ConvexSolver, day: Day, limits: Limits, warm_start: object, *, is_central: bool
+) -> CoordinationResult:
     """Alternate coordination runs and integer decisions for as long as the cost falls."""
-    outcome = run(day, start)
+    outcome = solve(day, warm_start)
     if not _is_usable(outcome):
         return outcome
     best = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
@@ -168,13 +174,13 @@ def _alternate_runs_and_decisions(
         ).certificate
         if certificate.is_accepted:
             result = replace(result, status=RunStatus.CONVERGED)
-        if certificate.is_accepted and certificate.gap <= GAIN_MIN:
+        if certificate.is_accepted and certificate.gap <= IMPROVEMENT_MIN:
             break
-        outcome = run(fix_day_decisions(day, result.setpoints, result.price_p), outcome.warm)
+        outcome = solve(fix_day_decisions(day, result.setpoints, result.price_p), outcome.warm)
         if not _is_usable(outcome):
             break
         candidate = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
-        candidate = candidate or _Plan.of(day, limits, outcome.setpoints)
+        candidate = candidate or _Candidate.of(day, limits, outcome.setpoints)
         if candidate.rank >= best.rank:
             break
         improvement, history = best.cost - candidate.cost, result.history + outcome.history
@@ -185,14 +191,17 @@ def _alternate_runs_and_decisions(
             message_count=result.message_count + outcome.message_count,
             byte_count=result.byte_count + outcome.byte_count,
         )
-        has_converged = not best.is_exceeding and improvement <= GAIN_MIN * turnover(day, best.cost)
+        has_converged = (
+            not best.violates_limits
+            and improvement <= IMPROVEMENT_MIN * reference_cost(day, best.cost)
+        )
         best = candidate
         if has_converged:
             break
     return result
 
 
-def _is_usable(outcome: Coordination) -> bool:
+def _is_usable(outcome: CoordinationResult) -> bool:
     """Return whether there is a plan; one at the iteration limit may still be certified."""
     has_finished = outcome.status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
     return has_finished and bool(outcome.setpoints)
@@ -200,30 +209,32 @@ def _is_usable(outcome: Coordination) -> bool:
 
 def _decide_all(
     day: Day, limits: Limits, setpoints: list[Floats], *, is_central: bool
-) -> _Plan | None:
+) -> _Candidate | None:
     """Let all sites make their open integer decisions; return ``None`` if there are none."""
-    is_small = sum(len(day.sites[i].linear) for i in day.flexible) <= SMALL
-    kinds = (*DEFERRABLE, "battery") if is_small else DEFERRABLE
+    is_small = sum(len(day.sites[i].linear) for i in day.flexible) <= EXACT_VARIABLE_COUNT_MAX
+    kinds = (*DEFERRABLE_KINDS, "battery") if is_small else DEFERRABLE_KINDS
     undecided = [i for i, x in enumerate(setpoints) if _has_open_decisions(day.sites[i], x, kinds)]
     if not undecided:
         return None
     groups = [list(day.flexible)] if is_central and is_small else [[i] for i in undecided]
-    plan = _Plan(list(setpoints), np.inf, is_exceeding=True)
+    plan = _Candidate(list(setpoints), np.inf, violates_limits=True)
     for _ in range(SWEEP_COUNT_MAX):
         previous, updated = plan, list(plan.setpoints)
         demands = np.array(day.demands(updated))
         for group in groups:
             _decide_group(day, limits, updated, demands, group)
-        plan = _Plan.of(day, limits, updated)
-        has_converged = previous.cost - plan.cost <= GAIN_MIN * turnover(day, plan.cost)
-        if len(groups) == 1 or (has_converged and not plan.is_exceeding):
+        plan = _Candidate.of(day, limits, updated)
+        has_converged = previous.cost - plan.cost <= IMPROVEMENT_MIN * reference_cost(
+            day, plan.cost
+        )
+        if len(groups) == 1 or (has_converged and not plan.violates_limits):
             break
     return plan
 
 
 def _has_open_decisions(site: Site, x: Floats, kinds: Sequence[str]) -> bool:
     is_deferrable = any(span.kind in kinds for span in site.spans)
-    return is_deferrable or bool(site.least.any()) or violates_decisions(site, x)
+    return is_deferrable or bool(site.min_when_on.any()) or violates_decisions(site, x)
 
 
 def _decide_group(
@@ -235,19 +246,21 @@ def _decide_group(
     """
     highest_price = float(np.max(np.maximum(np.abs(day.buy), np.abs(day.sell))))
     sites = [_favour_early_use(day.sites[i], highest_price) for i in group]
-    program = Central(replace(day, sites=tuple(sites)), limits, stack(sites), [], (group, demands))
-    solution = program.mixed()
+    program = CentralProblem(
+        replace(day, sites=tuple(sites)), limits, stack_site_problems(sites), [], (group, demands)
+    )
+    solution = program.solve_mixed_integer()
     if not len(solution.x):
         # The other sites leave no capacity; they adapt when the day is coordinated again.
-        solution = replace(program, rows=[]).mixed(is_limited=False)
+        solution = replace(program, constraints=[]).solve_mixed_integer(enforce_limits=False)
     if not len(solution.x):
         return
-    for i, site, x in zip(group, sites, unstack(sites, solution.x), strict=True):
+    for i, site, x in zip(group, sites, split_setpoints(sites, solution.x), strict=True):
         plan[i] = np.clip(x, site.lower, site.upper)
         demands[:, i] = site.demand_p(plan[i]), site.demand_q(plan[i])
 
 
-def _favour_early_use(site: Site, highest: float) -> Site:
+def _favour_early_use(site: Site, highest_price: float) -> Site:
     """Make consumption slightly more expensive from interval to interval."""
-    surcharge = EARLIER * highest * np.arange(site.interval_count)
+    surcharge = TIE_BREAK_COST * highest_price * np.arange(site.interval_count)
     return replace(site, linear=site.linear - site.inject_p.minimum(0.0).T @ surcharge)

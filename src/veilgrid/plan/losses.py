@@ -28,17 +28,17 @@ class Losses:
     site_mwh : (bus,)
         The losses caused by each site; negative where it relieves the network more than it
         loads it. The sum is ``mwh``.
-    missing : number of intervals without a power flow
+    unsolved_intervals : number of intervals without a power flow
     """
 
     mwh: float
     cost: float
     power_mw: Floats = field(repr=False)
     site_mwh: Floats = field(repr=False)
-    missing: int = 0
+    unsolved_intervals: int = 0
 
 
-def losses(day: Day, setpoints: list[Floats]) -> Losses:
+def compute_losses(day: Day, setpoints: list[Floats]) -> Losses:
     """Compute the losses of a plan, given one (variable,) array of set-points per site.
 
     A branch loses ``r |J|^2``, and J is the sum of the downstream buses' currents: bus i causes
@@ -61,5 +61,5 @@ def losses(day: Day, setpoints: list[Floats]) -> Losses:
         cost=day.exchange_cost(exchange + loss_power) - day.exchange_cost(exchange),
         power_mw=loss_power * base,
         site_mwh=site_losses * base * hours,
-        missing=int(np.count_nonzero(~is_converged)),
+        unsolved_intervals=int(np.count_nonzero(~is_converged)),
     )

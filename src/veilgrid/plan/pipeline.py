@@ -10,19 +10,19 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from veilgrid.coordination.baselines import alone, diagnose_infeasible_sites
-from veilgrid.coordination.optimality_gap import certify, certify_alone
-from veilgrid.coordination.outcome import Coordination, ProgressSink, RunStatus
+from veilgrid.coordination.baselines import diagnose_infeasible_sites, plan_standalone
+from veilgrid.coordination.optimality_gap import certify, certify_standalone
+from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback, RunStatus
 from veilgrid.errors import InputError, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.loss_margins import with_whole_ratings
+from veilgrid.grid.loss_margins import with_full_ratings
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.integer_choices import Choosing, with_bidding_decisions
+from veilgrid.plan.integer_choices import DecisionStage, with_local_decisions
 from veilgrid.plan.replanning import Attempt, plan_until_ac_feasible
-from veilgrid.plan.schemes import Scheme, Solver, scheme_named
-from veilgrid.plan.settlement import Rule, settle, settle_alone, settle_with_payments
-from veilgrid.plan.standalone import alone_in_network
+from veilgrid.plan.schemes import Scheme, Solver, get_scheme
+from veilgrid.plan.settlement import SettlementRule, settle, settle_alone, settle_with_payments
+from veilgrid.plan.standalone import plan_standalone_in_network
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.size_limits import check_size
 from veilgrid.secret import Randomness
@@ -37,11 +37,11 @@ def plan_day(
     day: Day | Scenario,
     scheme: str = "exchange",
     start: object = None,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
     randomness: Randomness | None = None,
     coordination: str | None = None,
     life: "RunState | None" = None,
-    settlement: Rule = "make-whole",
+    settlement: SettlementRule = "make-whole",
     drive: Solver | None = None,
     *,
     is_alone_in_network: bool = False,
@@ -87,11 +87,11 @@ def plan_day(
         times; ``ac_check`` says whether the last one passes.
     """
     day = day.day() if isinstance(day, Scenario) else day
-    selected_scheme = scheme_named(scheme, coordination)
+    selected_scheme = get_scheme(scheme, coordination)
     if selected_scheme.uses_mpc:
         check_size(day)
     limits = Limits.of(day.network)
-    limits = with_whole_ratings(limits) if selected_scheme.is_replanned else limits
+    limits = with_full_ratings(limits) if selected_scheme.is_replanned else limits
     unconstrained = _standalone(day)
     in_network = (
         _standalone_in_network(selected_scheme, day, limits) if is_alone_in_network else None
@@ -119,20 +119,23 @@ def plan_day(
     return _record_settlement(_certify_and_settle(selected_scheme, plan, settlement))
 
 
-def _standalone(day: Day) -> Coordination:
+def _standalone(day: Day) -> CoordinationResult:
     """Return each site's plan at the tariff; raise InputError if a site is infeasible."""
-    outcome = alone(day)
+    outcome = plan_standalone(day)
     if outcome.status is RunStatus.INFEASIBLE:
         raise InputError(diagnose_infeasible_sites(list(day.sites), day.network.base_mva))
     return outcome
 
 
-def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> Coordination | None:
+def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> CoordinationResult | None:
     """Return the stand-alone baseline within the network's limits; ``None`` if there is none."""
     if not scheme.is_joint:
         return None
-    outcome = alone_in_network(
-        with_bidding_decisions(day) if scheme.choosing is Choosing.BIDDING else day, limits
+    outcome = plan_standalone_in_network(
+        with_local_decisions(day)
+        if scheme.decision_stage is DecisionStage.LOCAL_BEFORE_RUN
+        else day,
+        limits,
     )
     return outcome if outcome.status is RunStatus.CONVERGED else None
 
@@ -140,24 +143,24 @@ def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> Coordina
 def _solver_options(
     scheme: Scheme,
     randomness: Randomness | None,
-    life: "RunState | None",
-    baseline: Coordination | None,
+    run_state: "RunState | None",
+    baseline: CoordinationResult | None,
 ) -> dict[str, Any]:
     """Return the keyword arguments that a scheme's solver takes."""
     options: dict[str, Any] = {"randomness": randomness} if scheme.is_randomised else {}
     if baseline is not None and scheme.uses_mpc:
         options["alone"] = dict(enumerate(baseline.setpoints))
-    if life is not None:
+    if run_state is not None:
         invariant(scheme.uses_mpc, "only a sealed day can be resumed")
-        options["run_state"] = life
+        options["run_state"] = run_state
     return options
 
 
-def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
+def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: SettlementRule) -> DayPlan:
     """Add the optimality certificate and the settlement."""
     day, outcome = plan.day, plan.outcome
     if not scheme.is_joint:
-        certificate = certify_alone(day, outcome.setpoints, outcome.price_p)
+        certificate = certify_standalone(day, outcome.setpoints, outcome.price_p)
         settlement = settle_alone(day, outcome.setpoints)
         return replace(plan, certificate=certificate, settlement=settlement)
     certificate, duals = certify(
@@ -174,8 +177,10 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan:
 
 def _record_settlement(plan: DayPlan) -> DayPlan:
     """Write the settlement to the scheme's ledger, if it has one, and export the ledger."""
-    ledger = cast("InMemoryLedger | MaskedDay | None", plan.outcome.record)
+    ledger = cast("InMemoryLedger | MaskedDay | None", plan.outcome.ledger)
     if plan.settlement is None or ledger is None:
         return plan
-    ledger.settle({str(account.site): account.payment for account in plan.settlement.accounts})
-    return replace(plan, outcome=replace(plan.outcome, record=None), ledger=ledger.export())
+    ledger.record_settlement(
+        {str(account.site): account.payment for account in plan.settlement.accounts}
+    )
+    return replace(plan, outcome=replace(plan.outcome, ledger=None), ledger=ledger.export())

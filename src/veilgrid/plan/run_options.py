@@ -40,10 +40,13 @@ class RunOptions:
         """Raise :class:`~veilgrid.errors.InputError` if the day is too large for the scheme."""
         SCHEMES[self.scheme].check_size(scenario)
 
-    def plan(self, scenario: Scenario, **more: Any) -> tuple[DayPlan, tuple[Shortfall, ...]]:
-        """Plan one day and return it with its shortfalls; ``more`` is passed to ``plan_day``."""
-        more |= {"coordination": self.coordination, "is_alone_in_network": self.is_alone_in_network}
+    def plan(self, scenario: Scenario, **options: Any) -> tuple[DayPlan, tuple[Shortfall, ...]]:
+        """Plan one day and return it with its shortfalls; ``options`` is passed to ``plan_day``."""
+        options |= {
+            "coordination": self.coordination,
+            "is_alone_in_network": self.is_alone_in_network,
+        }
         if self.is_best_effort:
-            result = plan_best_effort(scenario, self.scheme, **more)
-            return result.plan, result.lacking
-        return plan_day(scenario, self.scheme, **more), ()
+            result = plan_best_effort(scenario, self.scheme, **options)
+            return result.plan, result.shortfalls
+        return plan_day(scenario, self.scheme, **options), ()

@@ -14,18 +14,18 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from veilgrid.coordination.baselines import alone, central
+from veilgrid.coordination.baselines import plan_central, plan_standalone
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     Interrupted,
-    ProgressSink,
+    ProgressCallback,
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.plan.integer_choices import Choosing
+from veilgrid.plan.integer_choices import DecisionStage
 from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.tables.reader import suggest_name
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from veilgrid.scenario.scenario import Scenario
     from veilgrid.sealed.scheme import RunState
 
-Solver = Callable[..., Coordination]
+Solver = Callable[..., CoordinationResult]
 """A solver of a day's convex relaxation; it takes day, limits, warm start and progress callback."""
 
 
@@ -59,7 +59,7 @@ class Scheme:
         The role that sees a site's data, in one word.
     audit_verdict
         The conclusion of ``veilgrid audit`` if it finds no unexpected leak.
-    slow_because
+    skip_reason
         The reason why ``veilgrid compare`` skips the scheme on a large day; empty if it does not.
     check_size
         Raises :class:`~veilgrid.errors.InputError` if a scenario is too large for the scheme.
@@ -68,7 +68,7 @@ class Scheme:
     variants
         Other coordinations, by name; ``published`` is the literature's consensus ADMM [coordination
         11.2].
-    choosing
+    decision_stage
         The stage at which sites make their integer decisions.
     is_randomised
         Whether it draws keys, masks or shares; its solver then also takes ``randomness``.
@@ -90,11 +90,11 @@ class Scheme:
     exposure_details: str
     seen_by: str
     audit_verdict: str
-    slow_because: str = ""
+    skip_reason: str = ""
     check_size: Callable[["Scenario"], None] = lambda _scenario: None
     coordination: str | None = None
     variants: Mapping[str, Variant] = field(default_factory=dict)
-    choosing: Choosing = Choosing.AFTERWARDS
+    decision_stage: DecisionStage = DecisionStage.SEQUENTIAL_AFTER_RUN
     is_randomised: bool = False
     is_joint: bool = True
     uses_masking: bool = False
@@ -112,12 +112,12 @@ class Scheme:
         """True if the pipeline plans again after a plan fails the AC power flow."""
         return self.is_joint and not self.uses_mpc
 
-    def __call__(self, *arguments: Any, **options: Any) -> Coordination:
+    def __call__(self, *arguments: Any, **options: Any) -> CoordinationResult:
         """Coordinate a day; see :data:`Solver`."""
         return self.solve(*arguments, **options)
 
 
-def scheme_named(name: str, coordination: str | None = None) -> Scheme:
+def get_scheme(name: str, coordination: str | None = None) -> Scheme:
     """Return a scheme, or the variant of it that has another coordination.
 
     Raises
@@ -161,43 +161,43 @@ def _check_sealed_size(scenario: "Scenario") -> None:
     check_size(scenario)
 
 
-def _central(
-    day: Day, limits: Limits, _start: object, progress: ProgressSink | None
-) -> Coordination:
-    outcome = central(day, limits)
+def _solve_central(
+    day: Day, limits: Limits, _start: object, progress: ProgressCallback | None
+) -> CoordinationResult:
+    outcome = plan_central(day, limits)
     if progress is not None and outcome.history:
         with suppress(Interrupted):  # the one solve is done; there is nothing to cut short
             progress(outcome.history[-1])
     return outcome
 
 
-def _alone(
-    day: Day, _limits: Limits, _start: object, _progress: ProgressSink | None
-) -> Coordination:
-    return alone(day)
+def _solve_alone(
+    day: Day, _limits: Limits, _start: object, _progress: ProgressCallback | None
+) -> CoordinationResult:
+    return plan_standalone(day)
 
 
-def _exchange(
-    day: Day, limits: Limits, start: object, progress: ProgressSink | None
-) -> Coordination:
+def _solve_exchange(
+    day: Day, limits: Limits, start: object, progress: ProgressCallback | None
+) -> CoordinationResult:
     return plan_exchange(day, limits, start=start, progress=progress)
 
 
-def _neighbour(
-    day: Day, limits: Limits, start: object, progress: ProgressSink | None
-) -> Coordination:
+def _solve_neighbour(
+    day: Day, limits: Limits, start: object, progress: ProgressCallback | None
+) -> CoordinationResult:
     from veilgrid.coordination.neighbour.scheme import plan_neighbour
 
     return plan_neighbour(day, limits, start=start, progress=progress)
 
 
-def _ledger(
+def _solve_ledger(
     day: Day,
     limits: Limits,
     _start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     from veilgrid.masked.variants.plain_ledger import LedgerRun
 
     run = LedgerRun(randomness=randomness or SystemRandomness(), is_recorded=True)
@@ -208,38 +208,38 @@ def _ledger(
     return outcome
 
 
-def _neighbour_ledger(
+def _solve_neighbour_ledger(
     day: Day,
     limits: Limits,
     start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     from veilgrid.masked.variants.plain_ledger import plan_neighbour_ledger
 
     return plan_neighbour_ledger(day, limits, start, progress, randomness or SystemRandomness())
 
 
-def _masked(
+def _solve_masked(
     day: Day,
     limits: Limits,
     start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     from veilgrid.masked.scheme import plan_masked
 
     source = randomness or SystemRandomness()
     return plan_masked(day, limits, source, start=start, progress=progress).coordination
 
 
-def _masked_neighbour(
+def _solve_masked_neighbour(
     day: Day,
     limits: Limits,
     start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     from veilgrid.coordination.neighbour.scheme import NeighbourSettings
     from veilgrid.masked.in_memory import MaskedSettings
     from veilgrid.masked.scheme import plan_masked
@@ -249,37 +249,39 @@ def _masked_neighbour(
     return plan_masked(day, limits, source, settings, start, progress).coordination
 
 
-def _masked_published(
+def _solve_masked_consensus(
     day: Day,
     limits: Limits,
     _start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
-) -> Coordination:
-    from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
+) -> CoordinationResult:
+    from veilgrid.masked.variants.masked_consensus import CONSENSUS_SETTINGS, plan_masked_consensus
 
     source = randomness or SystemRandomness()
-    return plan_masked_published(day, limits, source, PUBLISHED, progress=progress).coordination
+    return plan_masked_consensus(
+        day, limits, source, CONSENSUS_SETTINGS, progress=progress
+    ).coordination
 
 
-def _neighbour_published(
-    day: Day, limits: Limits, _start: object, progress: ProgressSink | None
-) -> Coordination:
+def _solve_neighbour_consensus(
+    day: Day, limits: Limits, _start: object, progress: ProgressCallback | None
+) -> CoordinationResult:
     from veilgrid.coordination.neighbour.scheme import plan_neighbour
-    from veilgrid.masked.variants.masked_consensus import PUBLISHED
+    from veilgrid.masked.variants.masked_consensus import CONSENSUS_SETTINGS
 
-    return plan_neighbour(day, limits, PUBLISHED, progress=progress)
+    return plan_neighbour(day, limits, CONSENSUS_SETTINGS, progress=progress)
 
 
-def _sealed(
+def _solve_sealed(
     day: Day,
     limits: Limits,
     start: object,
-    progress: ProgressSink | None,
+    progress: ProgressCallback | None,
     randomness: Randomness | None = None,
     run_state: "RunState | None" = None,
     alone: Mapping[int, Floats] | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     from veilgrid.sealed.scheme import plan_sealed
 
     source = randomness or SystemRandomness()
@@ -290,21 +292,21 @@ def _sealed(
         progress=progress,
         is_recorded=True,
         start=start,
-        incarnation=run_state,
+        run_state=run_state,
         alone=alone,
     )
 
 
-_MASKED_PROBLEMS = "workers and validators see masked problems, from which schedules, forecasts"
+_MASKED_EXPOSURE = "workers and validators see masked problems, from which schedules, forecasts"
 
 SCHEMES: dict[str, Scheme] = {
     scheme.name: scheme
     for scheme in (
         Scheme(
             name="alone",
-            solve=_alone,
+            solve=_solve_alone,
             exposed="nothing: nobody plans together",
-            choosing=Choosing.ALONE,
+            decision_stage=DecisionStage.STANDALONE,
             is_joint=False,
             description="every site on its own contract at the substation's tariff",
             seen_by="nobody",
@@ -315,9 +317,9 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="central",
-            solve=_central,
+            solve=_solve_central,
             exposed="the operator sees every bid, device and load",
-            choosing=Choosing.TOGETHER,
+            decision_stage=DecisionStage.CENTRAL_AFTER_RUN,
             description="one trusted operator plans for everybody",
             seen_by="operator",
             exposure_details=(
@@ -328,9 +330,9 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="ledger",
-            solve=_ledger,
+            solve=_solve_ledger,
             exposed="everybody who reads the ledger sees every bid, device, load and schedule",
-            choosing=Choosing.BEFORE,
+            decision_stage=DecisionStage.CENTRAL_BEFORE_RUN,
             is_randomised=True,
             description=(
                 "the plain problem on a ledger, solved by workers and verified by validators"
@@ -346,13 +348,13 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="neighbour",
-            solve=_neighbour,
+            solve=_solve_neighbour,
             exposed="parents see sums over their subtree, for a leaf its own net demand; "
             "all see prices and binding limits",
             coordination="neighbour",
             variants={
                 "published": Variant(
-                    _neighbour_published,
+                    _solve_neighbour_consensus,
                     "neighbours see the copies of the edge they share, flows and voltage, in every "
                     "iteration",
                 )
@@ -373,10 +375,10 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="neighbour-ledger",
-            solve=_neighbour_ledger,
+            solve=_solve_neighbour_ledger,
             exposed="everybody who reads the ledger sees every bid and every iterate",
             coordination="neighbour",
-            choosing=Choosing.BEFORE,
+            decision_stage=DecisionStage.CENTRAL_BEFORE_RUN,
             is_randomised=True,
             description="agreement between neighbours, recorded in plain text on a ledger",
             seen_by="everybody",
@@ -388,11 +390,11 @@ SCHEMES: dict[str, Scheme] = {
                 "Bids and iterates are recorded in plain text. The scheme hides nothing from "
                 "anybody."
             ),
-            slow_because="gives the same plan as neighbour, and takes a minute to record it",
+            skip_reason="gives the same plan as neighbour, and takes a minute to record it",
         ),
         Scheme(
             name="exchange",
-            solve=_exchange,
+            solve=_solve_exchange,
             exposed="the coordinator sees each site's net demand and cost in every iteration",
             coordination="exchange",
             description="sites plan for themselves and agree on prices through a coordinator",
@@ -410,19 +412,19 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="masked",
-            solve=_masked,
-            exposed=f"{_MASKED_PROBLEMS} and battery sizes can be read (veilgrid audit); the "
+            solve=_solve_masked,
+            exposed=f"{_MASKED_EXPOSURE} and battery sizes can be read (veilgrid audit); the "
             "coordinator sees net demands",
             coordination="exchange",
             variants={
                 "neighbour": Variant(
-                    _masked_neighbour,
-                    f"{_MASKED_PROBLEMS} and battery sizes can be read (veilgrid audit); parents "
+                    _solve_masked_neighbour,
+                    f"{_MASKED_EXPOSURE} and battery sizes can be read (veilgrid audit); parents "
                     "see their children's net demands; all see prices and binding limits",
                 ),
                 "published": Variant(
-                    _masked_published,
-                    f"{_MASKED_PROBLEMS}, battery sizes, flows and voltages can be read; "
+                    _solve_masked_consensus,
+                    f"{_MASKED_EXPOSURE}, battery sizes, flows and voltages can be read; "
                     "neighbours see the copies of the edge they share",
                 ),
             },
@@ -450,12 +452,12 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="sealed",
-            solve=_sealed,
+            solve=_solve_sealed,
             exposed="each site sees its own prices; all parties see which limits bind, which way "
             "the exchange goes, total cost and gap; a site's data only if two of the three parties "
             "collude",
             coordination="exchange",
-            choosing=Choosing.BIDDING,
+            decision_stage=DecisionStage.LOCAL_BEFORE_RUN,
             is_randomised=True,
             uses_mpc=True,
             description="agreement on prices computed by a committee on secret shares",
@@ -477,7 +479,7 @@ SCHEMES: dict[str, Scheme] = {
                 "threshold combine their shares, and that all other sites together learn the "
                 "site's total cost, because sums are public."
             ),
-            slow_because="takes some minutes, and more for its attacks",
+            skip_reason="takes some minutes, and more for its attacks",
             check_size=_check_sealed_size,
         ),
     )

@@ -21,8 +21,8 @@ from veilgrid.grid.network import Floats
 
 MICRO = 1_000_000
 
-Rule = Literal["make-whole", "marginal"]
-RULES: Final[tuple[Rule, ...]] = ("make-whole", "marginal")
+SettlementRule = Literal["make-whole", "marginal"]
+RULES: Final[tuple[SettlementRule, ...]] = ("make-whole", "marginal")
 """The settlement rules; the first is the default."""
 
 
@@ -83,7 +83,7 @@ class Settlement:
         return all(account.is_rational for account in self.accounts)
 
 
-def micro(amount: float) -> int:
+def to_micro_units(amount: float) -> int:
     """Round an amount of currency to micro-units, half to even."""
     return round(amount * MICRO)
 
@@ -95,7 +95,7 @@ def settle(
     price_p: Floats,
     price_q: Floats,
     rent_expected: float,
-    rule: Rule = "make-whole",
+    rule: SettlementRule = "make-whole",
 ) -> Settlement:
     """Settle a plan at nodal prices.
 
@@ -115,7 +115,7 @@ def settle(
     demand_p, demand_q = day.demands(setpoints)
     marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
     exchange = day.exchange_cost(demand_p.sum(axis=0))
-    return _accounts(
+    return _build_accounts(
         day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, rule
     )
 
@@ -141,8 +141,8 @@ def settle_with_payments(
     demand_p, demand_q = day.demands(setpoints)
     marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
     exchange = day.exchange_cost(demand_p.sum(axis=0))
-    final = [micro(payments[bus]) for bus in range(len(day.sites))]
-    return _accounts(
+    final = [to_micro_units(payments[bus]) for bus in range(len(day.sites))]
+    return _build_accounts(
         day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, final
     )
 
@@ -151,7 +151,7 @@ def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
     """Settle contracts of each site with the substation at its tariff."""
     demand_p, _ = day.demands(setpoints)
     marginal_payments = np.array([day.exchange_cost(demand) for demand in demand_p])
-    return _accounts(
+    return _build_accounts(
         day,
         setpoints,
         setpoints,
@@ -187,7 +187,7 @@ def deviation_payment(
     half_planned, metered_energy = float(np.abs(planned).sum()) / 2, float(np.abs(metered).sum())
     if payment is not None and metered_energy < half_planned:
         amount -= (1 - metered_energy / half_planned) * (payment - float(price @ planned))
-    return micro(amount)
+    return to_micro_units(amount)
 
 
 def make_whole(gains: Sequence[int], rent: int) -> list[int]:
@@ -219,27 +219,29 @@ def make_whole(gains: Sequence[int], rent: int) -> list[int]:
     ]
 
 
-def _accounts(
+def _build_accounts(
     day: Day,
     setpoints: list[Floats],
     setpoints_alone: list[Floats],
-    paid: Floats,
+    marginal_payments: Floats,
     exchange: float,
     rent_expected: float,
-    rule: Rule | list[int],
+    rule: SettlementRule | list[int],
 ) -> Settlement:
     """Build the accounts from the marginal payments (bus,) and the cost of the exchange.
 
     ``rule`` is a settlement rule, or the final payment of each site in micro-units.
     """
     demand_alone, _ = day.demands(setpoints_alone)
-    site_costs = [micro(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)]
+    site_costs = [
+        to_micro_units(site.cost(x)) for site, x in zip(day.sites, setpoints, strict=True)
+    ]
     costs_alone = [
-        micro(site.cost(x) + day.exchange_cost(demand))
+        to_micro_units(site.cost(x) + day.exchange_cost(demand))
         for site, x, demand in zip(day.sites, setpoints_alone, demand_alone, strict=True)
     ]
-    payments = [micro(amount) for amount in paid]
-    rent = sum(payments) - micro(exchange)
+    payments = [to_micro_units(amount) for amount in marginal_payments]
+    rent = sum(payments) - to_micro_units(exchange)
     adjustments = [0] * len(payments)
     if rule == "make-whole":
         gains = [
@@ -256,7 +258,7 @@ def _accounts(
     ]
     substation = day.network.tree.root
     payments[substation] -= sum(payments)
-    site_costs[substation] += micro(exchange)
+    site_costs[substation] += to_micro_units(exchange)
     accounts = tuple(
         Account(
             site=str(site.name),
@@ -267,4 +269,4 @@ def _accounts(
         )
         for index, site in enumerate(day.sites)
     )
-    return Settlement(accounts=accounts, rent=rent, rent_expected=micro(rent_expected))
+    return Settlement(accounts=accounts, rent=rent, rent_expected=to_micro_units(rent_expected))

@@ -1,21 +1,22 @@
 """The stand-alone baseline, either ignoring the network's limits or keeping them.
 
-The first is :func:`veilgrid.coordination.baselines.alone`. In the second, the network's limits
-hold and nobody trades with a neighbour, which costs more for sites that overload the network.
+The first is :func:`veilgrid.coordination.baselines.plan_standalone`. In the second, the network's
+limits hold and nobody trades with a neighbour, which costs more for sites that overload the
+network.
 """
 
 from dataclasses import replace
 
 import numpy as np
 
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.outcome import Coordination
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.grid.contract import Charges, add_contract_charges
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 
 
-def alone_in_network(day: Day, limits: Limits) -> Coordination:
+def plan_standalone_in_network(day: Day, limits: Limits) -> CoordinationResult:
     """Let every site meet its own demand at the tariff, all within the limits of the network.
 
     Limits are met by the cheapest curtailment. A joint plan never costs more than
@@ -28,7 +29,7 @@ def alone_in_network(day: Day, limits: Limits) -> Coordination:
     sites = [
         add_contract_charges(site, spread, day.horizon, day.network.base_mva) for site in day.sites
     ]
-    outcome = central(replace(day, sites=tuple(sites), sell=day.buy), limits)
+    outcome = plan_central(replace(day, sites=tuple(sites), sell=day.buy), limits)
     setpoints = [
         x[: len(site.linear)] for site, x in zip(day.sites, outcome.setpoints, strict=False)
     ]

@@ -7,13 +7,13 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
-from veilgrid.coordination.outcome import Coordination
+from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.errors import invariant
 from veilgrid.grid.ac_power_flow import AcState, ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.grid.phase_flow import planned_phases
+from veilgrid.grid.phase_flow import phase_flow_of_plan
 from veilgrid.grid.site import PHASES, Span
 from veilgrid.plan.settlement import MICRO, Account
 
@@ -55,7 +55,7 @@ COLUMNS: dict[str, tuple[str, ...]] = {
 }
 """Columns of each table, in order."""
 
-NULLABLE = (
+NULLABLE_COLUMNS = (
     "voltage_pu",
     "voltage_uncontrolled_pu",
     "exchange_uncontrolled_mw",
@@ -69,10 +69,10 @@ NULLABLE = (
 )
 """Columns of type Float64: an unknown value is ``pd.NA``, never NaN."""
 
-RENEWABLE = ("pv", "wind")
+RENEWABLE_KINDS = ("pv", "wind")
 """Kinds of devices that could feed in more than planned."""
 
-TEXTS = ("bus", "from_bus", "to_bus", "device", "kind", "site")
+TEXT_COLUMNS = ("bus", "from_bus", "to_bus", "device", "kind", "site")
 """Columns of names."""
 
 
@@ -108,12 +108,12 @@ class Tables:
     iterations: pd.DataFrame = field(repr=False)
     settlement: pd.DataFrame = field(repr=False)
 
-    def named(self) -> dict[str, pd.DataFrame]:
+    def by_name(self) -> dict[str, pd.DataFrame]:
         """Return all tables by name."""
         return {entry.name: getattr(self, entry.name) for entry in fields(self)}
 
 
-def tables_of(day: Day, outcome: Coordination, accounts: Iterable[Account] = ()) -> Tables:
+def build_tables(day: Day, outcome: CoordinationResult, accounts: Iterable[Account] = ()) -> Tables:
     """Build the tables of a planned day.
 
     Parameters
@@ -141,7 +141,7 @@ def tables_of(day: Day, outcome: Coordination, accounts: Iterable[Account] = ())
 
 def phase_voltage_table(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
     """Return one row for each bus, phase and interval; none without a three-phase power flow."""
-    state = planned_phases(day, setpoints) if setpoints else None
+    state = phase_flow_of_plan(day, setpoints) if setpoints else None
     levels = [[str(bus.name) for bus in day.network.buses], PHASES, range(day.interval_count)]
     index = pd.MultiIndex.from_product(levels, names=["bus", "phase", "interval"])
     table = index.to_frame(index=False)
@@ -150,19 +150,19 @@ def phase_voltage_table(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
     return table.assign(voltage_pu=state.magnitude.ravel())
 
 
-def pays_more(settlement: pd.DataFrame) -> "pd.Series[bool]":
+def is_worse_off(settlement: pd.DataFrame) -> "pd.Series[bool]":
     """Return which sites are worse off than alone, by over 1e-4 of that cost or 0.01."""
     tolerance = (settlement["cost_alone"].abs() * 1e-4).clip(lower=0.01)
     return settlement["saving"] < -tolerance
 
 
-def bare_substation(day: Day) -> str | None:
+def passive_substation(day: Day) -> str | None:
     """Return the substation's name if it has no load or devices and only passes money on."""
     site = day.sites[day.network.tree.root]
     return None if np.abs(site.load_p).max() > 0.0 or site.spans else str(site.name)
 
 
-def starts_of(horizon: Horizon) -> pd.DatetimeIndex:
+def interval_starts(horizon: Horizon) -> pd.DatetimeIndex:
     """Return the start of each interval in local time, with the UTC offset at that time."""
     return pd.DatetimeIndex(horizon.local_times()).as_unit("ns")
 
@@ -172,7 +172,7 @@ def _frame(name: str, columns: Mapping[str, Any]) -> pd.DataFrame:
     invariant(tuple(columns) == COLUMNS[name], f"{name} has its declared columns")
     frame = pd.DataFrame(dict(columns))
     for column in frame.columns:
-        if column in NULLABLE:
+        if column in NULLABLE_COLUMNS:
             frame[column] = pd.array(frame[column].to_numpy(np.float64), dtype="Float64")
     return frame
 
@@ -180,7 +180,7 @@ def _frame(name: str, columns: Mapping[str, Any]) -> pd.DataFrame:
 def _empty(name: str) -> pd.DataFrame:
     """Make a table without rows, with its columns and types."""
     kinds = {"interval": "int64", "iteration": "int64", "start": "datetime64[ns]"}
-    kinds |= dict.fromkeys(TEXTS, "object")
+    kinds |= dict.fromkeys(TEXT_COLUMNS, "object")
     columns = {column: np.empty(0, dtype=kinds.get(column, "float64")) for column in COLUMNS[name]}
     return _frame(name, columns)
 
@@ -190,13 +190,13 @@ def _voltages(state: AcState) -> Floats:
     return np.where(state.is_converged, state.magnitude, np.nan)
 
 
-def _as_written(values: Floats, factor: float) -> Floats:
+def _from_per_unit(values: Floats, factor: float) -> Floats:
     """Convert input back from per-unit: 0.3 again, not 0.30000000000000004."""
     return np.array([float(f"{value:.15g}") for value in (values * factor).ravel().tolist()])
 
 
 def _buses(
-    day: Day, outcome: Coordination, voltage_pu: Floats, voltage_uncontrolled_pu: Floats
+    day: Day, outcome: CoordinationResult, voltage_pu: Floats, voltage_uncontrolled_pu: Floats
 ) -> pd.DataFrame:
     base, hours = day.network.base_mva, day.horizon.hours
     active, reactive = day.demands(outcome.setpoints)
@@ -208,10 +208,10 @@ def _buses(
         {
             "bus": np.repeat(names, intervals),
             "interval": interval,
-            "start": starts_of(day.horizon).take(interval),
+            "start": interval_starts(day.horizon).take(interval),
             "net_demand_mw": (active * base).ravel(),
             "net_demand_mvar": (reactive * base).ravel(),
-            "load_mw": _as_written(np.array([site.load_p for site in day.sites]), base),
+            "load_mw": _from_per_unit(np.array([site.load_p for site in day.sites]), base),
             "voltage_pu": voltage_pu.ravel(),
             "voltage_uncontrolled_pu": voltage_uncontrolled_pu.ravel(),
             "price": (outcome.price_p / (hours * base)).ravel(),
@@ -220,7 +220,7 @@ def _buses(
     )
 
 
-def _branches(day: Day, outcome: Coordination, loading: Floats) -> pd.DataFrame:
+def _branches(day: Day, outcome: CoordinationResult, loading: Floats) -> pd.DataFrame:
     network, intervals = day.network, day.interval_count
     if not network.branches:
         return _empty("branches")
@@ -255,7 +255,9 @@ def _devices(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
         for name, device_spans in spans.items():
             columns = slice(device_spans[0].start, device_spans[-1].start + intervals)
             group = {span.group: slice(span.start, span.start + intervals) for span in device_spans}
-            available = site.upper[group["p"]] if device_spans[0].kind in RENEWABLE else unknown
+            available = (
+                site.upper[group["p"]] if device_spans[0].kind in RENEWABLE_KINDS else unknown
+            )
             parts["device"].append(np.full(intervals, name, dtype=object))
             parts["kind"].append(np.full(intervals, device_spans[0].kind, dtype=object))
             parts["bus"].append(np.full(intervals, site.name, dtype=object))
@@ -263,31 +265,31 @@ def _devices(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
             parts["p_mw"].append(np.asarray(site.inject_p[:, columns] @ x[columns]) * base)
             parts["q_mvar"].append(np.asarray(site.inject_q[:, columns] @ x[columns]) * base)
             parts["energy_mwh"].append(x[group["energy"]] * base if "energy" in group else unknown)
-            parts["available_mw"].append(_as_written(available, base))
+            parts["available_mw"].append(_from_per_unit(available, base))
     if not parts["device"]:
         return _empty("devices")
     interval = np.concatenate(parts["interval"])
     joined = {name: np.concatenate(part) for name, part in parts.items() if part}
-    columns_: dict[str, Any] = {**joined, "start": starts_of(day.horizon).take(interval)}
+    columns_: dict[str, Any] = {**joined, "start": interval_starts(day.horizon).take(interval)}
     return _frame("devices", {name: columns_[name] for name in COLUMNS["devices"]})
 
 
-def _substation(day: Day, outcome: Coordination) -> pd.DataFrame:
+def _substation(day: Day, outcome: CoordinationResult) -> pd.DataFrame:
     base, hours = day.network.base_mva, day.horizon.hours
     return _frame(
         "substation",
         {
             "interval": np.arange(day.interval_count),
-            "start": starts_of(day.horizon),
+            "start": interval_starts(day.horizon),
             "exchange_mw": day.demands(outcome.setpoints)[0].sum(axis=0) * base,
             "exchange_uncontrolled_mw": day.demands(day.uncontrolled)[0].sum(axis=0) * base,
-            "buy": _as_written(day.buy, 1.0 / (hours * base)),
-            "sell": _as_written(day.sell, 1.0 / (hours * base)),
+            "buy": _from_per_unit(day.buy, 1.0 / (hours * base)),
+            "sell": _from_per_unit(day.sell, 1.0 / (hours * base)),
         },
     )
 
 
-def _iterations(outcome: Coordination) -> pd.DataFrame:
+def _iterations(outcome: CoordinationResult) -> pd.DataFrame:
     if not outcome.history:
         return _empty("iterations")
     return _frame(

@@ -15,7 +15,7 @@ from veilgrid.qp.problem import Floats, QuadraticProgram
 
 
 @dataclass(frozen=True)
-class Elastic:
+class ElasticSolution:
     """The minimum total violation of the soft rows.
 
     Attributes
@@ -33,14 +33,16 @@ class Elastic:
     is_hard_infeasible: bool
 
 
-def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e-9) -> Elastic:
+def solve_elastic(
+    problem: QuadraticProgram, slack_weights: Floats, tolerance: float = 1e-9
+) -> ElasticSolution:
     """Minimise the weighted sum of violations of soft rows.
 
     Parameters
     ----------
     problem
         The infeasible problem; its costs are ignored.
-    soft : (row,), >= 0
+    slack_weights : (row,), >= 0
         Weight of a violation; 0 marks a hard row.
     tolerance
         Slacks below this value count as zero.
@@ -53,13 +55,13 @@ def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e
     from scipy import optimize  # This import takes 0.2 s and is rarely needed.
 
     rows, columns = problem.matrix.shape
-    soft_rows = np.flatnonzero(soft > 0.0)
+    soft_rows = np.flatnonzero(slack_weights > 0.0)
     selector = sparse.csc_matrix(
         (np.ones(len(soft_rows)), (soft_rows, np.arange(len(soft_rows)))),
         shape=(rows, len(soft_rows)),
     )
     extended = sparse.csr_matrix(sparse.hstack([problem.matrix, -selector, selector]))
-    cost = np.concatenate([np.zeros(columns), soft[soft_rows], soft[soft_rows]])
+    cost = np.concatenate([np.zeros(columns), slack_weights[soft_rows], slack_weights[soft_rows]])
     is_equality = problem.lower == problem.upper
     has_upper, has_lower = (
         ~is_equality & np.isfinite(problem.upper),
@@ -76,10 +78,10 @@ def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e
     )
     violation = np.zeros(rows)
     if result.status == 2:
-        return Elastic(violation, np.zeros(0), is_hard_infeasible=True)
+        return ElasticSolution(violation, np.zeros(0), is_hard_infeasible=True)
     if result.status != 0:
         raise SolverFailed("highs", str(result.message))
     upper_slack, lower_slack = np.split(result.x[columns:], 2)
     violation[soft_rows] = upper_slack - lower_slack
     violation[np.abs(violation) <= tolerance] = 0.0
-    return Elastic(violation, result.x[:columns], is_hard_infeasible=False)
+    return ElasticSolution(violation, result.x[:columns], is_hard_infeasible=False)

@@ -43,83 +43,85 @@ class MinRun(NamedTuple):
     length: int
 
 
-class Conditions(NamedTuple):
+class ConditionalConstraints(NamedTuple):
     """Rows that have a tighter upper bound while a variable is above zero.
 
     Attributes
     ----------
     variables : (condition,)
     rows : (condition, variable)
-    tight, loose : (condition,)
+    tight_bound, loose_bound : (condition,)
         The bound while the variable is above zero, and a finite one that always holds.
     """
 
     variables: "np.typing.NDArray[np.int64]"
     rows: sparse.csr_matrix
-    tight: Floats
-    loose: Floats
+    tight_bound: Floats
+    loose_bound: Floats
 
 
-class Choices(NamedTuple):
+class IntegerDecisions(NamedTuple):
     """The integer decisions of a program.
 
     Attributes
     ----------
-    either : (pair, 2)
+    exclusive_pairs : (pair, 2)
         Exclusive pairs of variables, of which at most one is positive.
-    least : (variable,)
+    minimum : (variable,)
         The minimum of each semi-continuous variable, and zero for other variables.
     upper : (variable,)
         The upper bounds, which must be finite for variables with an integer decision.
     min_runs, conditions
-        See :class:`MinRun` and :class:`Conditions`.
+        See :class:`MinRun` and :class:`ConditionalConstraints`.
     """
 
-    either: "np.typing.NDArray[np.int64]"
-    least: Floats
+    exclusive_pairs: "np.typing.NDArray[np.int64]"
+    minimum: Floats
     upper: Floats
     min_runs: tuple[MinRun, ...] = ()
-    conditions: Conditions | None = None
+    conditions: ConditionalConstraints | None = None
 
     @property
     def scale(self) -> float:
         """The largest upper bound of a variable with an integer decision."""
-        upper_bounds = np.append(self.upper[self.either.ravel()], self.upper[self.least > 0.0])
+        upper_bounds = np.append(
+            self.upper[self.exclusive_pairs.ravel()], self.upper[self.minimum > 0.0]
+        )
         return float(upper_bounds.max(initial=0.0)) or 1.0
 
-    def broken_pairs(self, x: Floats) -> list[int]:
+    def violated_pairs(self, x: Floats) -> list[int]:
         """Return the pairs that are both above zero in ``x``."""
-        overlap = np.minimum(x[self.either[:, 0]], x[self.either[:, 1]])
+        overlap = np.minimum(x[self.exclusive_pairs[:, 0]], x[self.exclusive_pairs[:, 1]])
         return np.flatnonzero(overlap > ZERO_TOLERANCE * self.scale).tolist()
 
-    def broken_steps(self, x: Floats) -> list[int]:
+    def violated_minimums(self, x: Floats) -> list[int]:
         """Return the semi-continuous variables that lie between zero and their minimum in ``x``."""
         tolerance = ZERO_TOLERANCE * self.scale
-        return np.flatnonzero((x > tolerance) & (x < self.least - tolerance)).tolist()
+        return np.flatnonzero((x > tolerance) & (x < self.minimum - tolerance)).tolist()
 
-    def broken_runs(self, x: Floats) -> list[MinRun]:
+    def violated_runs(self, x: Floats) -> list[MinRun]:
         """Return the minimum run times that ``x`` violates."""
         violated = []
         for run in self.min_runs:
-            is_on = x[run.start : run.stop] > 0.5 * self.least[run.start : run.stop]
+            is_on = x[run.start : run.stop] > 0.5 * self.minimum[run.start : run.stop]
             switches = np.flatnonzero(np.diff(is_on, prepend=False, append=False))
             if (switches[1::2] - switches[::2] < run.length).any():
                 violated.append(run)
         return violated
 
-    def condition_excess(self, x: Floats) -> Floats:
+    def condition_violation(self, x: Floats) -> Floats:
         """Return the violation of each condition by ``x``, which is <= 0 where it holds."""
         if self.conditions is None:
             return np.zeros(0)
         variables, rows, tight, _ = self.conditions
         return np.asarray(np.minimum(x[variables], rows @ x - tight))
 
-    def broken_conditions(self, x: Floats) -> list[int]:
+    def violated_conditions(self, x: Floats) -> list[int]:
         """Return the conditions that ``x`` violates."""
-        return np.flatnonzero(self.condition_excess(x) > ZERO_TOLERANCE * self.scale).tolist()
+        return np.flatnonzero(self.condition_violation(x) > ZERO_TOLERANCE * self.scale).tolist()
 
 
-class MixedSolution(NamedTuple):
+class MixedIntegerSolution(NamedTuple):
     """A solution and a lower bound on the optimum.
 
     Attributes
@@ -127,14 +129,14 @@ class MixedSolution(NamedTuple):
     x : (variable,); empty where there is none
     bound
         The lower bound, which is infinite if there is no solution.
-    pairs, steps
+    pairs, semi_continuous
         The exclusive pairs and the semi-continuous variables that needed a binary variable.
     """
 
     x: Floats
     bound: float
     pairs: tuple[int, ...] = ()
-    steps: tuple[int, ...] = ()
+    semi_continuous: tuple[int, ...] = ()
 
 
 @dataclass
@@ -142,18 +144,18 @@ class _Relaxation:
     """The MILP relaxation with the tangents and binary variables that have been added so far."""
 
     program: QuadraticProgram
-    choices: Choices
+    decisions: IntegerDecisions
     tangents: list[tuple[int, float]] = field(default_factory=list)
     pairs: list[int] = field(default_factory=list)
-    steps: list[int] = field(default_factory=list)
+    semi_continuous: list[int] = field(default_factory=list)
     min_runs: list[MinRun] = field(default_factory=list)
     conditions: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.curvature = self.program.quadratic.diagonal()
-        self.curved = np.flatnonzero(self.curvature > 0.0)
-        for variable in self.curved.tolist():
-            upper_bound = float(self.choices.upper[variable])
+        self.quadratic_variables = np.flatnonzero(self.curvature > 0.0)
+        for variable in self.quadratic_variables.tolist():
+            upper_bound = float(self.decisions.upper[variable])
             tangent_range = upper_bound if np.isfinite(upper_bound) else 0.0
             self.tangents += [
                 (variable, value) for value in sorted({t * tangent_range for t in INITIAL_TANGENTS})
@@ -161,33 +163,35 @@ class _Relaxation:
 
     def solve(self) -> tuple[Floats, float, float]:
         """Return a solution of the current relaxation, its cost and a lower bound."""
-        scale, width = self.choices.scale, len(self.program.linear)
-        binaries = len(self.pairs) + len(self.steps) + len(self.conditions)
+        scale, width = self.decisions.scale, len(self.program.linear)
+        binaries = len(self.pairs) + len(self.semi_continuous) + len(self.conditions)
         linear = self.program.linear * scale
         cost_unit = float(np.abs(linear).max(initial=0.0)) or 1.0
-        cost = np.concatenate([linear / cost_unit, np.ones(len(self.curved)), np.zeros(binaries)])
+        cost = np.concatenate(
+            [linear / cost_unit, np.ones(len(self.quadratic_variables)), np.zeros(binaries)]
+        )
         solution = solve_milp(cost, *self._rows(scale, cost_unit), binaries)
         if solution is None:
             return np.zeros(0), np.inf, np.inf
         return solution.x[:width] * scale, solution.cost * cost_unit, solution.bound * cost_unit
 
-    def _rows(self, scale: float, unit: float) -> tuple[sparse.csc_matrix, Floats, Floats]:
-        """Return all rows; variables are in units of ``scale``, costs in units of ``unit``."""
+    def _rows(self, scale: float, cost_unit: float) -> tuple[sparse.csc_matrix, Floats, Floats]:
+        """Return all rows; variables are in units of ``scale``, costs in units of ``cost_unit``."""
         width, position = (
             len(self.program.linear),
-            {v: k for k, v in enumerate(self.curved.tolist())},
+            {v: k for k, v in enumerate(self.quadratic_variables.tolist())},
         )
-        minimum, upper = self.choices.least / scale, self.choices.upper / scale
+        minimum, upper = self.decisions.minimum / scale, self.decisions.upper / scale
         entries: list[tuple[int, int, float]] = []
         bounds: list[float] = []
         for variable, value in self.tangents:
             slope = self.curvature[variable] * value
-            entries.append((len(bounds), variable, slope * scale / unit))
+            entries.append((len(bounds), variable, slope * scale / cost_unit))
             entries.append((len(bounds), width + position[variable], -1.0))
-            bounds.append(0.5 * slope * value / unit)
-        binary = width + len(self.curved)
+            bounds.append(0.5 * slope * value / cost_unit)
+        binary = width + len(self.quadratic_variables)
         for pair in self.pairs:
-            forward, backward = self.choices.either[pair].tolist()
+            forward, backward = self.decisions.exclusive_pairs[pair].tolist()
             entries += [(len(bounds), forward, 1.0), (len(bounds), binary, -upper[forward])]
             entries += [
                 (len(bounds) + 1, backward, 1.0),
@@ -195,11 +199,13 @@ class _Relaxation:
             ]
             bounds += [0.0, upper[backward]]
             binary += 1
-        binary_of = {variable: binary + k for k, variable in enumerate(self.steps)}
-        for terms in (terms for run in self.min_runs for terms in _run_rows(run, binary_of)):
+        binary_of = {variable: binary + k for k, variable in enumerate(self.semi_continuous)}
+        for terms in (
+            terms for run in self.min_runs for terms in _minimum_run_rows(run, binary_of)
+        ):
             entries += [(len(bounds), column, factor) for column, factor in terms]
             bounds.append(0.0)
-        for variable in self.steps:
+        for variable in self.semi_continuous:
             entries += [(len(bounds), variable, 1.0), (len(bounds), binary, -upper[variable])]
             entries += [(len(bounds) + 1, variable, -1.0)]
             entries += [(len(bounds) + 1, binary, minimum[variable])]
@@ -219,22 +225,24 @@ class _Relaxation:
             np.concatenate([self.program.upper / scale, bounds]),
         )
 
-    def _condition_rows(self, first: int, scale: float) -> Iterator[tuple[Terms, float]]:
+    def _condition_rows(self, first_index: int, scale: float) -> Iterator[tuple[Terms, float]]:
         """Yield two rows with their upper bounds for each condition; binaries are consecutive."""
-        if self.choices.conditions is None:
+        if self.decisions.conditions is None:
             return
-        variables, rows, tight, loose = self.choices.conditions
-        for binary, index in enumerate(self.conditions, first):
+        variables, rows, tight, loose = self.decisions.conditions
+        for binary, index in enumerate(self.conditions, first_index):
             variable, row = int(variables[index]), rows[index]
-            yield [(variable, 1.0), (binary, -self.choices.upper[variable] / scale)], 0.0
+            yield [(variable, 1.0), (binary, -self.decisions.upper[variable] / scale)], 0.0
             terms = list(zip(row.indices.tolist(), row.data.tolist(), strict=True))
             yield [*terms, (binary, (loose[index] - tight[index]) / scale)], loose[index] / scale
 
-    def add_every_choice(self) -> None:
+    def add_all_binaries(self) -> None:
         """Give every decision a binary variable, so that the next solution is feasible."""
-        decisions = self.choices
-        self.pairs = list(range(len(decisions.either)))
-        self.steps = np.flatnonzero((decisions.least > 0.0) & (decisions.upper > 0.0)).tolist()
+        decisions = self.decisions
+        self.pairs = list(range(len(decisions.exclusive_pairs)))
+        self.semi_continuous = np.flatnonzero(
+            (decisions.minimum > 0.0) & (decisions.upper > 0.0)
+        ).tolist()
         self.min_runs = list(decisions.min_runs)
         if decisions.conditions is not None:
             self.conditions = list(range(len(decisions.conditions.variables)))
@@ -251,39 +259,47 @@ class _Relaxation:
         is_inaccurate = float(error.sum()) > TANGENT_TOLERANCE * abs(cost)
         refined = np.flatnonzero(error > 0.0).tolist() if is_inaccurate else []
         self.tangents += [(variable, float(x[variable])) for variable in refined]
-        pairs = sorted(set(self.choices.broken_pairs(x)) - set(self.pairs))
-        runs = [run for run in self.choices.broken_runs(x) if run not in self.min_runs]
-        switched = {v for run in runs for v in range(run.start, run.stop) if self.choices.upper[v]}
-        semi_continuous = sorted({*self.choices.broken_steps(x), *switched} - set(self.steps))
-        conditions = sorted(set(self.choices.broken_conditions(x)) - set(self.conditions))
+        pairs = sorted(set(self.decisions.violated_pairs(x)) - set(self.pairs))
+        runs = [run for run in self.decisions.violated_runs(x) if run not in self.min_runs]
+        switched = {
+            v for run in runs for v in range(run.start, run.stop) if self.decisions.upper[v]
+        }
+        semi_continuous = sorted(
+            {*self.decisions.violated_minimums(x), *switched} - set(self.semi_continuous)
+        )
+        conditions = sorted(set(self.decisions.violated_conditions(x)) - set(self.conditions))
         self.pairs += pairs
-        self.steps += semi_continuous
+        self.semi_continuous += semi_continuous
         self.min_runs += runs
         self.conditions += conditions
         return bool(refined or pairs or semi_continuous or runs or conditions)
 
 
-def _run_rows(run: MinRun, switch: Mapping[int, int]) -> Iterator[Terms]:
+def _minimum_run_rows(run: MinRun, binary_of: Mapping[int, int]) -> Iterator[Terms]:
     """Yield ``on[t] - on[t - 1] - on[t + k] <= 0``: a run that starts at t is still on at t + k.
 
-    ``switch`` has the binary of each variable that can be above zero; the others are off.
+    ``binary_of`` has the binary of each variable that can be above zero; the others are off.
     """
-    on = {v: switch[v] for v in range(run.start, run.stop) if v in switch}
+    on = {v: binary_of[v] for v in range(run.start, run.stop) if v in binary_of}
     for first_index in on:
         for later in range(first_index + 1, first_index + run.length):
             terms = ((first_index, 1.0), (first_index - 1, -1.0), (later, -1.0))
             yield [(on[variable], factor) for variable, factor in terms if variable in on]
 
 
-def solve_mixed(program: QuadraticProgram, choices: Choices) -> MixedSolution:
+def solve_mixed_integer(
+    program: QuadraticProgram, decisions: IntegerDecisions
+) -> MixedIntegerSolution:
     """Solve a program with integer decisions. Its quadratic cost must be diagonal."""
-    relaxation = _Relaxation(program, choices)
+    relaxation = _Relaxation(program, decisions)
     best_bound = -np.inf
     for pass_index in range(PASS_COUNT_MAX):
         if pass_index == PASS_COUNT_MAX - 1:
-            relaxation.add_every_choice()
+            relaxation.add_all_binaries()
         x, cost, bound = relaxation.solve()
         best_bound = max(best_bound, bound)
         if not len(x) or not relaxation.refine(x, cost):
             break
-    return MixedSolution(x, best_bound, tuple(relaxation.pairs), tuple(relaxation.steps))
+    return MixedIntegerSolution(
+        x, best_bound, tuple(relaxation.pairs), tuple(relaxation.semi_continuous)
+    )

@@ -14,7 +14,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.errors import SolverFailed, invariant
-from veilgrid.qp._piqp_form import BoxedForm
+from veilgrid.qp._piqp_form import PiqpForm
 from veilgrid.qp.problem import Floats, QuadraticProgram, Solution, SolveStatus
 
 _CLARABEL_STATUS = {
@@ -90,29 +90,37 @@ class _ClarabelForm:
     """A program in Clarabel's form ``Ax + s = b``; bounds and linear cost may change."""
 
     def __init__(self, problem: QuadraticProgram) -> None:
-        self.equal = problem.lower == problem.upper
-        self.above = ~self.equal & np.isfinite(problem.upper)
-        self.below = ~self.equal & np.isfinite(problem.lower)
+        self.is_equality = problem.lower == problem.upper
+        self.has_upper = ~self.is_equality & np.isfinite(problem.upper)
+        self.has_lower = ~self.is_equality & np.isfinite(problem.lower)
         rows = problem.matrix.tocsr()
         self.stacked = sparse.csc_matrix(
-            sparse.vstack([rows[self.equal], rows[self.above], -rows[self.below]])
+            sparse.vstack([rows[self.is_equality], rows[self.has_upper], -rows[self.has_lower]])
         )
         self.quadratic = sparse.triu(problem.quadratic, format="csc")
-        self.counts = (int(self.equal.sum()), int(self.above.sum()), int(self.below.sum()))
+        self.counts = (
+            int(self.is_equality.sum()),
+            int(self.has_upper.sum()),
+            int(self.has_lower.sum()),
+        )
 
-    def fits(self, problem: QuadraticProgram) -> bool:
+    def matches(self, problem: QuadraticProgram) -> bool:
         """Return whether the bounds still have the pattern that the form was prepared for."""
         equal = problem.lower == problem.upper
         return bool(
-            (equal == self.equal).all()
-            and ((~equal & np.isfinite(problem.upper)) == self.above).all()
-            and ((~equal & np.isfinite(problem.lower)) == self.below).all()
+            (equal == self.is_equality).all()
+            and ((~equal & np.isfinite(problem.upper)) == self.has_upper).all()
+            and ((~equal & np.isfinite(problem.lower)) == self.has_lower).all()
         )
 
     def solve(self, problem: QuadraticProgram, settings: SolveSettings) -> Solution:
         """Solve with the problem's linear cost and bounds; the matrices are those prepared."""
         right_side = np.concatenate(
-            [problem.upper[self.equal], problem.upper[self.above], -problem.lower[self.below]]
+            [
+                problem.upper[self.is_equality],
+                problem.upper[self.has_upper],
+                -problem.lower[self.has_lower],
+            ]
         )
         equality_count, upper_count, lower_count = self.counts
         cones = [
@@ -137,9 +145,9 @@ class _ClarabelForm:
             raise SolverFailed("clarabel", str(result.status))
         duals = np.asarray(result.z)
         multipliers = np.zeros(len(problem.lower))
-        multipliers[self.equal] = duals[:equality_count]
-        multipliers[self.above] += duals[equality_count : equality_count + upper_count]
-        multipliers[self.below] -= duals[equality_count + upper_count :]
+        multipliers[self.is_equality] = duals[:equality_count]
+        multipliers[self.has_upper] += duals[equality_count : equality_count + upper_count]
+        multipliers[self.has_lower] -= duals[equality_count + upper_count :]
         solution = Solution(
             status=status,
             x=np.asarray(result.x, dtype=np.float64),
@@ -195,14 +203,14 @@ class RepeatedSolver:
     ) -> None:
         invariant(backend in BACKENDS, f"back-end is one of {sorted(BACKENDS)}, not {backend!r}")
         self._problem, self._settings, self._backend = problem, settings, backend
-        self._form: _ClarabelForm | None = None
-        self._boxed: BoxedForm | None = None
-        self._splitting: Any = None
+        self._clarabel_form: _ClarabelForm | None = None
+        self._piqp_form: PiqpForm | None = None
+        self._osqp: Any = None
         if backend == "osqp":
             import osqp  # It loads a code generator, which most processes never need.
 
-            self._splitting = osqp.OSQP()
-            self._splitting.setup(
+            self._osqp = osqp.OSQP()
+            self._osqp.setup(
                 P=sparse.triu(problem.quadratic, format="csc"),
                 q=problem.linear,
                 A=problem.matrix,
@@ -224,7 +232,7 @@ class RepeatedSolver:
         self._problem = replace(
             self._problem, **{name: new for name, new in changes.items() if new is not None}
         )
-        if self._splitting is not None:
+        if self._osqp is not None:
             solution = self._solve_with_osqp(linear, lower, upper)
             if solution is not None:
                 return solution
@@ -232,22 +240,24 @@ class RepeatedSolver:
             solution = self._solve_with_piqp()
             if solution is not None:
                 return solution
-        if self._form is None or not self._form.fits(self._problem):
-            self._form = _ClarabelForm(self._problem)
-        return self._form.solve(self._problem, self._settings)
+        if self._clarabel_form is None or not self._clarabel_form.matches(self._problem):
+            self._clarabel_form = _ClarabelForm(self._problem)
+        return self._clarabel_form.solve(self._problem, self._settings)
 
     def _solve_with_piqp(self) -> Solution | None:
-        if self._boxed is None or not self._boxed.fits(self._problem):
+        if self._piqp_form is None or not self._piqp_form.matches(self._problem):
             settings = self._settings
-            self._boxed = BoxedForm(self._problem, settings.tolerance, settings.iteration_count_max)
-        return self._boxed.solve(self._problem)
+            self._piqp_form = PiqpForm(
+                self._problem, settings.tolerance, settings.iteration_count_max
+            )
+        return self._piqp_form.solve(self._problem)
 
     def _solve_with_osqp(
         self, linear: Floats | None, lower: Floats | None, upper: Floats | None
     ) -> Solution | None:
         changes = {"q": linear, "l": lower, "u": upper}
-        self._splitting.update(**{name: new for name, new in changes.items() if new is not None})
-        result = self._splitting.solve(raise_error=False)
+        self._osqp.update(**{name: new for name, new in changes.items() if new is not None})
+        result = self._osqp.solve(raise_error=False)
         status = _OSQP_STATUS.get(str(result.info.status).strip())
         if status is None or status is SolveStatus.ITERATION_LIMIT:
             return None

@@ -12,11 +12,11 @@ from typing import Any
 import numpy as np
 
 from veilgrid.analytics.aggregate.query import RoundPlan
-from veilgrid.report.page import _page
-from veilgrid.report.plots.style import Picture, axis, layout, plain, safe
+from veilgrid.report.page import render_page
+from veilgrid.report.plots.style import Chart, axis, escape_label, json_numbers, layout
 from veilgrid.report.round_text import describe_value
 
-_LINES = 12
+_PLOTTED_SOURCES_MAX = 12
 
 
 def write_page(
@@ -24,7 +24,7 @@ def write_page(
     report: Mapping[str, Any],
     plan: RoundPlan,
     values: Sequence[float | None],
-    shares: Sequence[tuple[int, Mapping[str, float]]],
+    weight_history: Sequence[tuple[int, Mapping[str, float]]],
 ) -> Path:
     """Write ``report.html`` and ``aggregate.json`` and return the path of the page.
 
@@ -38,11 +38,15 @@ def write_page(
         The public parameters of the round.
     values : (source,)
         The readings from the local input table; the committee revealed none of them.
-    shares
+    weight_history
         The number of each recorded round and each source's share of the weight in it.
     """
-    charts = [chart for chart in (_distribution(report, plan, values), _weights(shares)) if chart]
-    text = _page(
+    charts = [
+        chart
+        for chart in (_plot_distribution(report, plan, values), _plot_weights(weight_history))
+        if chart
+    ]
+    text = render_page(
         "risk.html.j2",
         charts,
         title=f"{report['function']} of {len(values)} sources",
@@ -73,12 +77,12 @@ def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
     return facts
 
 
-def _distribution(
+def _plot_distribution(
     report: Mapping[str, Any], plan: RoundPlan, values: Sequence[float | None]
-) -> Picture | None:
+) -> Chart | None:
     """Plot the weight per bin, the trimmed tails, and the result with its interval."""
     low, high = plan.lower / plan.scale, plan.upper / plan.scale
-    typical_values = np.ones(len(low)) if plan.usual is None else plan.usual
+    typical_values = np.ones(len(low)) if plan.typical_readings is None else plan.typical_readings
     rows = [
         index
         for index, value in enumerate(values)
@@ -88,24 +92,24 @@ def _distribution(
         return None
     ratios = np.array([float(values[row] or 0.0) / typical_values[row] for row in rows])
     weights = plan.weights[rows] / plan.weights[rows].sum()
-    bounds = _cuts(report, plan)
+    bounds = _trimming_bounds(report, plan)
     counts, edges = np.histogram(ratios, bins=min(64, max(10, len(rows) // 2)), weights=weights)
     cumulative = np.concatenate([[0.0], np.cumsum(counts)])
     retained = np.clip(cumulative[1:], bounds[0], bounds[1]) - np.clip(
         cumulative[:-1], bounds[0], bounds[1]
     )
     centres, width = (edges[:-1] + edges[1:]) / 2, float(edges[1] - edges[0])
-    unit = "reading / typical value" if plan.usual is not None else "reading"
+    unit = "reading / typical value" if plan.typical_readings is not None else "reading"
     chart_layout = layout(
         barmode="stack", xaxis=axis(unit), yaxis=axis("share of the weight", rangemode="tozero")
     )
     bars = [
-        _bars("counted", centres, width, retained, "@plan"),
-        _bars("trimmed", centres, width, counts - retained, "@line3"),
+        _bar_trace("counted", centres, width, retained, "@plan"),
+        _bar_trace("trimmed", centres, width, counts - retained, "@line3"),
     ]
     value, interval = report["value"], report["confidence_interval"]
     if value is not None and report["function"] != "variance" and report["function"] != "sum":
-        factor = 1.0 if plan.sizes is None else float(plan.sizes.sum()) / len(plan.names)
+        factor = 1.0 if plan.baselines is None else float(plan.baselines.sum()) / len(plan.names)
         lines = [
             value / factor,
             *([position / factor for position in interval] if interval else []),
@@ -122,7 +126,7 @@ def _distribution(
             }
             for position in lines
         ]
-    return Picture(
+    return Chart(
         name="distribution",
         title="Distribution of the readings",
         caption=(
@@ -133,10 +137,10 @@ def _distribution(
     )
 
 
-def _cuts(report: Mapping[str, Any], plan: RoundPlan) -> tuple[float, float]:
+def _trimming_bounds(report: Mapping[str, Any], plan: RoundPlan) -> tuple[float, float]:
     """Return the cumulative weights between which readings enter the result."""
-    query = plan.question
-    if plan.sizes is not None or report["function"] == "trimmed-mean":
+    query = plan.spec
+    if plan.baselines is not None or report["function"] == "trimmed-mean":
         return plan.trim, 1 - plan.trim
     if report["function"] == "cvar":
         level = query.cvar_level
@@ -144,36 +148,40 @@ def _cuts(report: Mapping[str, Any], plan: RoundPlan) -> tuple[float, float]:
     return 0.0, 1.0
 
 
-def _bars(name: str, at: Any, width: float, heights: Any, colour: str) -> dict[str, Any]:
+def _bar_trace(name: str, centres: Any, width: float, heights: Any, colour: str) -> dict[str, Any]:
     return {
         "type": "bar",
         "name": name,
-        "x": plain(at),
-        "y": plain(heights),
+        "x": json_numbers(centres),
+        "y": json_numbers(heights),
         "width": width,
         "marker": {"color": colour},
         "hovertemplate": "%{x:.4g}: %{y:.3%}<extra>" + name + "</extra>",
     }
 
 
-def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | None:
+def _plot_weights(weight_history: Sequence[tuple[int, Mapping[str, float]]]) -> Chart | None:
     """Plot the share of the weight per round for the sources whose weight changed most."""
-    if len(shares) < 2:
+    if len(weight_history) < 2:
         return None
-    names = sorted({name for _, by_source in shares for name in by_source})
-    table = np.array([[by_source.get(name, np.nan) for _, by_source in shares] for name in names])
+    names = sorted({name for _, by_source in weight_history for name in by_source})
+    table = np.array(
+        [[by_source.get(name, np.nan) for _, by_source in weight_history] for name in names]
+    )
     spread = np.nan_to_num(np.nanmax(table, axis=1) - np.nanmin(table, axis=1))
-    plotted = np.argsort(-spread, kind="stable")[:_LINES]
-    rounds = [number for number, _ in shares]
+    plotted = np.argsort(-spread, kind="stable")[:_PLOTTED_SOURCES_MAX]
+    rounds = [number for number, _ in weight_history]
     data = [
         {
             "type": "scatter",
             "mode": "lines+markers",
-            "name": safe(names[index]),
+            "name": escape_label(names[index]),
             "x": rounds,
-            "y": plain(table[index]),
+            "y": json_numbers(table[index]),
             "line": {"color": f"@line{order % 6}"},
-            "hovertemplate": "round %{x}: %{y:.3%}<extra>" + safe(names[index]) + "</extra>",
+            "hovertemplate": "round %{x}: %{y:.3%}<extra>"
+            + escape_label(names[index])
+            + "</extra>",
         }
         for order, index in enumerate(plotted)
     ]
@@ -181,7 +189,7 @@ def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | Non
         xaxis=axis("round", dtick=max(1, len(rounds) // 12)),
         yaxis=axis("share of the weight", rangemode="tozero"),
     )
-    return Picture(
+    return Chart(
         name="weights",
         title="Weights over time",
         caption="The sources whose weight changed most. A round affects only later weights.",

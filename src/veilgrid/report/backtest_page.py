@@ -11,15 +11,31 @@ from veilgrid.backtesting.result import Backtest
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.report.page import _page
-from veilgrid.report.plots.style import Picture, axis, fixed, layout, level, names_axis, plain, safe
-from veilgrid.report.results import REPORT, check_target, replacing_folder
+from veilgrid.report.page import render_page
+from veilgrid.report.plots.style import (
+    Chart,
+    axis,
+    escape_label,
+    format_fixed,
+    json_numbers,
+    layout,
+    limit_line,
+    names_axis,
+)
+from veilgrid.report.results import REPORT_FILE, check_target, replacing_folder
 from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.report.text import Fact
 from veilgrid.tables.cells import escape_formula
 
-SUMMARY: Final = "backtest.json"
-OWN_FILES: Final = (SUMMARY, REPORT, "devices.csv", "meters.csv", "intervals.csv", "members.csv")
+SUMMARY_FILE: Final = "backtest.json"
+RESULT_FILES: Final = (
+    SUMMARY_FILE,
+    REPORT_FILE,
+    "devices.csv",
+    "meters.csv",
+    "intervals.csv",
+    "members.csv",
+)
 FORECAST_DAYS: Final = 7
 """The number of days at the end of the period that the forecast chart shows."""
 
@@ -29,7 +45,9 @@ def check_folder(path: Path) -> None:
     entries = sorted(entry.name for entry in path.iterdir()) if path.is_dir() else []
     if not entries:
         check_target(path)
-    elif foreign := [name for name in entries if name not in OWN_FILES or SUMMARY not in entries]:
+    elif foreign := [
+        name for name in entries if name not in RESULT_FILES or SUMMARY_FILE not in entries
+    ]:
         problem = f"holds files that a backtest did not write: {', '.join(foreign[:4])}"
         raise InputError([Finding(str(path), problem, "name a new or an empty folder")])
 
@@ -46,16 +64,17 @@ def write_backtest(path: Path, result: Backtest) -> Path:
                 )
             (folder / f"{name}.csv").write_text(spreadsheet_csv(table), "utf-8", newline="")
         summary = json.dumps(result.summary(), indent=2, ensure_ascii=False, allow_nan=False)
-        (folder / SUMMARY).write_text(summary + "\n", encoding="utf-8")
-        (folder / REPORT).write_text(render_backtest(result), encoding="utf-8")
-    return path / REPORT
+        (folder / SUMMARY_FILE).write_text(summary + "\n", encoding="utf-8")
+        (folder / REPORT_FILE).write_text(render_backtest(result), encoding="utf-8")
+    return path / REPORT_FILE
 
 
 def headline(result: Backtest) -> str:
     """Return the result in one sentence."""
     saving, days = result.cost_alone - result.cost, (result.last_day - result.first_day).days + 1
     text = (
-        f"The community {'saves' if saving >= 0.0 else 'loses'} {_money(result, abs(saving))} "
+        f"The community {'saves' if saving >= 0.0 else 'loses'} "
+        f"{_format_money(result, abs(saving))} "
         f"in {days} day{'s' * (days > 1)}"
     )
     if saving < 0.0 or result.saving_share is None:
@@ -68,9 +87,11 @@ def facts(result: Backtest) -> list[Fact]:
     forecast, violations = result.forecast.summary(), result.violations
     gaining_count = sum(site.saving > 0.0 for site in result.sites)
     items = [
-        Fact("Cost", _money(result, result.cost), "metered flows and device costs"),
-        Fact("Alone", _money(result, result.cost_alone), "batteries follow their own meter"),
-        Fact("Perfect foresight", _money(result, result.cost_perfect), "within network limits"),
+        Fact("Cost", _format_money(result, result.cost), "metered flows and device costs"),
+        Fact("Alone", _format_money(result, result.cost_alone), "batteries follow their own meter"),
+        Fact(
+            "Perfect foresight", _format_money(result, result.cost_perfect), "within network limits"
+        ),
         Fact("Better off than alone", f"{gaining_count} of {len(result.sites)}", "members"),
         Fact(
             "Forecast error",
@@ -87,9 +108,10 @@ def facts(result: Backtest) -> list[Fact]:
     if result.cost_without_risk is not None and result.violations_without_risk is not None:
         share = 100 * result.violations_without_risk.share
         detail = (
-            f"without --risk: {_money(result, result.cost_without_risk)}, {share:.2f} % violated"
+            f"without --risk: {_format_money(result, result.cost_without_risk)}, "
+            f"{share:.2f} % violated"
         )
-        cost = _money(result, result.cost - result.cost_without_risk)
+        cost = _format_money(result, result.cost - result.cost_without_risk)
         items.append(Fact("Cost of the margins", cost, detail))
     return items
 
@@ -97,10 +119,10 @@ def facts(result: Backtest) -> list[Fact]:
 def render_backtest(result: Backtest) -> str:
     """Render the report as one self-contained page."""
     period = result.period
-    charts = [cumulative_saving(result), _member_savings(result), _forecast(result)]
-    return _page(
+    charts = [plot_cumulative_saving(result), _plot_member_savings(result), _plot_forecast(result)]
+    return render_page(
         "backtest.html.j2",
-        charts + _network(result),
+        charts + _plot_network(result),
         title=f"{period.name}: backtest",
         overline=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
         + ("" if result.risk is None else f" · risk {result.risk:g}"),
@@ -112,98 +134,100 @@ def render_backtest(result: Backtest) -> str:
     )
 
 
-def _money(result: Backtest, amount: float) -> str:
-    return f"{fixed(amount)} {result.period.currency}"
+def _format_money(result: Backtest, amount: float) -> str:
+    return f"{format_fixed(amount)} {result.period.currency}"
 
 
-def _days(result: Backtest) -> tuple[list[int], list[str]]:
+def _day_boundaries(result: Backtest) -> tuple[list[int], list[str]]:
     """Return the first interval of each day, and the local times of all day boundaries."""
     horizon, count = result.period.horizon, (result.last_day - result.first_day).days + 1
     starts = [horizon.days_later(0, day) for day in range(count + 1)]
     return starts[:-1], [horizon.local_time(interval).isoformat()[:16] for interval in starts]
 
 
-def _line(x: Sequence[str], y: Floats, name: str, colour: str, **more: Any) -> dict[str, Any]:
-    line = {"color": colour, "width": 2, **more.pop("line", {})}
+def _line_trace(
+    x: Sequence[str], y: Floats, name: str, colour: str, **options: Any
+) -> dict[str, Any]:
+    line = {"color": colour, "width": 2, **options.pop("line", {})}
     return {
         "type": "scatter",
         "mode": "lines",
         "x": x,
-        "y": plain(y),
+        "y": json_numbers(y),
         "name": name,
         "line": line,
-    } | more
+    } | options
 
 
-def _picture(name: str, title: str, caption: str, data: list[Any], **more: Any) -> Picture:
-    figure = {"data": data, "layout": layout(**{"xaxis": axis("", type="date"), **more})}
-    return Picture(name=name, title=title, caption=caption, figure=figure)
+def _make_chart(name: str, title: str, caption: str, data: list[Any], **options: Any) -> Chart:
+    figure = {"data": data, "layout": layout(**{"xaxis": axis("", type="date"), **options})}
+    return Chart(name=name, title=title, caption=caption, figure=figure)
 
 
-def cumulative_saving(result: Backtest) -> Picture:
+def plot_cumulative_saving(result: Backtest) -> Chart:
     """Plot the cumulative saving by day, together with that of perfect foresight."""
-    starts, days = _days(result)
+    starts, days = _day_boundaries(result)
 
     def saved(costs: Floats) -> Floats:
         return np.append(0.0, np.add.reduceat(result.costs_alone - costs, starts).cumsum())
 
     data = [
-        _line(
+        _line_trace(
             days, saved(result.costs_perfect), "perfect foresight", "@line2", line={"dash": "dot"}
         ),
-        _line(days, saved(result.costs), "community", "@plan"),
-        _line(days, saved(result.costs_alone), "alone", "@uncontrolled"),
+        _line_trace(days, saved(result.costs), "community", "@plan"),
+        _line_trace(days, saved(result.costs_alone), "alone", "@uncontrolled"),
     ]
     caption = "Each day was planned and controlled without any knowledge of later readings."
-    unit = axis(f"saving ({safe(result.period.currency)})")
-    return _picture("saving", "Cumulative saving", caption, data, yaxis=unit)
+    unit = axis(f"saving ({escape_label(result.period.currency)})")
+    return _make_chart("saving", "Cumulative saving", caption, data, yaxis=unit)
 
 
-def _member_savings(result: Backtest) -> Picture:
+def _plot_member_savings(result: Backtest) -> Chart:
     sites = sorted(result.sites, key=lambda site: -site.saving)
     bars = {
         "type": "bar",
         "x": list(range(len(sites))),
-        "y": plain(np.array([site.saving for site in sites])),
-        "customdata": [safe(site.site) for site in sites],
+        "y": json_numbers(np.array([site.saving for site in sites])),
+        "customdata": [escape_label(site.site) for site in sites],
         "marker": {"color": ["@gain" if site.saving >= 0.0 else "@loss" for site in sites]},
         "hovertemplate": "%{customdata}: %{y:,.2f}<extra></extra>",
     }
-    return _picture(
+    return _make_chart(
         "members",
         "Saving of each member",
         "Shared energy is allocated pro rata; compensation is included.",
         [bars],
         hovermode="closest",
         xaxis=names_axis("member", [site.site for site in sites]),
-        yaxis=axis(f"saving ({safe(result.period.currency)})"),
+        yaxis=axis(f"saving ({escape_label(result.period.currency)})"),
     )
 
 
-def _forecast(result: Backtest) -> Picture:
+def _plot_forecast(result: Backtest) -> Chart:
     forecast, horizon = result.forecast, result.period.horizon
-    first = _days(result)[0][-FORECAST_DAYS:][0]
+    first = _day_boundaries(result)[0][-FORECAST_DAYS:][0]
     intervals = np.arange(first, horizon.interval_count, max(15 // horizon.interval_minutes, 1))
     times = [horizon.local_time(int(interval)).isoformat()[:16] for interval in intervals]
     band: dict[str, Any] = {"fill": "tonexty", "fillcolor": "@plan/0.2", "line": {"width": 0}}
     data = [
-        _line(
+        _line_trace(
             times, forecast.low_kw[intervals], "10 %", "@plan", line={"width": 0}, showlegend=False
         ),
-        _line(times, forecast.high_kw[intervals], "10 to 90 % quantile", "@plan", **band),
-        _line(times, forecast.mean_kw[intervals], "forecast", "@plan"),
-        _line(times, forecast.actual_kw[intervals], "measured", "@ink", line={"width": 1.2}),
+        _line_trace(times, forecast.high_kw[intervals], "10 to 90 % quantile", "@plan", **band),
+        _line_trace(times, forecast.mean_kw[intervals], "forecast", "@plan"),
+        _line_trace(times, forecast.actual_kw[intervals], "measured", "@ink", line={"width": 1.2}),
     ]
     caption = (
         "The community's load minus its available generation on the last days. Over the whole "
         f"period, {100 * forecast.summary()['coverage_80']:.0f} % of the readings lie in the band."
     )
-    return _picture("forecast", "Day-ahead forecast", caption, data, yaxis=axis("net load (kW)"))
+    return _make_chart("forecast", "Day-ahead forecast", caption, data, yaxis=axis("net load (kW)"))
 
 
-def _network(result: Backtest) -> list[Picture]:
+def _plot_network(result: Backtest) -> list[Chart]:
     """Plot the daily extremes of voltage and loading, where the network limits them."""
-    starts, days = _days(result)
+    starts, days = _day_boundaries(result)
     runs = [
         ("community", "@plan", result.violations),
         ("alone", "@uncontrolled", result.violations_alone),
@@ -214,7 +238,7 @@ def _network(result: Backtest) -> list[Picture]:
     with_markers: dict[str, Any] = {"mode": "lines+markers"}
     if len(Limits.of(network).rated):
         data = [
-            _line(
+            _line_trace(
                 days[:-1],
                 100 * np.fmax.reduceat(run.loading_max, starts),
                 name,
@@ -224,19 +248,19 @@ def _network(result: Backtest) -> list[Picture]:
             for name, colour, run in runs
         ]
         caption = "The most loaded line or transformer, by AC power flow of the real flows."
-        layout_options = {"yaxis": axis("loading (%)"), "shapes": [level(100.0)]}
+        layout_options = {"yaxis": axis("loading (%)"), "shapes": [limit_line(100.0)]}
         charts.append(
-            _picture("loading", "Highest loading of each day", caption, data, **layout_options)
+            _make_chart("loading", "Highest loading of each day", caption, data, **layout_options)
         )
     is_downstream = network.tree.parent >= 0
     limits = [
-        level(float(np.median(series[is_downstream])))
+        limit_line(float(np.median(series[is_downstream])))
         for series in network.voltage_limits_pu
         if series is not None
     ]
     if limits:
         data = [
-            _line(days[:-1], values, name, colour, showlegend=bool(side), **with_markers)
+            _line_trace(days[:-1], values, name, colour, showlegend=bool(side), **with_markers)
             for name, colour, run in runs
             for side, values in enumerate(
                 (
@@ -248,6 +272,6 @@ def _network(result: Backtest) -> list[Picture]:
         caption = "The dashed lines are the limits of a typical bus."
         layout_options = {"yaxis": axis("voltage (pu)"), "shapes": limits}
         charts.append(
-            _picture("voltage", "Voltage range of each day", caption, data, **layout_options)
+            _make_chart("voltage", "Voltage range of each day", caption, data, **layout_options)
         )
     return charts

@@ -12,11 +12,11 @@ import pandas as pd
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.plan.schemes import is_joint
-from veilgrid.plan.tables import pays_more
-from veilgrid.report.text import HALF_A_CENT, Fact, money, number, part
-from veilgrid.report.time_format import clock
+from veilgrid.plan.tables import is_worse_off
+from veilgrid.report.text import HALF_A_CENT, Fact, as_number, format_money, get_object
+from veilgrid.report.time_format import format_local_time
 
-SETTLEMENT_LINES = {
+SETTLEMENT_LABELS = {
     "substation": "Exchange with the upstream grid",
     "rent": "Congestion rent: what binding limits collect",
     "congestion_rent": "Congestion rent: what binding limits collect",
@@ -34,34 +34,36 @@ REMEDIES = {
 """Advice for each kind of limit that cannot be met."""
 
 
-BEST_EFFORT = "veilgrid run --best-effort minimises the unserved demand and lists the shortfalls"
+BEST_EFFORT_HINT = (
+    "veilgrid run --best-effort minimises the unserved demand and lists the shortfalls"
+)
 
 
-PLACES_MAX = 6
+LOCATIONS_MAX = 6
 """The maximum number of buses and branches that are named; the rest are only counted."""
 
 
-CHOICE_GAP_MIN = 1e-6
+INTEGER_GAP_MIN = 1e-6
 """A smaller relative gap due to integer decisions is not mentioned."""
 
 
-GAP_NOISE = 1e-5
+GAP_TOLERANCE = 1e-5
 """A cost below the lower bound by less than this fraction is a rounding error."""
 
 
-def certificate(summary: Mapping[str, Any]) -> Fact | None:
+def describe_certificate(summary: Mapping[str, Any]) -> Fact | None:
     """Describe the optimality certificate."""
-    entry = part(summary, "certificate")
+    entry = get_object(summary, "certificate")
     if not entry:
         return None
-    primal, gap = number(entry.get("primal")), number(entry.get("gap"))
+    primal, gap = as_number(entry.get("primal")), as_number(entry.get("gap"))
     phrases = []
     if gap is not None:
         percent = f"{max(100.0 * abs(gap), 1e-4):.2g}\u00a0%"
-        side = f"within {percent} of" if gap > -GAP_NOISE else f"{percent} below"
+        side = f"within {percent} of" if gap > -GAP_TOLERANCE else f"{percent} below"
         phrases.append(f"the cost is {side} a bound that no feasible plan can undercut")
-    integer_gap = number(entry.get("gap_of_choices")) or 0.0
-    if integer_gap > CHOICE_GAP_MIN:
+    integer_gap = as_number(entry.get("gap_of_choices")) or 0.0
+    if integer_gap > INTEGER_GAP_MIN:
         phrases.append(
             f"{100.0 * integer_gap:.2g}\u00a0% is due to on/off and charge/discharge decisions"
         )
@@ -76,13 +78,15 @@ def certificate(summary: Mapping[str, Any]) -> Fact | None:
     )
 
 
-def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) -> Fact | None:
+def describe_ac_check(
+    summary: Mapping[str, Any], low: float | None, high: float | None
+) -> Fact | None:
     """Describe whether the plan passed the AC power flow."""
-    entry = part(summary, "ac_check")
+    entry = get_object(summary, "ac_check")
     if not entry:
         return None
-    vm_min, vm_max = number(entry.get("vm_min_pu")), number(entry.get("vm_max_pu"))
-    loading_max = number(entry.get("loading_max"))
+    vm_min, vm_max = as_number(entry.get("vm_min_pu")), as_number(entry.get("vm_max_pu"))
+    loading_max = as_number(entry.get("loading_max"))
     phrases = []
     if vm_min is not None and vm_max is not None:
         limits = [f"{side:g}" if side is not None else "none" for side in (low, high)]
@@ -107,22 +111,22 @@ def settlement_checks(
     summary: Mapping[str, Any], settlement: pd.DataFrame, currency: str
 ) -> list[Fact]:
     """Describe the checks of a settlement: budget balance, individual rationality and rent."""
-    entry = part(summary, "settlement")
-    total = number(entry.get("sum"))
+    entry = get_object(summary, "settlement")
+    total = as_number(entry.get("sum"))
     checks = []
     if total is not None:
         is_zero = abs(total) < 0.005
         checks.append(
             Fact(
                 label="Payments sum to zero",
-                value="yes" if is_zero else f"no, {money(total, currency)} remain",
+                value="yes" if is_zero else f"no, {format_money(total, currency)} remain",
                 detail="what sites pay is what others and the substation receive",
                 verdict="good" if is_zero else "bad",
             )
         )
     if "individually_rational" in entry:
         is_rational = entry["individually_rational"] is True
-        worse_off_count = int(pays_more(settlement).sum())
+        worse_off_count = int(is_worse_off(settlement).sum())
         checks.append(
             Fact(
                 label="No site is worse off than alone",
@@ -132,16 +136,16 @@ def settlement_checks(
             )
         )
     if is_joint(summary.get("scheme")):
-        checks.append(_made_whole(entry, currency))
+        checks.append(_describe_make_whole(entry, currency))
     for key, value in entry.items():
-        amount = number(value)
+        amount = as_number(value)
         if amount is not None and key != "sum":
-            label = SETTLEMENT_LINES.get(key, key.replace("_", " ").capitalize())
-            checks.append(Fact(label=label, value=money(amount, currency)))
+            label = SETTLEMENT_LABELS.get(key, key.replace("_", " ").capitalize())
+            checks.append(Fact(label=label, value=format_money(amount, currency)))
     return checks
 
 
-def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
+def _describe_make_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
     """Describe the make-whole payments and the incentive for false bids under this rule."""
     transfers = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
     received = [amount for amount in transfers if amount >= HALF_A_CENT]
@@ -155,13 +159,13 @@ def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
         "bid, which therefore adds less; but it can still pay for a site that moves its price, "
         "or that understates its stand-alone cost"
     )
-    return Fact(label, f"{money(math.fsum(received), currency)} to {count}", detail)
+    return Fact(label, f"{format_money(math.fsum(received), currency)} to {count}", detail)
 
 
-def obstacles(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
+def explain_violations(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
     """Explain why there is no plan and what helps, or list the plan's shortfalls and violations."""
     lines = [str(shortfall["text"]) for shortfall in summary.get("lacking") or []]
-    lines += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
+    lines += [str(finding) for finding in get_object(summary, "ac_check").get("findings") or []]
     return [*explain_infeasibility(summary.get("infeasible") or [], horizon), *lines]
 
 
@@ -174,8 +178,8 @@ def explain_infeasibility(entries: Sequence[Mapping[str, Any]], horizon: Horizon
     for entry in entries:
         by_location.setdefault((str(entry["limit"]), str(entry["bus"])), []).append(entry)
     lines = []
-    for (limit, bus), violations in list(by_location.items())[:PLACES_MAX]:
-        worst, when = violations[0], clock(horizon, int(violations[0]["interval"]))
+    for (limit, bus), violations in list(by_location.items())[:LOCATIONS_MAX]:
+        worst, when = violations[0], format_local_time(horizon, int(violations[0]["interval"]))
         if worst.get("limit_pu") is None:
             text = f"the branch to bus {bus} is loaded {worst['short_by']:.4f} MVA above its rating"
         else:
@@ -184,8 +188,8 @@ def explain_infeasibility(entries: Sequence[Mapping[str, Any]], horizon: Horizon
             text += f"{worst['limit_pu']:.4f} pu"
         repeats = f"; violated in {len(violations)} intervals" if len(violations) > 1 else ""
         lines.append(f"{when} (interval {worst['interval']}): {text}{repeats}")
-    if len(by_location) > PLACES_MAX:
-        lines.append(f"and {len(by_location) - PLACES_MAX} more buses and branches")
+    if len(by_location) > LOCATIONS_MAX:
+        lines.append(f"and {len(by_location) - LOCATIONS_MAX} more buses and branches")
     kinds = dict.fromkeys(limit for limit, _ in by_location)
     lines += [f"What helps: {REMEDIES[kind]}" for kind in kinds if kind in REMEDIES]
-    return [*lines, BEST_EFFORT] if lines else []
+    return [*lines, BEST_EFFORT_HINT] if lines else []

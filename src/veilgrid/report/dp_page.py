@@ -11,8 +11,8 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.report.page import _page
-from veilgrid.report.plots.style import Picture, axis, layout, plain
+from veilgrid.report.page import render_page
+from veilgrid.report.plots.style import Chart, axis, json_numbers, layout
 from veilgrid.report.round_page import write_page as write_round
 from veilgrid.report.round_text import describe_noise
 
@@ -47,10 +47,10 @@ def render(report: Mapping[str, Any]) -> str:
         facts.insert(1, (name, f"{interval[0]:,.6g} to {interval[1]:,.6g}"))
     if budget is not None:
         facts.append(("budget", f"{budget['spent_epsilon']:.3g} of {budget['allowed_epsilon']:g}"))
-    return _page(
+    return render_page(
         "round.html.j2",
-        ([_running(report["feed"])] if "feed" in report else [])
-        + ([] if budget is None else [_spent(budget)]),
+        ([_plot_running_total(report["feed"])] if "feed" in report else [])
+        + ([] if budget is None else [_plot_budget(budget)]),
         name=report["function"],
         title=f"{report['function']} with noise" + ("" if value is None else f": {value:,.6g}"),
         facts=facts,
@@ -60,9 +60,9 @@ def render(report: Mapping[str, Any]) -> str:
     )
 
 
-def _running(feed: Mapping[str, Any]) -> Picture:
+def _plot_running_total(running_total: Mapping[str, Any]) -> Chart:
     """Plot the published totals with error bars of two standard deviations."""
-    releases = feed["each"]
+    releases = running_total["each"]
     intervals = [release["interval"] for release in releases]
     totals = np.array([release["total"] for release in releases])
     noise = 2 * np.array([release["noise_sd"] for release in releases])
@@ -71,22 +71,22 @@ def _running(feed: Mapping[str, Any]) -> Picture:
         "mode": "lines+markers",
         "name": "published",
         "x": intervals,
-        "y": plain(totals),
-        "error_y": {"type": "data", "array": plain(noise), "thickness": 1},
+        "y": json_numbers(totals),
+        "error_y": {"type": "data", "array": json_numbers(noise), "thickness": 1},
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": "up to interval %{x}: %{y:,.5g}<extra></extra>",
     }
     chart_layout = layout(xaxis=axis("interval"), yaxis=axis("running total"))
-    return Picture(
+    return Chart(
         name="running",
-        title=f"Running total, {len(releases)} of {feed['intervals']} intervals",
+        title=f"Running total, {len(releases)} of {running_total['intervals']} intervals",
         caption="The published totals with two standard deviations of the noise. A repeated "
         "query returns the same numbers.",
         figure={"data": [line], "layout": chart_layout},
     )
 
 
-def _spent(budget: Mapping[str, Any]) -> Picture:
+def _plot_budget(budget: Mapping[str, Any]) -> Chart:
     """Plot the day's cumulative privacy loss after each release against the daily allowance."""
     history = [(0, 0.0), *budget["course"]]
     releases, losses = zip(*history, strict=True)
@@ -95,7 +95,7 @@ def _spent(budget: Mapping[str, Any]) -> Picture:
         "mode": "lines+markers",
         "name": "spent",
         "x": list(releases),
-        "y": plain(np.array(losses)),
+        "y": json_numbers(np.array(losses)),
         "line": {"color": "@plan", "width": 2, "shape": "hv"},
         "hovertemplate": "after %{x} releases: epsilon %{y:.4g}<extra></extra>",
     }
@@ -112,7 +112,7 @@ def _spent(budget: Mapping[str, Any]) -> Picture:
         xaxis=axis("releases of the day", dtick=max(1, releases[-1] // 12)),
         yaxis=axis("epsilon", rangemode="tozero"),
     )
-    return Picture(
+    return Chart(
         name="budget",
         title=f"Budget of {budget['day']}: {budget['spent_epsilon']:.3g} "
         f"of {budget['allowed_epsilon']:g} spent",

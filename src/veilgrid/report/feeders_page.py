@@ -6,10 +6,10 @@ from typing import Any, Final
 
 import pandas as pd
 
-from veilgrid.report.page import _page
-from veilgrid.report.text import money
+from veilgrid.report.page import render_page
+from veilgrid.report.text import format_money
 
-SHOWN: Final = 200
+TABLE_ROWS_MAX: Final = 200
 """The number of rows of each table on the page; the data set has all of them."""
 
 
@@ -36,7 +36,7 @@ def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[st
             for key in ("cost", "cost_alone", "saving")
         },
         "saves_most": _savings(planned),
-        "limits": _limits(planned),
+        "limits": _binding_limits(planned),
         "without_plan": _records(
             days[days["cost"].isna()][["feeder", "day", "status", "why"]].fillna("")
         ),
@@ -60,7 +60,7 @@ def _savings(planned: pd.DataFrame) -> list[dict[str, Any]]:
     return _records(totals.sort_values("saving", ascending=False, kind="stable"))
 
 
-def _limits(planned: pd.DataFrame) -> list[dict[str, Any]]:
+def _binding_limits(planned: pd.DataFrame) -> list[dict[str, Any]]:
     """Return the binding limits, ordered by the number of days on which they bind."""
     by_limit = planned[["feeder", "day", "limits"]].explode("limits").dropna()
     totals = by_limit.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
@@ -73,28 +73,28 @@ def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
     currency = summary["currency"] or ""
     title = "No day has a plan"
     if summary["days_planned"]:
-        saved = money(summary["saving"], currency)
+        saved = format_money(summary["saving"], currency)
         title = f"Planning together saves {saved}" if currency else "Feeders in several currencies"
     facts = [
         ("feeders", f"{summary['feeders']:,}, of which {len(summary['failed'])} failed"),
         ("days", f"{summary['days']:,}, of which {summary['days_planned']:,} have a plan"),
-        ("cost together", money(summary["cost"], currency)),
-        ("stand-alone cost", money(summary["cost_alone"], currency)),
+        ("cost together", format_money(summary["cost"], currency)),
+        ("stand-alone cost", format_money(summary["cost_alone"], currency)),
     ]
     savings = [
         (
             row["feeder"],
-            money(row["saving"], row["currency"]),
-            money(row["cost"], row["currency"]),
+            format_money(row["saving"], row["currency"]),
+            format_money(row["cost"], row["currency"]),
             str(row["days"]),
         )
         for row in summary["saves_most"]
     ]
     limits = [(row["feeder"], row["limit"], str(row["days"])) for row in summary["limits"]]
     unplanned = [
-        (row["feeder"], row["day"], row["status"], row["why"]) for row in _lacking(summary)
+        (row["feeder"], row["day"], row["status"], row["why"]) for row in _unplanned_days(summary)
     ]
-    return _page(
+    return render_page(
         "round.html.j2",
         [],
         name=name,
@@ -108,7 +108,7 @@ def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
     )
 
 
-def _lacking(summary: Mapping[str, Any]) -> list[dict[str, str]]:
+def _unplanned_days(summary: Mapping[str, Any]) -> list[dict[str, str]]:
     failed = [{"day": "all", "status": "failed", **row} for row in summary["failed"]]
     return [*failed, *summary["without_plan"]]
 
@@ -116,5 +116,5 @@ def _lacking(summary: Mapping[str, Any]) -> list[dict[str, str]]:
 def _table(
     title: str, columns: list[str], rows: Sequence[tuple[str, ...]]
 ) -> tuple[str, list[str], Sequence[tuple[str, ...]]]:
-    suffix = f", the first {SHOWN} of {len(rows):,}" if len(rows) > SHOWN else ""
-    return title + suffix, columns, rows[:SHOWN]
+    suffix = f", the first {TABLE_ROWS_MAX} of {len(rows):,}" if len(rows) > TABLE_ROWS_MAX else ""
+    return title + suffix, columns, rows[:TABLE_ROWS_MAX]

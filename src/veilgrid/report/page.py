@@ -12,26 +12,42 @@ from veilgrid.plan.schemes import SCHEMES, is_joint
 from veilgrid.plan.tables import Tables
 from veilgrid.report import check_text
 from veilgrid.report import text as run_text
-from veilgrid.report.plots.charts import batteries, convergence, dispatch, loading, prices, savings
-from veilgrid.report.plots.feeder_layout import common_limits, feeder, voltage_band
-from veilgrid.report.plots.style import Picture, View, axis, fixed, layout, names_axis, plain, safe
+from veilgrid.report.plots.charts import (
+    plot_batteries,
+    plot_convergence,
+    plot_dispatch,
+    plot_loading,
+    plot_prices,
+    plot_savings,
+)
+from veilgrid.report.plots.feeder_layout import common_limits, plot_feeder, plot_voltage_band
+from veilgrid.report.plots.style import (
+    Chart,
+    PlotData,
+    axis,
+    escape_label,
+    format_fixed,
+    json_numbers,
+    layout,
+    names_axis,
+)
 from veilgrid.scenario.scenario import Scenario
 
 if TYPE_CHECKING:
     from jinja2 import Environment
 
-PICTURES = (
-    dispatch,
-    savings,
-    batteries,
-    prices,
-    feeder,
-    voltage_band,
-    loading,
-    convergence,
+RUN_PLOTTERS = (
+    plot_dispatch,
+    plot_savings,
+    plot_batteries,
+    plot_prices,
+    plot_feeder,
+    plot_voltage_band,
+    plot_loading,
+    plot_convergence,
 )
 """The functions that plot a run: the plan and its value, the network, then convergence."""
-BARS = (
+COMPARED_METRICS = (
     ("saving", "saving against the stand-alone baseline (%)", 1.0),
     ("iterations", "iterations", 1.0),
     ("seconds", "time (s)", 1.0),
@@ -50,9 +66,9 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
     scenario, tables
         The planned scenario and its result tables.
     """
-    charts = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
+    charts = run_charts(PlotData.of(scenario.day(), tables, str(summary.get("scheme"))))
     texts = run_texts(summary, scenario, tables)
-    return _page("report.html.j2", charts, title=texts["title"], view=texts)
+    return render_page("report.html.j2", charts, title=texts["title"], view=texts)
 
 
 def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
@@ -63,12 +79,12 @@ def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
     ``remarks`` lists warnings, and ``exposed`` says which role saw which data.
     """
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
-    period = run_text.period(horizon)
+    period = run_text.describe_period(horizon)
     checks = (
-        check_text.certificate(summary),
-        check_text.ac_check(summary, *common_limits(scenario.network)),
+        check_text.describe_certificate(summary),
+        check_text.describe_ac_check(summary, *common_limits(scenario.network)),
     )
-    has_plan = run_text.number(summary.get("cost")) is not None
+    has_plan = run_text.as_number(summary.get("cost")) is not None
     settlement = tables.settlement.sort_values("saving", ascending=False, kind="stable")
     return {
         "title": f"{scenario.name}: {scheme}",
@@ -84,9 +100,9 @@ def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
         "currency": currency,
         "facts": run_text.facts(summary, currency, period),
         "verdicts": [check for check in checks if check is not None and has_plan],
-        "obstacles": check_text.obstacles(summary, horizon),
+        "obstacles": check_text.explain_violations(summary, horizon),
         "is_without_plan": not has_plan,
-        "remarks": run_text.remarks(summary),
+        "remarks": run_text.input_warnings(summary),
         "exposed": _scheme_text(summary, "exposure_details"),
         "checks": check_text.settlement_checks(summary, tables.settlement, currency)
         if len(settlement)
@@ -97,9 +113,9 @@ def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
     }
 
 
-def run_pictures(view: View) -> list[Picture]:
+def run_charts(view: PlotData) -> list[Chart]:
     """Return all charts of a run for which there is data."""
-    plotters = [plot for plot in PICTURES if is_joint(view.scheme) or plot is not savings]
+    plotters = [plot for plot in RUN_PLOTTERS if is_joint(view.scheme) or plot is not plot_savings]
     return [chart for plot in plotters if (chart := plot(view)) is not None]
 
 
@@ -108,16 +124,16 @@ def render_compare(comparison: Mapping[str, Any]) -> str:
     currency = str(comparison.get("currency", ""))
     rows = compare_rows(comparison)
     scenario = str(comparison.get("scenario", ""))
-    return _page(
+    return render_page(
         "compare.html.j2",
-        compare_pictures(rows),
+        compare_charts(rows),
         title=f"{scenario}: schemes compared",
         scenario_name=scenario,
         rows=rows,
         currency=currency,
-        size=run_text.size,
+        size=run_text.format_bytes,
         left_out=[str(name) for name in comparison.get("left_out") or []],
-        warnings=run_text.remarks(comparison),
+        warnings=run_text.input_warnings(comparison),
     )
 
 
@@ -127,25 +143,29 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
         {
             "scheme": str(run.get("scheme")),
             "how": _scheme_text(run, "description"),
-            "status": run_text.STATUSES.get(str(run.get("status")), str(run.get("status"))),
-            "cost": run_text.number(run.get("cost")),
-            "saving": run_text.number(run.get("saving_percent")),
-            "gap": run_text.number(run.get("gap_percent")),
-            "iterations": run_text.number(run.get("iterations")),
-            "seconds": run_text.number(run.get("seconds")),
-            "bytes": run_text.number(run.get("bytes")),
-            "ac": run_text.part(run, "ac_check").get("passed"),
+            "status": run_text.STATUS_DESCRIPTIONS.get(
+                str(run.get("status")), str(run.get("status"))
+            ),
+            "cost": run_text.as_number(run.get("cost")),
+            "saving": run_text.as_number(run.get("saving_percent")),
+            "gap": run_text.as_number(run.get("gap_percent")),
+            "iterations": run_text.as_number(run.get("iterations")),
+            "seconds": run_text.as_number(run.get("seconds")),
+            "bytes": run_text.as_number(run.get("bytes")),
+            "ac": run_text.get_object(run, "ac_check").get("passed"),
             "seen_by": _scheme_text(run, "seen_by") or "not stated",
-            "exposed": _exposed(run),
+            "exposed": _describe_exposure(run),
             "attacks": [dict(attack) for attack in run.get("attacks") or []],
         }
         for run in comparison.get("schemes") or []
     ]
 
 
-def compare_pictures(rows: list[dict[str, Any]]) -> list[Picture]:
-    """Plot each metric of :data:`BARS` for the rows of :func:`compare_rows`."""
-    return [chart for metric in BARS if (chart := _bars(rows, *metric)) is not None]
+def compare_charts(rows: list[dict[str, Any]]) -> list[Chart]:
+    """Plot each metric of :data:`COMPARED_METRICS` for the rows of :func:`compare_rows`."""
+    return [
+        chart for metric in COMPARED_METRICS if (chart := _plot_metric(rows, *metric)) is not None
+    ]
 
 
 def _scheme_text(run: Mapping[str, Any], attribute: str) -> str:
@@ -154,7 +174,7 @@ def _scheme_text(run: Mapping[str, Any], attribute: str) -> str:
     return "" if scheme is None else str(getattr(scheme, attribute))
 
 
-def _exposed(run: Mapping[str, Any]) -> str:
+def _describe_exposure(run: Mapping[str, Any]) -> str:
     """Describe which role saw which data, from the run's own record or else from its scheme."""
     exposure = run.get("exposed")
     if isinstance(exposure, str) and exposure:
@@ -164,7 +184,7 @@ def _exposed(run: Mapping[str, Any]) -> str:
     return _scheme_text(run, "exposure_details")
 
 
-def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Picture | None:
+def _plot_metric(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Chart | None:
     """Plot one metric of all schemes as bars; ``None`` if no scheme has it."""
     values = np.array([np.nan if row[key] is None else row[key] * factor for row in rows])
     if not np.isfinite(values).any():
@@ -180,25 +200,25 @@ def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Pi
     data = {
         "type": "bar",
         "orientation": "h",
-        "x": plain(values),
+        "x": json_numbers(values),
         "y": positions,
-        "customdata": [safe(row["scheme"]) for row in rows],
+        "customdata": [escape_label(row["scheme"]) for row in rows],
         "marker": {"color": [f"@line{position % 6}" for position in positions]},
         "text": [f"{value:,.3g}" if np.isfinite(value) else "unknown" for value in values],
         "textposition": "auto",
         "cliponaxis": False,
         "hovertemplate": "%{customdata}: %{x:,.4g}<extra></extra>",
     }
-    return Picture(
+    return Chart(
         name=key,
-        title=_best(rows) if key == "saving" else title[0].upper() + title[1:],
+        title=_best_saving_title(rows) if key == "saving" else title[0].upper() + title[1:],
         caption="",
         figure={"data": [data], "layout": chart_layout},
         height=90 + 40 * len(rows),
     )
 
 
-def _best(rows: list[dict[str, Any]]) -> str:
+def _best_saving_title(rows: list[dict[str, Any]]) -> str:
     with_saving = [row for row in rows if row["saving"] is not None]
     if not with_saving:
         return "Schemes side by side"
@@ -206,24 +226,24 @@ def _best(rows: list[dict[str, Any]]) -> str:
     return f"{best['scheme']} saves most: {best['saving']:.2f} % against the stand-alone baseline"
 
 
-def _page(template: str, pictures: list[Picture], **context: Any) -> str:
+def render_page(template: str, charts: list[Chart], **context: Any) -> str:
     """Render a template with its charts, and inline the style sheet and all scripts."""
-    specs = {chart.name: chart.figure for chart in pictures}
+    specs = {chart.name: chart.figure for chart in charts}
     return (
         _environment()
         .get_template(template)
         .render(
-            charts=pictures,
-            figures=embedded(specs),
-            plotly=_plotly() if pictures else "",
-            style=asset("page.css"),
-            script=asset("page.js"),
+            charts=charts,
+            figures=script_safe_json(specs),
+            plotly=_plotly_source() if charts else "",
+            style=read_asset("page.css"),
+            script=read_asset("page.js"),
             **context,
         )
     )
 
 
-def embedded(value: object) -> str:
+def script_safe_json(value: object) -> str:
     """Encode a value as JSON that is safe inside a script element."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
     for character in "<>&\u2028\u2029":
@@ -242,19 +262,19 @@ def _environment() -> "Environment":
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters["fixed"] = fixed
+    environment.filters["fixed"] = format_fixed
     return environment
 
 
 @cache
-def _plotly() -> str:
+def _plotly_source() -> str:
     """Return the source of plotly.js, which begins with its MIT licence notice."""
     from plotly.offline import get_plotlyjs
 
     return str(get_plotlyjs())
 
 
-def asset(name: str) -> str:
+def read_asset(name: str) -> str:
     """Return a file of this package's templates: ``page.css`` or ``page.js``."""
     source = resources.files("veilgrid.report").joinpath("templates", name)
     return source.read_text(encoding="utf-8")

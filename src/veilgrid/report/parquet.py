@@ -20,17 +20,17 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import atomic_file
 from veilgrid.report.file_names import file_names
 
-DAYS: Final = "days"
-SUMMARY: Final = "feeders.json"
-PAGE: Final = "report.html"
+DAYS_TABLE: Final = "days"
+SUMMARY_FILE: Final = "feeders.json"
+REPORT_FILE: Final = "report.html"
 
-_TEXTS: Final = ("feeder", "day", "status", "why", "currency")
-_NUMBERS: Final = ("cost", "cost_alone", "saving", "vm_min_pu", "vm_max_pu", "loading_max")
+_TEXT_COLUMNS: Final = ("feeder", "day", "status", "why", "currency")
+_NUMBER_COLUMNS: Final = ("cost", "cost_alone", "saving", "vm_min_pu", "vm_max_pu", "loading_max")
 SCHEMA: Final = pa.schema(
     [
-        *((name, pa.string()) for name in _TEXTS),
+        *((name, pa.string()) for name in _TEXT_COLUMNS),
         ("start", pa.timestamp("us", tz="UTC")),
-        *((name, pa.float64()) for name in _NUMBERS),
+        *((name, pa.float64()) for name in _NUMBER_COLUMNS),
         ("is_certified", pa.bool_()),
         ("is_sound", pa.bool_()),
         ("iterations", pa.int64()),
@@ -44,7 +44,7 @@ SCHEMA: Final = pa.schema(
 the optimality check and the AC power flow check.
 """
 
-_DIGEST: Final = b"veilgrid task"
+_DIGEST_KEY: Final = b"veilgrid task"
 
 
 class DataSet:
@@ -57,7 +57,7 @@ class DataSet:
     feeders
         Names of all feeders that may be written.
     tables
-        Names of the tables besides ``days``.
+        Names of the tables besides ``read_days``.
     is_resumed
         Whether the results of an earlier run are kept instead of removed.
 
@@ -76,7 +76,11 @@ class DataSet:
         # Readers of data sets skip names that begin with an underscore.
         stems = [f"feeder{name}" if name.startswith("_") else name for name in feeders]
         self._files = dict(zip(feeders, file_names(stems, "feeder"), strict=True))
-        expected_names = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
+        expected_names = {
+            SUMMARY_FILE,
+            REPORT_FILE,
+            *(f"{name}.parquet" for name in (DAYS_TABLE, *tables)),
+        }
         try:
             contents = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
             foreign = [name for name in contents if name not in expected_names]
@@ -88,28 +92,28 @@ class DataSet:
             for name in [] if is_resumed else contents:
                 entry = folder / name
                 shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
-            for name in (DAYS, *tables):
+            for name in (DAYS_TABLE, *tables):
                 (folder / f"{name}.parquet").mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise _not_writable(folder, error) from error
 
-    def has(self, feeder: str, digest: str) -> bool:
+    def is_finished(self, feeder: str, digest: str) -> bool:
         """Return whether the same task of this feeder was finished before."""
-        path = self._path(DAYS, feeder)
+        path = self._path(DAYS_TABLE, feeder)
         try:
             metadata = (pq.read_schema(path).metadata or {}) if path.is_file() else {}
         except (OSError, pa.ArrowException):
             return False
-        return bool(metadata.get(_DIGEST) == digest.encode())
+        return bool(metadata.get(_DIGEST_KEY) == digest.encode())
 
-    def put(
+    def write_feeder(
         self,
         feeder: str,
         digest: str,
         days: Sequence[Mapping[str, Any]],
         tables: Mapping[str, pd.DataFrame],
     ) -> None:
-        """Write a feeder's tables, ``days`` last, replacing any earlier ones.
+        """Write a feeder's tables, ``read_days`` last, replacing any earlier ones.
 
         Raises
         ------
@@ -118,19 +122,22 @@ class DataSet:
         """
         days_table = pa.Table.from_pylist([dict(row) for row in days], SCHEMA)
         try:
-            self._path(DAYS, feeder).unlink(missing_ok=True)
+            self._path(DAYS_TABLE, feeder).unlink(missing_ok=True)
             for name in self._tables:
                 self._path(name, feeder).unlink(missing_ok=True)
                 if len(tables[name]):
                     arrow_table = pa.Table.from_pandas(tables[name], preserve_index=False)
                     _write(arrow_table.replace_schema_metadata(None), self._path(name, feeder))
-            _write(days_table.replace_schema_metadata({_DIGEST: digest}), self._path(DAYS, feeder))
+            _write(
+                days_table.replace_schema_metadata({_DIGEST_KEY: digest}),
+                self._path(DAYS_TABLE, feeder),
+            )
         except OSError as error:
             raise _not_writable(self.folder, error) from error
 
-    def days(self) -> pd.DataFrame:
+    def read_days(self) -> pd.DataFrame:
         """Return all days of all feeders that have been written."""
-        files = sorted((self.folder / f"{DAYS}.parquet").glob("*.parquet"))
+        files = sorted((self.folder / f"{DAYS_TABLE}.parquet").glob("*.parquet"))
         parts = [pq.read_table(file, schema=SCHEMA) for file in files]
         combined = pa.concat_tables(parts) if parts else SCHEMA.empty_table()
         frame: pd.DataFrame = combined.to_pandas()

@@ -26,7 +26,7 @@ import pyarrow
 
 from veilgrid.errors import Finding, InputError, SetupError, invariant
 from veilgrid.files import atomic_folder, write_file
-from veilgrid.plan.tables import COLUMNS, Tables, starts_of
+from veilgrid.plan.tables import COLUMNS, Tables, interval_starts
 from veilgrid.report import page
 from veilgrid.report.file_names import file_names
 from veilgrid.report.schedules import device_schedule, site_schedules, spreadsheet_csv
@@ -34,21 +34,21 @@ from veilgrid.scenario.scenario import Scenario
 
 FORMAT = "veilgrid run folder"
 VERSION = 1
-MARKER = "folder.json"
-SUMMARY = "run.json"
-REPORT = "report.html"
-LEDGER = "ledger.json"
-SCENARIO = "scenario"
-START = "start"
-SITES = "sites"
-DEVICES = "devices.csv"
+MANIFEST_FILE = "folder.json"
+SUMMARY_FILE = "run.json"
+REPORT_FILE = "report.html"
+LEDGER_FILE = "ledger.json"
+SCENARIO_FOLDER = "scenario"
+START_COLUMN = "start"
+SITES_FOLDER = "sites"
+DEVICES_FILE = "devices.csv"
 CSV_TABLES = ("substation", "iterations", "settlement")
-OWN_FILES = (
-    MARKER,
-    SUMMARY,
-    REPORT,
-    LEDGER,
-    DEVICES,
+RESULT_FILES = (
+    MANIFEST_FILE,
+    SUMMARY_FILE,
+    REPORT_FILE,
+    LEDGER_FILE,
+    DEVICES_FILE,
     *(f"{name}.parquet" for name in COLUMNS),
     *(f"{name}.csv" for name in CSV_TABLES),
 )
@@ -97,7 +97,7 @@ def write_run(path: Path, record: RunRecord) -> Path:
     check_target(path)
     with replacing_folder(path) as temporary:
         _write_files(temporary, record)
-    return path / REPORT
+    return path / REPORT_FILE
 
 
 @contextmanager
@@ -119,7 +119,7 @@ def write_report(path: Path) -> Path:
         ``path`` is not a complete run folder.
     """
     record = read_run(path)
-    target = Path(path) / REPORT
+    target = Path(path) / REPORT_FILE
     write_page(target, page.render(record.summary, record.scenario, record.tables))
     return target
 
@@ -149,8 +149,8 @@ def read_run(path: Path) -> RunRecord:
     """
     path = Path(path)
     try:
-        manifest = _manifest(path)
-        findings = list(_damage(path, manifest["digests"]))
+        manifest = _read_manifest(path)
+        findings = list(_check_digests(path, manifest["digests"]))
     except OSError as error:
         problem = f"cannot be read: {error.strerror or error}"
         raise InputError([Finding(str(error.filename or path), problem)]) from error
@@ -163,25 +163,25 @@ def read_run(path: Path) -> RunRecord:
         except (OSError, ValueError, pyarrow.ArrowException) as error:
             findings.append(Finding(f"{name}.parquet", f"cannot be read: {error}", RUN_AGAIN))
             continue
-        if {*tables[name].columns, START} != {*COLUMNS[name], START}:
+        if {*tables[name].columns, START_COLUMN} != {*COLUMNS[name], START_COLUMN}:
             findings.append(Finding(f"{name}.parquet", "has other columns", RUN_AGAIN))
     if findings:
         raise InputError(findings)
-    scenario = Scenario.read(path / SCENARIO, best_effort=True)  # It was planned already.
-    starts = starts_of(scenario.horizon)
+    scenario = Scenario.read(path / SCENARIO_FOLDER, best_effort=True)  # It was planned already.
+    starts = interval_starts(scenario.horizon)
     for name, table in tables.items():
         # Parquet loses changes of the UTC offset, and devices of version 0.1 have no times.
-        if START in COLUMNS[name] and (len(table) or START not in table):
-            table[START] = starts.take(table["interval"].to_numpy())
+        if START_COLUMN in COLUMNS[name] and (len(table) or START_COLUMN not in table):
+            table[START_COLUMN] = starts.take(table["interval"].to_numpy())
         tables[name] = table[list(COLUMNS[name])]
     return RunRecord(
-        summary=json.loads((path / SUMMARY).read_text(encoding="utf-8")),
+        summary=json.loads((path / SUMMARY_FILE).read_text(encoding="utf-8")),
         scenario=scenario,
         tables=Tables(**tables),
     )
 
 
-def damage(path: Path) -> list[Finding]:
+def find_damaged_files(path: Path) -> list[Finding]:
     """Read all files of a run folder and return those that are missing or were changed.
 
     Raises
@@ -189,7 +189,7 @@ def damage(path: Path) -> list[Finding]:
     InputError
         ``path`` is not a run folder.
     """
-    return list(_damage(path, _manifest(path)["digests"]))
+    return list(_check_digests(path, _read_manifest(path)["digests"]))
 
 
 def check_target(path: Path) -> None:
@@ -222,14 +222,16 @@ def _check_target(path: Path) -> None:
     entries = sorted(entry.name for entry in path.iterdir())
     if not entries:
         return
-    if MARKER not in entries:
+    if MANIFEST_FILE not in entries:
         listed = ", ".join(entries[:4]) + (" ..." if len(entries) > 4 else "")
         problem = f"holds files that do not belong to a veilgrid run: {listed}"
         raise InputError([Finding(str(path), problem, "name a new or an empty folder")])
-    foreign = [name for name in entries if name not in (*OWN_FILES, SCENARIO, SITES)]
-    if SITES in entries:
-        others = (entry for entry in (path / SITES).iterdir() if entry.suffix != ".csv")
-        foreign += sorted(f"{SITES}/{entry.name}" for entry in others)
+    foreign = [
+        name for name in entries if name not in (*RESULT_FILES, SCENARIO_FOLDER, SITES_FOLDER)
+    ]
+    if SITES_FOLDER in entries:
+        others = (entry for entry in (path / SITES_FOLDER).iterdir() if entry.suffix != ".csv")
+        foreign += sorted(f"{SITES_FOLDER}/{entry.name}" for entry in others)
     if foreign:
         advice = "replacing the run would delete it; move it away or name another folder"
         raise InputError(
@@ -244,32 +246,32 @@ def _not_writable(path: Path, error: OSError) -> SetupError:
 
 def _write_files(folder: Path, record: RunRecord) -> None:
     """Write all files, the manifest last, so that a partial folder is not taken for a run."""
-    for name, table in record.tables.named().items():
+    for name, table in record.tables.by_name().items():
         invariant(tuple(table.columns) == COLUMNS[name], f"{name} has its declared columns")
         table.to_parquet(folder / f"{name}.parquet", index=False)
         if name in CSV_TABLES:
             _write_csv(folder / f"{name}.csv", table)
     _write_schedules(folder, record)
     summary = json.dumps(record.summary, indent=2, ensure_ascii=False, allow_nan=False)
-    (folder / SUMMARY).write_text(summary + "\n", encoding="utf-8")
-    (folder / SCENARIO).mkdir()
-    record.scenario.write(folder / SCENARIO)
-    (folder / REPORT).write_text(
+    (folder / SUMMARY_FILE).write_text(summary + "\n", encoding="utf-8")
+    (folder / SCENARIO_FOLDER).mkdir()
+    record.scenario.write(folder / SCENARIO_FOLDER)
+    (folder / REPORT_FILE).write_text(
         page.render(record.summary, record.scenario, record.tables), encoding="utf-8"
     )
     manifest = {"format": FORMAT, "version": VERSION, "digests": _digests(folder)}
-    (folder / MARKER).write_text(json.dumps(manifest, indent=2) + "\n", encoding="utf-8")
+    (folder / MANIFEST_FILE).write_text(json.dumps(manifest, indent=2) + "\n", encoding="utf-8")
 
 
 def _write_schedules(folder: Path, record: RunRecord) -> None:
     """Write the schedules of devices and sites as CSV."""
     scenario, tables = record.scenario, record.tables
-    _write_csv(folder / DEVICES, device_schedule(tables))
-    (folder / SITES).mkdir()
+    _write_csv(folder / DEVICES_FILE, device_schedule(tables))
+    (folder / SITES_FOLDER).mkdir()
     schedules = dict(site_schedules(tables, scenario.currency))
     names = file_names(schedules, "site")
     for name, schedule in zip(names, schedules.values(), strict=True):
-        _write_csv(folder / SITES / f"{name}.csv", schedule)
+        _write_csv(folder / SITES_FOLDER / f"{name}.csv", schedule)
 
 
 def _write_csv(file: Path, table: pd.DataFrame) -> None:
@@ -278,8 +280,8 @@ def _write_csv(file: Path, table: pd.DataFrame) -> None:
 
 def _digests(folder: Path) -> dict[str, str]:
     """Return the SHA-256 of every file that is read back, by its path in the folder."""
-    files = [folder / SUMMARY, *(folder / f"{name}.parquet" for name in COLUMNS)]
-    files += sorted((folder / SCENARIO).iterdir())
+    files = [folder / SUMMARY_FILE, *(folder / f"{name}.parquet" for name in COLUMNS)]
+    files += sorted((folder / SCENARIO_FOLDER).iterdir())
     return {file.relative_to(folder).as_posix(): _digest(file) for file in files}
 
 
@@ -287,15 +289,17 @@ def _digest(file: Path) -> str:
     return hashlib.sha256(file.read_bytes()).hexdigest()
 
 
-def _manifest(path: Path) -> dict[str, Any]:
+def _read_manifest(path: Path) -> dict[str, Any]:
     """Read the manifest of a run folder."""
     advice = "name the folder that `veilgrid run --out` wrote"
     if not path.is_dir():
         problem = "is not a folder" if path.exists() else "does not exist"
         raise InputError([Finding(str(path), problem, advice)])
-    marker = path / MARKER
+    marker = path / MANIFEST_FILE
     if not marker.is_file():
-        raise InputError([Finding(str(path), f"is not a run folder: {MARKER} is missing", advice)])
+        raise InputError(
+            [Finding(str(path), f"is not a run folder: {MANIFEST_FILE} is missing", advice)]
+        )
     try:
         manifest = json.loads(marker.read_text(encoding="utf-8"))
     except (OSError, ValueError, RecursionError) as error:
@@ -309,9 +313,9 @@ def _manifest(path: Path) -> dict[str, Any]:
     return manifest
 
 
-def _damage(path: Path, digests: dict[str, str]) -> Iterator[Finding]:
+def _check_digests(path: Path, digests: dict[str, str]) -> Iterator[Finding]:
     """Yield an error for every file that is missing or differs from its digest."""
-    needed = {SUMMARY, *(f"{name}.parquet" for name in COLUMNS)}
+    needed = {SUMMARY_FILE, *(f"{name}.parquet" for name in COLUMNS)}
     for name in sorted(needed | set(digests)):
         file = path / name
         if not file.is_file():

@@ -14,18 +14,18 @@ import numpy.typing as npt
 
 from veilgrid.errors import SetupError
 from veilgrid.grid.network import Floats
-from veilgrid.report.page import _page
-from veilgrid.report.plots.style import Picture, axis, layout, plain
+from veilgrid.report.page import render_page
+from veilgrid.report.plots.style import Chart, axis, json_numbers, layout
 from veilgrid.report.round_text import (
     describe_network,
     describe_trade,
     describe_welfare,
     market_title,
-    promise,
+    recommended_commitment,
     with_unit,
 )
 
-AWARDS_SHOWN: Final = 200
+LISTED_TRADES_MAX: Final = 200
 
 
 def write_page(out: Path, name: str, report: Mapping[str, Any], page: str) -> Path:
@@ -53,7 +53,7 @@ def write_page(out: Path, name: str, report: Mapping[str, Any], page: str) -> Pa
 def render_capacity(name: str, report: Mapping[str, Any]) -> str:
     """Render the JSON object of ``veilgrid capacity --json`` as a page."""
     percent = f"{100 * report['confidence']:g} %"
-    firm_kw, basis = promise(report)
+    firm_kw, basis = recommended_commitment(report)
     facts = [
         ("recommended firm capacity", f"{firm_kw:,.2f} kW: {basis}"),
         (f"available with {percent} confidence", f"{report['capacity_kw']:,.2f} kW"),
@@ -67,7 +67,7 @@ def render_capacity(name: str, report: Mapping[str, Any]) -> str:
         (entry["scenario"], f"{entry['probability']:g}", f"{entry['mean_kw']:,.2f} kW")
         for entry in report["scenarios"]
     ]
-    return _page(
+    return render_page(
         "round.html.j2",
         [_plot_quantiles(report)],
         name=name,
@@ -77,28 +77,28 @@ def render_capacity(name: str, report: Mapping[str, Any]) -> str:
     )
 
 
-def _plot_quantiles(report: Mapping[str, Any]) -> Picture:
+def _plot_quantiles(report: Mapping[str, Any]) -> Chart:
     power = np.array([entry["kw"] for entry in report["quantiles"]])
     probability = np.array([entry["probability"] for entry in report["quantiles"]])
     curve = {
         "type": "scatter",
         "mode": "lines",
         "name": "probability of a shortfall",
-        "x": plain(power),
-        "y": plain(100 * probability),
+        "x": json_numbers(power),
+        "y": json_numbers(100 * probability),
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": "%{y:.2f} % for less than %{x:,.1f} kW<extra></extra>",
     }
     shortfall_percent = 100 * (1 - report["confidence"])
     markers = [
-        _point("firm capacity", report["capacity_kw"], shortfall_percent, "@uncontrolled"),
-        _point("certified bound", report["certified_kw"], shortfall_percent, "@battery"),
+        _marker_trace("firm capacity", report["capacity_kw"], shortfall_percent, "@uncontrolled"),
+        _marker_trace("certified bound", report["certified_kw"], shortfall_percent, "@battery"),
     ]
     chart_layout = layout(
         xaxis=axis("available power (kW)"),
         yaxis=axis("probability of less (%)", rangemode="tozero"),
     )
-    return Picture(
+    return Chart(
         name="quantiles",
         title="Distribution of the available power",
         caption="The curve is computed from the sums that the committee revealed. The certified "
@@ -107,7 +107,7 @@ def _plot_quantiles(report: Mapping[str, Any]) -> Picture:
     )
 
 
-def _point(name: str, x: float, y: float, colour: str) -> dict[str, Any]:
+def _marker_trace(name: str, x: float, y: float, colour: str) -> dict[str, Any]:
     return {
         "type": "scatter",
         "mode": "markers",
@@ -164,7 +164,9 @@ def render_market(
     rejected = [(entry["participant"], entry["reason"]) for entry in report["rejected"]]
     trade_rows = [
         (entry["participant"], describe_trade(entry, units))
-        for entry in sorted(report["trades"], key=lambda entry: -entry["quantity"])[:AWARDS_SHOWN]
+        for entry in sorted(report["trades"], key=lambda entry: -entry["quantity"])[
+            :LISTED_TRADES_MAX
+        ]
     ]
     charts = [_plot_curves(last, is_buy, prices, quantities)]
     if len(rounds) > 1:
@@ -172,7 +174,7 @@ def render_market(
             _plot_by_round(rounds, "price", "Price"),
             _plot_by_round(rounds, "volume", "Volume"),
         ]
-    return _page(
+    return render_page(
         "round.html.j2",
         charts,
         name=name,
@@ -185,31 +187,31 @@ def render_market(
                 flags,
             ),
             ("Rejected orders", ["participant", "reason"], rejected),
-            (_awards_title(report), ["participant", "trade"], trade_rows),
+            (_trades_title(report), ["participant", "trade"], trade_rows),
         ],
     )
 
 
-def _awards_title(report: Mapping[str, Any]) -> str:
+def _trades_title(report: Mapping[str, Any]) -> str:
     count = len(report["trades"])
-    suffix = f", the largest {AWARDS_SHOWN} of {count}" if count > AWARDS_SHOWN else ""
+    suffix = f", the largest {LISTED_TRADES_MAX} of {count}" if count > LISTED_TRADES_MAX else ""
     return f"Trades{suffix} (the committee revealed each only to its owner)"
 
 
-def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Picture:
+def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Chart:
     priced = [entry for entry in rounds if entry[key] is not None]
     line = {
         "type": "scatter",
         "mode": "lines+markers",
         "name": title,
-        "x": plain(np.array([entry["number"] for entry in priced], np.float64)),
-        "y": plain(np.array([entry[key] for entry in priced], np.float64)),
+        "x": json_numbers(np.array([entry["number"] for entry in priced], np.float64)),
+        "y": json_numbers(np.array([entry[key] for entry in priced], np.float64)),
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": f"round %{{x}}: {key} %{{y:,.6g}}<extra></extra>",
     }
     ticks = {"dtick": 1} if len(rounds) <= 20 else {}
     chart_layout = layout(xaxis=axis("round", **ticks), yaxis=axis(key))
-    return Picture(
+    return Chart(
         name=f"course-{key}",
         title=f"{title} round by round",
         caption="Rounds in which nobody traded have no price.",
@@ -219,7 +221,7 @@ def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) ->
 
 def _plot_curves(
     report: Mapping[str, Any], is_buy: npt.NDArray[np.bool_], prices: Floats, quantities: Floats
-) -> Picture:
+) -> Chart:
     lines = []
     for label, side, colour in (("demand", is_buy, "@plan"), ("supply", ~is_buy, "@line1")):
         order = np.argsort(-prices[side] if label == "demand" else prices[side], kind="stable")
@@ -231,16 +233,16 @@ def _plot_curves(
                 "type": "scatter",
                 "mode": "lines",
                 "name": label,
-                "x": plain(np.stack([starts, ends], axis=1).reshape(-1)),
-                "y": plain(levels),
+                "x": json_numbers(np.stack([starts, ends], axis=1).reshape(-1)),
+                "y": json_numbers(levels),
                 "line": {"color": colour, "width": 2},
                 "hovertemplate": label + " %{x:,.4g} at %{y:,.4g}<extra></extra>",
             }
         )
     if report["price"] is not None:
-        lines.append(_point("cleared", report["volume"], report["price"], "@uncontrolled"))
+        lines.append(_marker_trace("cleared", report["volume"], report["price"], "@uncontrolled"))
     chart_layout = layout(xaxis=axis("quantity", rangemode="tozero"), yaxis=axis("price"))
-    return Picture(
+    return Chart(
         name="curves",
         title="Supply and demand curves",
         caption="Quantities are shown after caps and weights.",

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from veilgrid.analytics.capacity.query import APPROXIMATED_MIN
+from veilgrid.analytics.capacity.query import SADDLEPOINT_DEVICES_MIN
 
 
-def promise(report: Mapping[str, Any]) -> tuple[float, str]:
+def recommended_commitment(report: Mapping[str, Any]) -> tuple[float, str]:
     """Return the power in kW that a fleet should commit to, and the basis of that value.
 
     ``capacity_kw`` is exact for small fleets and accurate for large ones. In between it is only a
@@ -16,7 +16,7 @@ def promise(report: Mapping[str, Any]) -> tuple[float, str]:
     estimate, bound = report["capacity_kw"], report["certified_kw"]
     if report.get("method", "counts") == "counts":
         return estimate, f"available with {confidence}, computed exactly"
-    if report["devices"] >= APPROXIMATED_MIN:
+    if report["devices"] >= SADDLEPOINT_DEVICES_MIN:
         advice = f"if a shortfall is costly, commit to the certified {bound:,.2f} kW"
         return estimate, f"available with {confidence}, closely approximated; {advice}"
     caveat = f"the estimate of {estimate:,.2f} kW is rough for so few devices"

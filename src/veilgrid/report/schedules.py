@@ -11,7 +11,7 @@ import numpy as np
 import pandas as pd
 
 from veilgrid.plan.tables import Tables
-from veilgrid.report.units import SITE
+from veilgrid.report.units import SITE_UNITS
 from veilgrid.tables.cells import escape_formula
 
 _DECIMALS = 6
@@ -28,7 +28,7 @@ def device_schedule(tables: Tables) -> pd.DataFrame:
         ("energy_mwh", "energy_kwh"),
         ("available_mw", "available_kw"),
     ):
-        schedule[name] = _in_kilo(devices[column])
+        schedule[name] = _mega_to_kilo(devices[column])
     return schedule
 
 
@@ -50,17 +50,17 @@ def site_schedules(tables: Tables, currency: str) -> Iterator[tuple[str, Any]]:
         columns = {
             "interval": rows["interval"].to_numpy(),
             "start": rows["start"].array,
-            "load_kw": _in_kilo(rows["load_mw"]).to_numpy(),
-            "net_demand_kw": _in_kilo(rows["net_demand_mw"]).to_numpy(),
-            price: np.round(rows["price"].to_numpy(np.float64) / SITE.factor, 6),
+            "load_kw": _mega_to_kilo(rows["load_mw"]).to_numpy(),
+            "net_demand_kw": _mega_to_kilo(rows["net_demand_mw"]).to_numpy(),
+            price: np.round(rows["price"].to_numpy(np.float64) / SITE_UNITS.factor, 6),
         }
         for name in names:
             title = name
             while f"{title}_kw" in columns or (title != name and title in names):
                 title += "_device"  # A device may be called load or net_demand.
-            columns[f"{title}_kw"] = _in_kilo(site_devices[name]["p_mw"]).to_numpy()
+            columns[f"{title}_kw"] = _mega_to_kilo(site_devices[name]["p_mw"]).to_numpy()
             if site_devices[name]["energy_mwh"].notna().all():
-                stored = _in_kilo(site_devices[name]["energy_mwh"]).to_numpy()
+                stored = _mega_to_kilo(site_devices[name]["energy_mwh"]).to_numpy()
                 columns[f"{title}_stored_kwh"] = stored
         yield str(bus), pd.DataFrame(columns)
 
@@ -76,15 +76,15 @@ def spreadsheet_csv(table: pd.DataFrame) -> str:
     return str(safe.rename(columns=escape).to_csv(index=False, lineterminator="\n"))
 
 
-def heading(column: str, currency: str) -> str:
+def column_heading(column: str, currency: str) -> str:
     """Return the display heading of a schedule's column, such as ``load (kW)``."""
-    for ending, unit in (("_kwh", SITE.energy), ("_kw", SITE.power)):
+    for ending, unit in (("_kwh", SITE_UNITS.energy), ("_kw", SITE_UNITS.power)):
         if column.endswith(ending):
             name = column.removesuffix(ending).replace("_", " ")
             return f"price ({currency}/{unit})" if name.endswith(" per") else f"{name} ({unit})"
     return column
 
 
-def _in_kilo(column: "pd.Series[Any]") -> "pd.Series[Any]":
+def _mega_to_kilo(column: "pd.Series[Any]") -> "pd.Series[Any]":
     """Convert MW to kW, or MWh to kWh."""
-    return (column * SITE.factor).round(_DECIMALS) + 0.0
+    return (column * SITE_UNITS.factor).round(_DECIMALS) + 0.0

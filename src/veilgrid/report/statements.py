@@ -82,7 +82,7 @@ def days_text(first: date, last: date, *, is_short: bool = False) -> str:
     return " to ".join(f"{day.day} {day:%B %Y}" for day in dict.fromkeys([first, last]))
 
 
-def _minus(text: str) -> str:
+def _with_minus_sign(text: str) -> str:
     return text.replace("-", "\N{MINUS SIGN}")
 
 
@@ -95,9 +95,9 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters["money"] = lambda cents: _minus(f"{cents / 100:z,.2f}")
-    environment.filters["kwh"] = lambda millionths: _minus(f"{millionths / MICRO:z,.2f}")
-    environment.filters["price"] = lambda price: _minus(f"{price:z,.4f}")
+    environment.filters["money"] = lambda cents: _with_minus_sign(f"{cents / 100:z,.2f}")
+    environment.filters["kwh"] = lambda millionths: _with_minus_sign(f"{millionths / MICRO:z,.2f}")
+    environment.filters["price"] = lambda price: _with_minus_sign(f"{price:z,.4f}")
     return environment
 
 

@@ -12,11 +12,11 @@ from typing import Any
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.plan.best_effort import Shortfall
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.infeasibility import Obstacle
-from veilgrid.plan.losses import losses
+from veilgrid.plan.infeasibility import InfeasibleLimit
+from veilgrid.plan.losses import compute_losses
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO
-from veilgrid.plan.tables import Tables, bare_substation
+from veilgrid.plan.tables import Tables, passive_substation
 from veilgrid.report.results import RunRecord
 from veilgrid.report.text import saving_percent
 from veilgrid.scenario.scenario import Scenario
@@ -24,7 +24,7 @@ from veilgrid.scenario.scenario import Scenario
 Summary = dict[str, Any]
 
 
-def finite(value: float | None) -> float | None:
+def finite_or_none(value: float | None) -> float | None:
     """Return a number that JSON can hold; infinite and undefined become null."""
     return None if value is None or not math.isfinite(value) else float(value)
 
@@ -34,7 +34,7 @@ def summary_of(
     scenario: Scenario,
     seconds: float,
     coordination: str | None = None,
-    lacking: Sequence[Shortfall] = (),
+    shortfalls: Sequence[Shortfall] = (),
 ) -> Summary:
     """Return the JSON object of ``veilgrid run --json``."""
     outcome, scheme = plan.outcome, SCHEMES[plan.scheme]
@@ -48,9 +48,9 @@ def summary_of(
         "coordination": coordination or scheme.coordination,
         "scenario": scenario.name,
         "status": str(outcome.status),
-        "cost": finite(plan.cost),
+        "cost": finite_or_none(plan.cost),
         "currency": scenario.currency,
-        "cost_alone": finite(plan.cost_alone),
+        "cost_alone": finite_or_none(plan.cost_alone),
         "saving_percent": saving_percent(plan.cost, costs_alone),
         "saving_assumes": "exact forecasts",
         "iterations": outcome.iteration_count,
@@ -81,11 +81,11 @@ def summary_of(
             {
                 "site": shortfall.site,
                 "device": shortfall.device,
-                "what": shortfall.what,
+                "what": shortfall.kind,
                 "mwh": shortfall.mwh,
                 "text": str(shortfall),
             }
-            for shortfall in lacking
+            for shortfall in shortfalls
         ],
         "remarks": [str(warning) for warning in scenario.remarks],
         **({"opened": outcome.opened} if outcome.opened else {}),
@@ -94,7 +94,7 @@ def summary_of(
 
 def _residual(last: float | None, certified: float | None) -> float | None:
     """Return the residual of the last iteration, or the certificate's if none was measured."""
-    measured = finite(last)
+    measured = finite_or_none(last)
     return certified if measured is None else measured
 
 
@@ -107,11 +107,11 @@ def _certificate(plan: DayPlan) -> Summary:
         }
     return {
         "accepted": certificate.is_accepted,
-        "primal": finite(certificate.primal),
-        "dual": finite(certificate.dual),
-        "gap": finite(certificate.gap),
-        "gap_of_choices": finite(certificate.choice_gap),
-        "bound": finite(certificate.bound),
+        "primal": finite_or_none(certificate.primal),
+        "dual": finite_or_none(certificate.dual),
+        "gap": finite_or_none(certificate.gap),
+        "gap_of_choices": finite_or_none(certificate.integer_gap),
+        "bound": finite_or_none(certificate.bound),
     }
 
 
@@ -136,7 +136,7 @@ def _losses(plan: DayPlan) -> Summary:
     """Return the losses of lines and transformers; null without a plan."""
     if not plan.outcome.setpoints:
         return {"mwh": None, "cost": None}
-    lost = losses(plan.day, plan.outcome.setpoints)
+    lost = compute_losses(plan.day, plan.outcome.setpoints)
     return {"mwh": lost.mwh, "cost": lost.cost}
 
 
@@ -152,7 +152,7 @@ def _settlement(plan: DayPlan) -> Summary:
         "sum": settlement.total / MICRO,
         "individually_rational": settlement.is_rational,
         "alone": "network" if plan.is_alone_in_network else "tariff",
-        "substation": bare_substation(plan.day),
+        "substation": passive_substation(plan.day),
         "rent": settlement.rent / MICRO,
         "rent_expected": settlement.rent_expected / MICRO,
         "sites": [
@@ -168,7 +168,7 @@ def _settlement(plan: DayPlan) -> Summary:
     }
 
 
-def obstacle_summary(obstacle: Obstacle) -> Summary:
+def obstacle_summary(obstacle: InfeasibleLimit) -> Summary:
     """Return one entry of ``infeasible`` in ``run --json`` and ``attack --json``."""
     fields = {
         "limit": obstacle.limit,
@@ -187,6 +187,6 @@ def record_of(plan: DayPlan, scenario: Scenario, summary: Summary) -> RunRecord:
     return RunRecord(summary=summary, scenario=scenario, tables=Tables(**plan.tables()))
 
 
-def is_wanted(plan: DayPlan) -> bool:
+def is_successful(plan: DayPlan) -> bool:
     """Return whether the run converged and passed its checks, which gives exit code 0."""
     return plan.outcome.status is RunStatus.CONVERGED and plan.is_as_wanted

@@ -14,11 +14,11 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.plan import schemes
 from veilgrid.plan.schemes import is_joint
 
-SCHEMES = {name: scheme.description for name, scheme in schemes.SCHEMES.items()}
-SEEN_BY = {name: scheme.seen_by for name, scheme in schemes.SCHEMES.items()}
-USUAL_SCHEMES = schemes.RECOMMENDED_SCHEMES
+SCHEME_DESCRIPTIONS = {name: scheme.description for name, scheme in schemes.SCHEMES.items()}
+DATA_VISIBILITY = {name: scheme.seen_by for name, scheme in schemes.SCHEMES.items()}
+RECOMMENDED_SCHEMES = schemes.RECOMMENDED_SCHEMES
 
-STATUSES = {
+STATUS_DESCRIPTIONS = {
     "converged": "converged",
     "iteration_limit": "stopped at the iteration limit",
     "infeasible": "found none that keeps all limits of the network",
@@ -30,9 +30,9 @@ EXACT_FORECASTS = "the saving assumes exact forecasts"
 
 
 HALF_A_CENT = 0.005
-LOST_MIN_MWH = 5e-5
+LOSSES_MIN_MWH = 5e-5
 """Losses below this are reported as zero."""
-NETTED_SHARE_MIN = 0.05
+NET_COST_FRACTION_MIN = 0.05
 """No percentage is given if the net cost is below this fraction of the sites' gross amounts."""
 
 
@@ -46,19 +46,19 @@ class Fact:
     verdict: str = ""
 
 
-def number(value: object) -> float | None:
+def as_number(value: object) -> float | None:
     """Read a number of a summary; ``None`` if it is absent or not finite."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     return float(value) if math.isfinite(value) else None
 
 
-def money(value: float | None, currency: str) -> str:
+def format_money(value: float | None, currency: str) -> str:
     """Format an amount of money with two decimals."""
     return "unknown" if value is None else f"{value + 0.0:,.2f} {currency}"
 
 
-def part(summary: Mapping[str, Any], key: str) -> Mapping[str, Any]:
+def get_object(summary: Mapping[str, Any], key: str) -> Mapping[str, Any]:
     """Return an object inside a summary; empty if it is absent or null."""
     value = summary.get(key)
     return value if isinstance(value, Mapping) else {}
@@ -71,19 +71,21 @@ def saving_percent(cost: float | None, costs_alone: Sequence[float]) -> float | 
     nearly cancel, so that a few cents would be hundreds of per cent.
     """
     cost_alone = math.fsum(costs_alone)
-    threshold = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(amount) for amount in costs_alone))
+    threshold = max(0.01, NET_COST_FRACTION_MIN * math.fsum(abs(amount) for amount in costs_alone))
     if cost is None or cost < 0.0 or cost_alone < threshold:
         return None
     return 100.0 * (cost_alone - cost) / cost_alone
 
 
 def _costs_alone(summary: Mapping[str, Any]) -> list[float]:
-    return [float(site["cost_alone"]) for site in part(summary, "settlement").get("sites") or []]
+    return [
+        float(site["cost_alone"]) for site in get_object(summary, "settlement").get("sites") or []
+    ]
 
 
-def against_alone(summary: Mapping[str, Any], currency: str) -> str:
+def compare_with_baseline(summary: Mapping[str, Any], currency: str) -> str:
     """Compare the cost with the stand-alone baseline; empty if there is no comparison."""
-    cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
+    cost, costs_alone = as_number(summary.get("cost")), _costs_alone(summary)
     if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
         return ""
     saved = math.fsum(costs_alone) - cost
@@ -94,10 +96,10 @@ def against_alone(summary: Mapping[str, Any], currency: str) -> str:
     comparison = "better" if cost < 0.0 else "less"
     if saved < 0.0:
         comparison = "worse" if cost < 0.0 else "more"
-    return f"{money(abs(saved), currency)}{share} {comparison} than if everybody plans alone"
+    return f"{format_money(abs(saved), currency)}{share} {comparison} than if everybody plans alone"
 
 
-def period(horizon: Horizon) -> str:
+def describe_period(horizon: Horizon) -> str:
     """Return "day" if the horizon is one calendar day long, and "horizon" otherwise."""
     is_day = horizon.hours * horizon.interval_count in (23.0, 24.0, 25.0)
     return "day" if is_day else "horizon"
@@ -105,38 +107,38 @@ def period(horizon: Horizon) -> str:
 
 def headline(summary: Mapping[str, Any], currency: str, period: str = "day") -> str:
     """Summarise the outcome in one sentence; ``period`` describes the planned period."""
-    status, cost = str(summary.get("status")), number(summary.get("cost"))
+    status, cost = str(summary.get("status")), as_number(summary.get("cost"))
     if status in ("infeasible", "aborted") or cost is None:
-        return f"There is no plan: the run {STATUSES.get(status, status)}."
-    text = f"The {period} {'costs' if cost >= 0.0 else 'earns'} {money(abs(cost), currency)}"
-    if part(summary, "opened").get("fallback"):
+        return f"There is no plan: the run {STATUS_DESCRIPTIONS.get(status, status)}."
+    text = f"The {period} {'costs' if cost >= 0.0 else 'earns'} {format_money(abs(cost), currency)}"
+    if get_object(summary, "opened").get("fallback"):
         return f"No common plan was found, so every site takes its fallback schedule. {text}."
-    compared = against_alone(summary, currency)
+    compared = compare_with_baseline(summary, currency)
     return f"{text}, {compared}." if compared else f"{text}."
 
 
 def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> list[Fact]:
     """List the key results for the report's header."""
-    cost = number(summary.get("cost"))
+    cost = as_number(summary.get("cost"))
     header = [
         Fact(
             label=f"{'Cost' if cost is None or cost >= 0.0 else 'Income'} of the {period}",
-            value=money(abs(cost), currency) if cost is not None else "no plan",
+            value=format_money(abs(cost), currency) if cost is not None else "no plan",
             detail="devices and exchange with the upstream grid" if cost is not None else "",
             verdict="" if cost is not None else "bad",
         )
     ]
-    if part(summary, "opened").get("fallback"):
+    if get_object(summary, "opened").get("fallback"):
         detail = "no common plan was found within the iteration limit"
         header.append(Fact(label="Schedules", value="fallback", detail=detail, verdict="bad"))
     compared = (_saving(summary, currency), _gains(summary, currency), _losses(summary, currency))
     header += [fact for fact in compared if fact is not None]
-    seconds = number(summary.get("seconds"))
+    seconds = as_number(summary.get("seconds"))
     if seconds is not None:
         header.append(
             Fact(
                 label="Time to plan",
-                value=_seconds(seconds),
+                value=_format_seconds(seconds),
                 detail=", ".join(
                     part for part in (_iterations(summary), _traffic(summary)) if part
                 ),
@@ -148,7 +150,7 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
 
 def _saving(summary: Mapping[str, Any], currency: str) -> Fact | None:
     """Describe the community's saving from coordination."""
-    cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
+    cost, costs_alone = as_number(summary.get("cost")), _costs_alone(summary)
     if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
         return None
     alone = math.fsum(costs_alone)
@@ -157,25 +159,25 @@ def _saving(summary: Mapping[str, Any], currency: str) -> Fact | None:
     verb = "costs" if alone >= 0.0 else "earns"
     return Fact(
         label="Saved by planning together",
-        value=money(alone - cost, currency) + share
+        value=format_money(alone - cost, currency) + share
         if abs(alone - cost) >= HALF_A_CENT
         else "nothing",
         detail=f"if everybody plans alone, {_describe_baseline(summary)}, it {verb} "
-        f"{money(abs(alone), currency)}; {EXACT_FORECASTS}",
+        f"{format_money(abs(alone), currency)}; {EXACT_FORECASTS}",
         verdict="good" if alone - cost > -HALF_A_CENT else "bad",
     )
 
 
 def _describe_baseline(summary: Mapping[str, Any]) -> str:
     """Describe the stand-alone baseline."""
-    if part(summary, "settlement").get("alone") == "network":
+    if get_object(summary, "settlement").get("alone") == "network":
         return "within the limits of the network"
     return "at the tariff and ignoring the network's limits"
 
 
 def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
     """Describe which sites gain most from coordination, and which lose."""
-    settlement = part(summary, "settlement")
+    settlement = get_object(summary, "settlement")
     gains = {
         str(site["site"]): float(site["cost_alone"]) - float(site["cost"])
         for site in settlement.get("sites") or []
@@ -190,11 +192,11 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
         return None
     gaining = sum(gain >= HALF_A_CENT for gain in gains.values())
     is_rational = settlement.get("individually_rational") is not False
-    text = f"most at {best_site}: {money(gains[best_site], currency)}; "
+    text = f"most at {best_site}: {format_money(gains[best_site], currency)}; "
     text += (
         "nobody is worse off than alone"
         if is_rational
-        else f"{worst_site} is worse off by {money(-gains[worst_site], currency)}"
+        else f"{worst_site} is worse off by {format_money(-gains[worst_site], currency)}"
     )
     value = f"{gaining} of {len(gains)} sites"
     return Fact(
@@ -204,7 +206,7 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
 
 def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fact]:
     """List one site's payment and saving."""
-    accounts = part(summary, "settlement").get("sites") or []
+    accounts = get_object(summary, "settlement").get("sites") or []
     account = next((entry for entry in accounts if str(entry["site"]) == site), None)
     if account is None:
         return []
@@ -213,54 +215,57 @@ def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fac
     facts = [
         Fact(
             label="Pays to the others" if payment >= 0.0 else "Gets from the others",
-            value=money(abs(payment), currency),
-            detail=f"total cost {money(float(account['cost']), currency)}, including its devices",
+            value=format_money(abs(payment), currency),
+            detail=(
+                f"total cost {format_money(float(account['cost']), currency)}, "
+                "including its devices"
+            ),
         )
     ]
     if is_joint(summary.get("scheme")):
-        alone = money(float(account["cost_alone"]), currency)
+        alone = format_money(float(account["cost_alone"]), currency)
         verdict = "good" if saved > -HALF_A_CENT else "bad"
         detail = f"alone its cost would be {alone}"
-        facts.append(Fact("Saves", money(saved, currency), detail, verdict))
+        facts.append(Fact("Saves", format_money(saved, currency), detail, verdict))
     return facts
 
 
 def _losses(summary: Mapping[str, Any], currency: str) -> Fact | None:
     """Describe the losses in lines and transformers."""
-    entry = part(summary, "losses")
-    lost, cost = number(entry.get("mwh")), number(entry.get("cost"))
-    if lost is None or cost is None or lost < LOST_MIN_MWH:
+    entry = get_object(summary, "losses")
+    lost, cost = as_number(entry.get("mwh")), as_number(entry.get("cost"))
+    if lost is None or cost is None or lost < LOSSES_MIN_MWH:
         return None
     return Fact(
         label="Lost in lines and transformers",
         value=f"{1000.0 * lost:,.2f} kWh" if lost < 1.0 else f"{lost:,.2f} MWh",
-        detail=f"{money(cost, currency)}, not included in the cost; the holder of the grid "
+        detail=f"{format_money(cost, currency)}, not included in the cost; the holder of the grid "
         "connection contract pays for losses",
     )
 
 
 def _iterations(summary: Mapping[str, Any]) -> str:
-    count, status = number(summary.get("iterations")), str(summary.get("status"))
+    count, status = as_number(summary.get("iterations")), str(summary.get("status"))
     if count is None:
         return ""
     plural = "" if count == 1 else "s"
-    return f"{STATUSES.get(status, status)} after {count:,.0f} iteration{plural}"
+    return f"{STATUS_DESCRIPTIONS.get(status, status)} after {count:,.0f} iteration{plural}"
 
 
-def _seconds(seconds: float) -> str:
+def _format_seconds(seconds: float) -> str:
     return f"{seconds:.2f} s" if seconds < 100.0 else f"{seconds / 60.0:.1f} min"
 
 
 def _traffic(summary: Mapping[str, Any]) -> str:
-    messages, sent = number(summary.get("messages")), number(summary.get("bytes"))
+    messages, sent = as_number(summary.get("messages")), as_number(summary.get("bytes"))
     if messages is None or sent is None:
         return ""
     if messages == 0.0:
         return "no messages"
-    return f"{messages:,.0f} messages, {size(sent)}"
+    return f"{messages:,.0f} messages, {format_bytes(sent)}"
 
 
-def size(amount: float) -> str:
+def format_bytes(amount: float) -> str:
     """Format a number of bytes."""
     for unit in ("bytes", "kB", "MB"):
         if amount < 1000.0:
@@ -269,6 +274,6 @@ def size(amount: float) -> str:
     return f"{amount:,.1f} GB"
 
 
-def remarks(summary: Mapping[str, Any]) -> list[str]:
+def input_warnings(summary: Mapping[str, Any]) -> list[str]:
     """List the warnings about the input; runs of earlier versions have none."""
     return [str(warning) for warning in summary.get("remarks") or []]

@@ -3,7 +3,7 @@
 from veilgrid.grid.horizon import Horizon
 
 
-def clock(horizon: Horizon, interval: int) -> str:
+def format_local_time(horizon: Horizon, interval: int) -> str:
     """Return the local time of an interval's start.
 
     It includes the date if the horizon spans several, and the UTC offset if daylight saving time

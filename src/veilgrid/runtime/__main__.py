@@ -37,19 +37,19 @@ def _slowest(results: list[ProcessResult]) -> float:
     return max(result.seconds for result in results)
 
 
-def _start_up() -> float:
+def _time_startup() -> float:
     started_s = time.perf_counter()
     run_processes([_spec(f"p{index}", "exchange", TransferTask(1, 0)) for index in range(3)])
     return time.perf_counter() - started_s
 
 
-def _round_trip(length: int, rounds: int) -> float:
+def _time_round_trip(length: int, rounds: int) -> float:
     task = TransferTask(rounds, length)
     results = run_processes([_spec("asker", "asker", task), _spec(ANSWERER, "answerer", task)])
     return results[0].seconds / rounds
 
 
-def _stream(length: int, rounds: int) -> _transport_workload.TransferCost:
+def _measure_stream(length: int, rounds: int) -> _transport_workload.TransferCost:
     def run(task: TransferTask) -> list[ProcessResult]:
         specs = [_spec("stream", "stream", task), _spec(ANSWERER, "answerer", task)]
         return run_processes(specs)
@@ -62,21 +62,21 @@ def _stream(length: int, rounds: int) -> _transport_workload.TransferCost:
     return _transport_workload.TransferCost(results[0].seconds, cpu_seconds - startup_cpu_seconds)
 
 
-def _exchange(parties: int, length: int, rounds: int) -> tuple[float, float]:
+def _measure_exchange(parties: int, length: int, rounds: int) -> tuple[float, float]:
     specs = [
         _spec(f"p{index}", "exchange", TransferTask(rounds, length)) for index in range(parties)
     ]
     results = run_processes(specs)
     seconds = _slowest(results)
-    return seconds / rounds, results[0].octets_sent / seconds
+    return seconds / rounds, results[0].bytes_sent / seconds
 
 
-def _in_process(rounds: int) -> float:
+def _time_in_process(rounds: int) -> float:
     specs = [_spec(f"p{index}", "exchange", TransferTask(rounds, 1000)) for index in range(3)]
     return _slowest(run_in_process(specs)) / rounds
 
 
-def _sync() -> float:
+def _time_journal_sync() -> float:
     with tempfile.TemporaryDirectory() as folder:
         journal = Journal.open(Path(folder) / "journal", Codec(MESSAGES))
         started_s = time.perf_counter()
@@ -88,7 +88,7 @@ def _sync() -> float:
     return seconds
 
 
-def _signature() -> float:
+def _time_signature() -> float:
     signer, payload = fresh_signer(), bytes(100)
     started_s = time.perf_counter()
     for _ in range(500):
@@ -102,30 +102,30 @@ def measure(tries: int) -> list[dict[str, Any]]:
     def best_of(function: Callable[..., float], *arguments: Any) -> float:
         return min(function(*arguments) for _ in range(tries))
 
-    large = [_exchange(3, 1_600_000, 10) for _ in range(tries)]
+    large = [_measure_exchange(3, 1_600_000, 10) for _ in range(tries)]
     rows = [
-        ("start and stop three processes", best_of(_start_up), "s"),
-        ("round trip of 64 bytes, two processes", 1e6 * best_of(_round_trip, 64, 5000), "us"),
-        ("round of three processes, 1 kB to each", 1e6 * best_of(_small_round), "us"),
-        ("the same in one process", 1e6 * best_of(_in_process, 2000), "us"),
+        ("start and stop three processes", best_of(_time_startup), "s"),
+        ("round trip of 64 bytes, two processes", 1e6 * best_of(_time_round_trip, 64, 5000), "us"),
+        ("round of three processes, 1 kB to each", 1e6 * best_of(_time_small_round), "us"),
+        ("the same in one process", 1e6 * best_of(_time_in_process, 2000), "us"),
         ("three processes exchange 1.6 MB with each: round", 1e3 * min(large)[0], "ms"),
         ("the same: sent by each", max(rate for _, rate in large) / 1e6, "MB/s"),
-        *_bulk("one way, 1 MiB messages", _stream, 1 << 20, 256, tries),
-        *_bulk("asyncio, 1 MiB writes", _asyncio, 1 << 20, 256, tries),
-        *_bulk("asyncio, 64 KiB writes", _asyncio, 1 << 16, 4096, tries),
-        ("journal: append and sync", 1e6 * best_of(_sync), "us"),
-        ("sign and verify", 1e6 * best_of(_signature), "us"),
+        *_throughput_rows("one way, 1 MiB messages", _measure_stream, 1 << 20, 256, tries),
+        *_throughput_rows("asyncio, 1 MiB writes", _measure_asyncio, 1 << 20, 256, tries),
+        *_throughput_rows("asyncio, 64 KiB writes", _measure_asyncio, 1 << 16, 4096, tries),
+        ("journal: append and sync", 1e6 * best_of(_time_journal_sync), "us"),
+        ("sign and verify", 1e6 * best_of(_time_signature), "us"),
     ]
     return [
         {"what": label, "value": float(f"{value:.3g}"), "unit": unit} for label, value, unit in rows
     ]
 
 
-def _asyncio(length: int, count: int) -> _transport_workload.TransferCost:
+def _measure_asyncio(length: int, count: int) -> _transport_workload.TransferCost:
     return _transport_workload.asyncio_cost(length * count, length)
 
 
-def _bulk(
+def _throughput_rows(
     label: str,
     function: Callable[[int, int], _transport_workload.TransferCost],
     length: int,
@@ -142,8 +142,8 @@ def _bulk(
     ]
 
 
-def _small_round() -> float:
-    return _exchange(3, 1000, 2000)[0]
+def _time_small_round() -> float:
+    return _measure_exchange(3, 1000, 2000)[0]
 
 
 def main() -> None:

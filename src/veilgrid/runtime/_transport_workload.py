@@ -45,7 +45,7 @@ class Exchange:
         self._task = task
         self._payload = memoryview(bytes(task.length))
         self._round = 0
-        self._heard: dict[int, int] = {}
+        self._received_counts: dict[int, int] = {}
 
     def handle(self, event: Event) -> list[Effect]:
         """Send the next round once all peers' payloads of this one have arrived."""
@@ -53,10 +53,10 @@ class Exchange:
             case TimerFired("start"):
                 return self._send_round()
             case Received(_, Payload(number)):
-                self._heard[number] = self._heard.get(number, 0) + 1
+                self._received_counts[number] = self._received_counts.get(number, 0) + 1
         effects: list[Effect] = []
-        while self._heard.get(self._round, 0) == len(self._others):
-            del self._heard[self._round]
+        while self._received_counts.get(self._round, 0) == len(self._others):
+            del self._received_counts[self._round]
             self._round += 1
             if self._round == self._task.rounds:
                 return [*effects, Decide(self._round)]
@@ -172,14 +172,16 @@ def asyncio_cost(length: int, chunk: int) -> TransferCost:
     return TransferCost(sender_cost.seconds, sender_cost.processor_seconds + sink_seconds)
 
 
-async def _send_stream(context: ssl.SSLContext, port: int, data: int, chunk: int) -> TransferCost:
+async def _send_stream(
+    context: ssl.SSLContext, port: int, byte_count: int, chunk: int
+) -> TransferCost:
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", port, ssl=context, server_hostname=""
     )
     payload = bytes(chunk)
     started_s, cpu_started_s = time.perf_counter(), time.process_time()
-    writer.write(data.to_bytes(8, "big"))
-    for _ in range(data // chunk):
+    writer.write(byte_count.to_bytes(8, "big"))
+    for _ in range(byte_count // chunk):
         writer.write(payload)
         await writer.drain()
     await reader.readexactly(1)

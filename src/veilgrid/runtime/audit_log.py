@@ -12,7 +12,7 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.secret import Secret
 from veilgrid.signature import KEY_LENGTH, Signer
 
-_START: Final = bytes(32)
+_INITIAL_DIGEST: Final = bytes(32)
 
 
 def fresh_signer() -> Signer:
@@ -63,10 +63,10 @@ class AuditLog:
         self._alarm = alarm
         self._now_ns = now_ns
         try:
-            _cut_torn(path)
+            _truncate_torn_line(path)
         except OSError as error:
             self._raise(error)
-        self._head, self._count = read_audit(path) if path.exists() else (_START, 0)
+        self._head, self._count = read_audit(path) if path.exists() else (_INITIAL_DIGEST, 0)
         try:
             self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         except OSError as error:
@@ -103,7 +103,7 @@ class AuditLog:
         raise AuditUnwritable(text + "; free space or mount the disk, then start again") from None
 
 
-def _cut_torn(path: Path) -> None:
+def _truncate_torn_line(path: Path) -> None:
     """Remove an incomplete last line, which a full disk leaves when it stops the process."""
     data = path.read_bytes() if path.exists() else b""
     if data and not data.endswith(b"\n"):
@@ -118,7 +118,7 @@ def read_audit(path: Path) -> tuple[bytes, int]:
     InputError
         Lines were changed, dropped or added; the error names the first invalid one.
     """
-    head, count = _START, 0
+    head, count = _INITIAL_DIGEST, 0
     for number, line in enumerate(path.read_bytes().splitlines(), 1):
         digest, _, text = line.partition(b" ")
         head = hashlib.sha256(head + text).digest()

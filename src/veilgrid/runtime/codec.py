@@ -33,7 +33,7 @@ GOODBYE: Final = 5
 KINDS: Final = frozenset({HELLO, DATA, ACKNOWLEDGE, HEARTBEAT, GOODBYE})
 
 _SCRATCH_LENGTH: Final = 1 << 18
-_OUTSIDE_BODY: Final = HEADER_LENGTH - 4
+_HEADER_AFTER_LENGTH: Final = HEADER_LENGTH - 4
 
 
 class MalformedFrame(TransportError):
@@ -112,7 +112,7 @@ def _members(messages: Any) -> tuple[type, ...]:
 
 def pack_header(kind: int, body_length: int, sequence: int = 0, acknowledged: int = 0) -> bytes:
     """Return the header of a frame whose body has ``body_length`` bytes."""
-    return HEADER.pack(body_length + _OUTSIDE_BODY, VERSION, kind, sequence, acknowledged)
+    return HEADER.pack(body_length + _HEADER_AFTER_LENGTH, VERSION, kind, sequence, acknowledged)
 
 
 class FrameReader:
@@ -127,22 +127,30 @@ class FrameReader:
         allocated for it.
     """
 
-    __slots__ = ("_body", "_fill", "_filled", "_header", "_scratch", "_view", "length_max")
+    __slots__ = (
+        "_body",
+        "_body_used",
+        "_header",
+        "_scratch",
+        "_scratch_used",
+        "_view",
+        "length_max",
+    )
 
     def __init__(self, length_max: int = FRAME_LENGTH_MAX) -> None:
         self.length_max = length_max
         self._scratch = bytearray(_SCRATCH_LENGTH)
         self._view = memoryview(self._scratch)
-        self._fill = 0
+        self._scratch_used = 0
         self._body: bytearray | None = None
-        self._filled = 0
+        self._body_used = 0
         self._header = (0, 0, 0)
 
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes, which is never empty."""
         if self._body is not None:
-            return memoryview(self._body)[self._filled :]
-        return self._view[self._fill :]
+            return memoryview(self._body)[self._body_used :]
+        return self._view[self._scratch_used :]
 
     def advance(self, count: int) -> list[Frame]:
         """Consume ``count`` bytes written to :meth:`buffer`; return complete frames.
@@ -155,18 +163,18 @@ class FrameReader:
             The version or the kind is unknown.
         """
         if self._body is not None:
-            self._filled += count
-            if self._filled < len(self._body):
+            self._body_used += count
+            if self._body_used < len(self._body):
                 return []
             frame = Frame(*self._header, self._body)
             self._body = None
             return [frame]
-        self._fill += count
-        return self._cut()
+        self._scratch_used += count
+        return self._extract_frames()
 
-    def _cut(self) -> list[Frame]:
+    def _extract_frames(self) -> list[Frame]:
         frames: list[Frame] = []
-        start, end, view = 0, self._fill, self._view
+        start, end, view = 0, self._scratch_used, self._view
         while end - start >= HEADER_LENGTH:
             length, version, kind, sequence, acknowledged = HEADER.unpack_from(view, start)
             self._check(length, version, kind)
@@ -178,21 +186,21 @@ class FrameReader:
                 continue
             if stop - start > _SCRATCH_LENGTH // 2:
                 self._body = bytearray(stop - body_start)
-                self._filled = end - body_start
-                self._body[: self._filled] = view[body_start:end]
+                self._body_used = end - body_start
+                self._body[: self._body_used] = view[body_start:end]
                 self._header = (kind, sequence, acknowledged)
                 start = end
             break
         leftover = end - start
         if start and leftover:
             self._scratch[:leftover] = bytes(view[start:end])
-        self._fill = leftover
+        self._scratch_used = leftover
         return frames
 
     def _check(self, length: int, version: int, kind: int) -> None:
         if version != VERSION:
             raise MalformedFrame(f"frame of version {version}, expected {VERSION}")
-        if kind not in KINDS or length < _OUTSIDE_BODY:
+        if kind not in KINDS or length < _HEADER_AFTER_LENGTH:
             raise MalformedFrame(f"frame of unknown kind {kind} or impossible length {length}")
         if length + 4 > self.length_max:
             raise FrameTooLarge(

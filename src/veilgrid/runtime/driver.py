@@ -65,7 +65,7 @@ class Transport(Protocol):
         ...
 
 
-class _Done:
+class _StepEnd:
     """A marker in the effect queue for the end of one received message's step."""
 
     __slots__ = ("peer", "receipt")
@@ -74,7 +74,7 @@ class _Done:
         self.peer, self.receipt = peer, receipt
 
 
-def refuse_seeded(subject: str, owner: object) -> None:
+def reject_seeded_randomness(subject: str, owner: object) -> None:
     """Raise :class:`SetupError` if ``owner`` is or holds a deterministic source of randomness.
 
     Seeds make simulations reproducible, but would reveal the secrets of a real node.
@@ -115,20 +115,22 @@ class Driver:
         journal: Journal | None = None,
         compute_threads: int = 1,
     ) -> None:
-        refuse_seeded(f"the state machine of {me}", machine)
+        reject_seeded_randomness(f"the state machine of {me}", machine)
         self.me = me
         self._machine = machine
         self._network = network
         self._on_decide = on_decide
         self._journal = journal
         self._loop = asyncio.get_running_loop()
-        self._outbox: deque[Effect | _Done] = deque()
+        self._outbox: deque[Effect | _StepEnd] = deque()
         self._inbox: deque[Event] = deque()
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._pool = (
             ThreadPoolExecutor(compute_threads, "veilgrid-compute") if compute_threads else None
         )
-        self._disk = ThreadPoolExecutor(1, "veilgrid-journal") if journal is not None else None
+        self._journal_executor = (
+            ThreadPoolExecutor(1, "veilgrid-journal") if journal is not None else None
+        )
         self._is_syncing = False
         self._is_paused = False
         self._is_draining = False
@@ -148,9 +150,9 @@ class Driver:
 
     def on_message(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
         """Step the machine with a message; its effects follow when the burst is over."""
-        self._step(Received(peer, message), _Done(peer, receipt))
+        self._step(Received(peer, message), _StepEnd(peer, receipt))
 
-    def _step(self, event: Event, done: _Done | None) -> None:
+    def _step(self, event: Event, done: _StepEnd | None) -> None:
         if self._ended.done():
             return
         try:
@@ -191,7 +193,7 @@ class Driver:
             self._is_paused = is_behind
             (self._network.pause if is_behind else self._network.resume)()
 
-    def _execute(self, effect: Effect | _Done) -> None:
+    def _execute(self, effect: Effect | _StepEnd) -> None:
         kind = type(effect)
         if kind is Send:
             if effect.to == self.me:  # type: ignore[union-attr]
@@ -200,7 +202,7 @@ class Driver:
                 self._network.send(effect.to, effect.message)  # type: ignore[union-attr]
             return
         match effect:
-            case _Done(peer=peer, receipt=receipt):
+            case _StepEnd(peer=peer, receipt=receipt):
                 self._network.acknowledge(peer, receipt)
             case SetTimer(name, delay_ns):
                 self._set_timer(name, delay_ns)
@@ -215,27 +217,29 @@ class Driver:
         """Start writing all queued records; the other effects wait until they are durable."""
         if self._journal is None:
             raise SetupError(f"{self.me} must persist a record but was given no journal")
-        remaining: deque[Effect | _Done] = deque()
+        remaining: deque[Effect | _StepEnd] = deque()
         erased: tuple[type, ...] = ()
         for effect in self._outbox:
             if type(effect) is Persist:
                 self._journal.append(effect.record)
-                erased += effect.instead_of
+                erased += effect.replaces
             else:
                 remaining.append(effect)
         self._outbox.clear()
         self._outbox.extend(remaining)
         self._is_syncing = True
-        invariant(self._disk is not None, "a driver with a journal has a thread for it")
-        future = self._disk.submit(self._journal.write, self._journal.take(), erased)  # type: ignore[union-attr]
+        invariant(self._journal_executor is not None, "a driver with a journal has a thread for it")
+        future = self._journal_executor.submit(  # type: ignore[union-attr]
+            self._journal.write, self._journal.take_pending(), erased
+        )
         future.add_done_callback(lambda done: self._call_back(self._on_synced, done))
 
-    def compact(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
+    def compact(self, select_records: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
         """Shorten the journal to the records that are still needed, unless it is being written."""
-        if self._journal is None or self._disk is None or self._is_syncing:
+        if self._journal is None or self._journal_executor is None or self._is_syncing:
             return
         self._is_syncing = True
-        future = self._disk.submit(self._journal.keep, needed)
+        future = self._journal_executor.submit(self._journal.retain, select_records)
         future.add_done_callback(lambda done: self._call_back(self._on_synced, done))
 
     def _on_synced(self, done: "Future[None]") -> None:
@@ -299,8 +303,8 @@ class Driver:
         self._timers.clear()
         if self._pool is not None:
             self._pool.shutdown(wait=False, cancel_futures=True)
-        if self._disk is not None and self._journal is not None:
-            await self._loop.run_in_executor(None, self._disk.shutdown)
+        if self._journal_executor is not None and self._journal is not None:
+            await self._loop.run_in_executor(None, self._journal_executor.shutdown)
             self._journal.close()
 
 

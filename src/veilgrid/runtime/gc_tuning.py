@@ -13,14 +13,14 @@ from typing import Final
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
-_YOUNG_MAX: Final = 20_000
+_GC_THRESHOLD: Final = 20_000
 """The allocations between collections. Python's default of 700 slows imports down."""
 
 
 @cache
 def tune() -> None:
     """Collect garbage less often, and reuse freed memory instead of requesting new pages."""
-    gc.set_threshold(_YOUNG_MAX)
+    gc.set_threshold(_GC_THRESHOLD)
     atexit.register(gc.freeze)  # Skip the final collection at exit.
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if mallopt is not None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from veilgrid.errors import HandshakeFailed, Unreachable
-from veilgrid.runtime.link import Bucket
+from veilgrid.runtime.link import TokenBucket
 
 _ADDRESSES_MAX: Final = 4096
 
@@ -17,7 +17,7 @@ class AcceptLimiter:
 
     def __init__(self, per_s: float, burst: float) -> None:
         self._per_s, self._burst = per_s, burst
-        self._buckets: dict[str, Bucket] = {}
+        self._buckets: dict[str, TokenBucket] = {}
 
     def admits(self, address: str, now: float) -> bool:
         """Return whether ``address`` may open another connection now."""
@@ -30,7 +30,7 @@ class AcceptLimiter:
                 }
             if len(self._buckets) >= _ADDRESSES_MAX:
                 return False
-            self._buckets[address] = Bucket(self._per_s, self._burst, now)
+            self._buckets[address] = TokenBucket(self._per_s, self._burst, now)
         return self._buckets[address].admits(now)
 
 
@@ -78,9 +78,9 @@ async def tls_handshake(
                     secured.do_handshake()
                     return secured
                 except ssl.SSLWantReadError:
-                    await _ready(descriptor, loop.add_reader, loop.remove_reader)
+                    await _wait_until_ready(descriptor, loop.add_reader, loop.remove_reader)
                 except ssl.SSLWantWriteError:
-                    await _ready(descriptor, loop.add_writer, loop.remove_writer)
+                    await _wait_until_ready(descriptor, loop.add_writer, loop.remove_writer)
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError, TimeoutError) as error:
         secured.close()
         raise Unreachable(f"TLS handshake ended early ({type(error).__name__})") from None
@@ -97,15 +97,17 @@ async def tls_handshake(
         raise
 
 
-async def _ready(descriptor: int, add: Callable[..., None], remove: Callable[[int], bool]) -> None:
+async def _wait_until_ready(
+    descriptor: int, add: Callable[..., None], remove: Callable[[int], bool]
+) -> None:
     waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    add(descriptor, _settle, waiter)
+    add(descriptor, _wake, waiter)
     try:
         await waiter
     finally:
         remove(descriptor)
 
 
-def _settle(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: "asyncio.Future[None]") -> None:
     if not waiter.done():
         waiter.set_result(None)

@@ -28,7 +28,7 @@ from veilgrid.machine import (
 from veilgrid.runtime.codec import HEADER_LENGTH, Codec
 
 
-class InMemory:
+class InMemoryRunner:
     """An event queue for a set of machines. Time advances only when the queue is empty.
 
     Parameters
@@ -60,14 +60,14 @@ class InMemory:
         machines: Mapping[NodeId, Machine],
         codecs: Mapping[NodeId, Codec] | None = None,
         *,
-        watch: Callable[[], None] | None = None,
-        keep: Callable[[NodeId, Any], None] | None = None,
+        after_step: Callable[[], None] | None = None,
+        on_persist: Callable[[NodeId, Any], None] | None = None,
         pool: Executor | None = None,
     ) -> None:
         self._machines, self._codecs = machines, codecs or {}
-        self._watch, self._keep, self._pool = watch, keep, pool
+        self._after_step, self._on_persist, self._pool = after_step, on_persist, pool
         self._jobs: list[tuple[NodeId, Compute]] = []
-        self._measured: tuple[Any, int] = (None, 1)
+        self._last_measured: tuple[Any, int] = (None, 1)
         self.outcomes: dict[NodeId, list[Any]] = {node: [] for node in machines}
         self.seconds = dict.fromkeys(machines, 0.0)
         self.sent = dict.fromkeys(machines, 0)
@@ -77,16 +77,18 @@ class InMemory:
             (node, TimerFired(START)) for node in machines
         )
         self._timers: list[tuple[int, int, NodeId, str]] = []
-        self._current: dict[tuple[NodeId, str], int] = {}
-        self._number = 0
+        self._active_timers: dict[tuple[NodeId, str], int] = {}
+        self._timer_counter = 0
         self._now_ns = 0
-        self._began = time.perf_counter()
+        self._started_s = time.perf_counter()
 
-    def tell(self, node: NodeId, message: Any) -> None:
+    def post(self, node: NodeId, message: Any) -> None:
         """Queue a local message for a machine, with the machine itself as the sender."""
         self._queue.append((node, Received(node, message)))
 
-    def run(self, is_open: Callable[[], bool] = lambda: False, step_max: int = 10**9) -> None:
+    def run(
+        self, may_fire_timers: Callable[[], bool] = lambda: False, step_max: int = 10**9
+    ) -> None:
         """Step until the queue is empty. Timers fire only while ``may_fire_timers()`` holds.
 
         Raises
@@ -95,7 +97,11 @@ class InMemory:
             After ``step_max`` events.
         """
         for _ in range(step_max):
-            if not self._queue and not self._compute() and (not is_open() or not self._fire()):
+            if (
+                not self._queue
+                and not self._compute()
+                and (not may_fire_timers() or not self._fire_next_timer())
+            ):
                 return
             self._step()
         raise RunAborted(f"the run did not finish within {step_max} steps")
@@ -111,7 +117,7 @@ class InMemory:
         for _ in range(step_max):
             if is_reached():
                 return
-            if not (self._queue or self._compute() or self._fire()):
+            if not (self._queue or self._compute() or self._fire_next_timer()):
                 raise RunAborted("deadlock: no participant can make progress")
             self._step()
         raise RunAborted(f"the run did not finish within {step_max} steps")
@@ -120,18 +126,20 @@ class InMemory:
         """Continue with only these machines, and without a pool."""
         self._machines = {node: self._machines[node] for node in nodes}
         self._queue = deque(entry for entry in self._queue if entry[0] in nodes)
-        self._current = {key: number for key, number in self._current.items() if key[0] in nodes}
+        self._active_timers = {
+            key: number for key, number in self._active_timers.items() if key[0] in nodes
+        }
         jobs, self._jobs, self._pool = self._jobs, [], None
         for node, job in jobs:
             if node in nodes:
-                self._carry_out(node, job)
+                self._execute(node, job)
 
     def _step(self) -> None:
         node, event = self._queue.popleft()
         for effect in self._machines[node].handle(event):
-            self._carry_out(node, effect)
-        if self._watch is not None:
-            self._watch()
+            self._execute(node, effect)
+        if self._after_step is not None:
+            self._after_step()
 
     def _compute(self) -> bool:
         """Run the pending computations; return whether there were any."""
@@ -143,42 +151,44 @@ class InMemory:
             self._queue.append((node, Computed(request.job, value)))
         return True
 
-    def _fire(self) -> bool:
+    def _fire_next_timer(self) -> bool:
         while self._timers:
             due, number, node, name = heapq.heappop(self._timers)
-            if self._current.get((node, name)) == number:
-                del self._current[node, name]
+            if self._active_timers.get((node, name)) == number:
+                del self._active_timers[node, name]
                 self._now_ns = due
                 self._queue.append((node, TimerFired(name)))
                 return True
         return False
 
-    def _carry_out(self, node: NodeId, effect: Effect) -> None:
+    def _execute(self, node: NodeId, effect: Effect) -> None:
         match effect:
             case Send(to, message):
                 if to in self._machines:
                     self._queue.append((to, Received(node, self._transmit(node, to, message))))
             case SetTimer(name, delay_ns):
-                self._number += 1
-                self._current[node, name] = self._number
-                heapq.heappush(self._timers, (self._now_ns + delay_ns, self._number, node, name))
+                self._timer_counter += 1
+                self._active_timers[node, name] = self._timer_counter
+                heapq.heappush(
+                    self._timers, (self._now_ns + delay_ns, self._timer_counter, node, name)
+                )
             case Compute() if self._pool is not None:
                 self._jobs.append((node, effect))
             case Compute(job, kernel, arguments):
                 self._queue.append((node, Computed(job, kernel(*arguments))))
             case Decide(outcome):
                 self.outcomes[node].append(outcome)
-                self.seconds[node] = time.perf_counter() - self._began
+                self.seconds[node] = time.perf_counter() - self._started_s
             case Persist(record):
-                if self._keep is not None:
-                    self._keep(node, record)
+                if self._on_persist is not None:
+                    self._on_persist(node, record)
 
     def _transmit(self, node: NodeId, to: NodeId, message: Any) -> Any:
         codec = self._codecs.get(node)
         if codec is None:
-            if message is not self._measured[0]:  # A broadcast is measured once.
-                self._measured = message, len(msgspec.msgpack.encode(message))
-            byte_count = self._measured[1]
+            if message is not self._last_measured[0]:  # A broadcast is measured once.
+                self._last_measured = message, len(msgspec.msgpack.encode(message))
+            byte_count = self._last_measured[1]
         else:
             body = codec.encode(message)
             byte_count, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)

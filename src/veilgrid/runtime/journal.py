@@ -33,14 +33,14 @@ from veilgrid.runtime.posix import require_posix, try_lock
 from veilgrid.secret import Secret
 
 _MAGIC: Final = b"VGJRNL1\n"
-_FILE_HEADER: Final = len(_MAGIC) + 32
+_FILE_HEADER_LENGTH: Final = len(_MAGIC) + 32
 _MARKER: Final = b"\xd3VGb"
-_BLOCK: Final = struct.Struct(">4sQQ8s16s")
-_CHECKED: Final = struct.Struct(">4sQQ")
-_NONCE: Final = 24
+_BLOCK_HEADER: Final = struct.Struct(">4sQQ8s16s")
+_CHECKSUMMED_HEADER: Final = struct.Struct(">4sQQ")
+_NONCE_LENGTH: Final = 24
 KEY_LENGTH: Final = 32
 
-_bodies = msgspec.msgpack.Decoder(list[bytes])
+_bodies_decoder = msgspec.msgpack.Decoder(list[bytes])
 
 
 class Journal:
@@ -50,20 +50,20 @@ class Journal:
     ----------
     records
         The records that were durable when the journal was opened, oldest first.
-    cut : bytes
+    truncated_bytes : bytes
         Length of the torn tail that was removed on opening.
     """
 
     def __init__(self, path: Path, codec: Codec, key: Secret[bytes] | None) -> None:
         self.path = path
         self.records: tuple[Any, ...] = ()
-        self.cut = 0
+        self.truncated_bytes = 0
         self._codec = codec
         self._key = key
         self._salt = b""
         self._sequence = 0
-        self._previous = bytes(16)
-        self._waiting: list[bytes] = []
+        self._previous_checksum = bytes(16)
+        self._pending: list[bytes] = []
         self._is_broken = False
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
 
@@ -110,11 +110,11 @@ class Journal:
 
     def append(self, record: Any) -> None:
         """Add ``record`` to the block that is written next."""
-        self._waiting.append(self._codec.encode(record))
+        self._pending.append(self._codec.encode(record))
 
-    def take(self) -> list[bytes]:
+    def take_pending(self) -> list[bytes]:
         """Remove and return the pending records, for :meth:`write` on another thread."""
-        bodies, self._waiting = self._waiting, []
+        bodies, self._pending = self._pending, []
         return bodies
 
     def write(self, bodies: list[bytes], erased: tuple[type, ...] = ()) -> None:
@@ -131,7 +131,7 @@ class Journal:
         invariant(not self._is_broken, "a journal that failed once is reopened before use")
         if not bodies:
             return
-        block, checksum = self._block(bodies)
+        block, checksum = self._encode_block(bodies)
         try:
             _write_all(self._descriptor, block)
             os.fsync(self._descriptor)
@@ -139,28 +139,28 @@ class Journal:
             self._is_broken = True
             raise SetupError(f"journal {self.path} cannot be written ({error.strerror})") from None
         self._sequence += 1
-        self._previous = checksum
+        self._previous_checksum = checksum
         if erased:
             self._erase(erased)
 
     def _erase(self, kinds: tuple[type, ...]) -> None:
         """Rewrite the file without the records of the given types."""
-        self.keep(lambda records: [record for record in records if not isinstance(record, kinds)])
+        self.retain(lambda records: [record for record in records if not isinstance(record, kinds)])
 
-    def keep(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
+    def retain(self, select_records: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
         """Rewrite the file with only the records that ``select_records`` returns."""
-        initial, self._sequence, self._previous = self.records, 0, bytes(16)
+        initial, self._sequence, self._previous_checksum = self.records, 0, bytes(16)
         self._read()
-        retained, self.records = needed(self.records), initial
+        retained, self.records = select_records(self.records), initial
         self.compact(retained)
 
     def sync(self) -> None:
         """Make the pending records durable."""
-        self.write(self.take())
+        self.write(self.take_pending())
 
     def compact(self, records: Iterable[Any]) -> None:
         """Replace the whole journal by ``records`` in one atomic step."""
-        invariant(not self._waiting, "no record is pending when a journal is compacted")
+        invariant(not self._pending, "no record is pending when a journal is compacted")
         fresh_path = self.path.with_name(self.path.name + ".new")
         fresh_path.unlink(missing_ok=True)
         fresh = Journal.open(fresh_path, self._codec, self._key)
@@ -171,7 +171,7 @@ class Journal:
         sync_folder(self.path.parent)
         os.close(self._descriptor)
         self._descriptor, self._salt = fresh._descriptor, fresh._salt
-        self._sequence, self._previous = fresh._sequence, fresh._previous
+        self._sequence, self._previous_checksum = fresh._sequence, fresh._previous_checksum
 
     def close(self) -> None:
         """Make everything durable and release the file."""
@@ -183,32 +183,32 @@ class Journal:
 
     def _read(self) -> None:
         data = self.path.read_bytes()
-        if len(data) < _FILE_HEADER:
-            self._begin()
-            self.cut = len(data)
+        if len(data) < _FILE_HEADER_LENGTH:
+            self._write_file_header()
+            self.truncated_bytes = len(data)
             return
         if not data.startswith(_MAGIC):
             raise SetupError(f"{self.path} is not a journal of this version")
         self._salt = data[len(_MAGIC) : len(_MAGIC) + 16]
-        if data[len(_MAGIC) + 16 : _FILE_HEADER] != self._key_check():
+        if data[len(_MAGIC) + 16 : _FILE_HEADER_LENGTH] != self._key_check():
             raise SetupError(
                 f"the key given for journal {self.path} is not the one it was created with"
             )
-        offset, records = _FILE_HEADER, []
+        offset, records = _FILE_HEADER_LENGTH, []
         while offset < len(data):
-            body, checksum, expected = self._cut_block(data, offset)
+            body, checksum, expected = self._read_block(data, offset)
             if body is None:
                 self._require_torn_tail(data, offset, expected, checksum)
-                self.cut = len(data) - offset
+                self.truncated_bytes = len(data) - offset
                 break
-            records += self._open(body, offset, checksum)
-            offset += _BLOCK.size + len(body)
-            self._previous = checksum
+            records += self._decode_block(body, offset, checksum)
+            offset += _BLOCK_HEADER.size + len(body)
+            self._previous_checksum = checksum
             self._sequence += 1
         self._make_durable(data[:offset])
         self.records = tuple(records)
 
-    def _begin(self) -> None:
+    def _write_file_header(self) -> None:
         self._salt = secrets.token_bytes(16)
         self._make_durable(_MAGIC + self._salt + self._key_check())
 
@@ -220,23 +220,25 @@ class Journal:
         os.fsync(self._descriptor)
         sync_folder(self.path.parent)
 
-    def _cut_block(self, data: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
+    def _read_block(self, data: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
         """Return a block's body (None if damaged), its stored checksum and the expected one."""
         header = self._header_at(data, offset)
         if header is None or header[0] != self._sequence:
             return None, b"", b""
         _, length, checksum = header
-        body = data[offset + _BLOCK.size : offset + _BLOCK.size + length]
-        expected = self._check(self._sequence, body)
+        body = data[offset + _BLOCK_HEADER.size : offset + _BLOCK_HEADER.size + length]
+        expected = self._body_checksum(self._sequence, body)
         if len(body) < length or checksum != expected:
             return None, checksum, expected
         return body, checksum, expected
 
     def _header_at(self, data: bytes, offset: int) -> tuple[int, int, bytes] | None:
-        if len(data) - offset < _BLOCK.size:
+        if len(data) - offset < _BLOCK_HEADER.size:
             return None
-        marker, sequence, length, header_checksum, checksum = _BLOCK.unpack_from(data, offset)
-        if marker != _MARKER or header_checksum != self._header_check(sequence, length):
+        marker, sequence, length, header_checksum, checksum = _BLOCK_HEADER.unpack_from(
+            data, offset
+        )
+        if marker != _MARKER or header_checksum != self._header_checksum(sequence, length):
             return None
         return sequence, length, checksum
 
@@ -251,30 +253,30 @@ class Journal:
                 )
             position = data.find(_MARKER, position + 1)
 
-    def _open(self, body: bytes, offset: int, check: bytes) -> list[Any]:
+    def _decode_block(self, body: bytes, offset: int, checksum: bytes) -> list[Any]:
         try:
             plaintext = self._decrypt(body)
-            return [self._codec.decode(record) for record in _bodies.decode(plaintext)]
+            return [self._codec.decode(record) for record in _bodies_decoder.decode(plaintext)]
         except (ValueError, MalformedFrame, msgspec.DecodeError):
             raise JournalCorrupt(
-                str(self.path), offset, "of records this version can read", check.hex()
+                str(self.path), offset, "of records this version can read", checksum.hex()
             ) from None
 
     # -- blocks ----------------------------------------------------------------------------------
 
-    def _block(self, bodies: list[bytes]) -> tuple[bytes, bytes]:
+    def _encode_block(self, bodies: list[bytes]) -> tuple[bytes, bytes]:
         body = self._encrypt(msgspec.msgpack.encode(bodies))
-        checksum = self._check(self._sequence, body)
-        header_checksum = self._header_check(self._sequence, len(body))
-        header = _BLOCK.pack(_MARKER, self._sequence, len(body), header_checksum, checksum)
+        checksum = self._body_checksum(self._sequence, body)
+        header_checksum = self._header_checksum(self._sequence, len(body))
+        header = _BLOCK_HEADER.pack(_MARKER, self._sequence, len(body), header_checksum, checksum)
         return header + body, checksum
 
-    def _header_check(self, sequence: int, length: int) -> bytes:
-        data = _CHECKED.pack(_MARKER, sequence, length)
+    def _header_checksum(self, sequence: int, length: int) -> bytes:
+        data = _CHECKSUMMED_HEADER.pack(_MARKER, sequence, length)
         return hashlib.blake2b(data, digest_size=8, key=self._salt).digest()
 
-    def _check(self, sequence: int, body: bytes) -> bytes:
-        digest = hashlib.blake2b(self._previous, digest_size=16, key=self._salt)
+    def _body_checksum(self, sequence: int, body: bytes) -> bytes:
+        digest = hashlib.blake2b(self._previous_checksum, digest_size=16, key=self._salt)
         digest.update(sequence.to_bytes(8, "big"))
         digest.update(body)
         return digest.digest()
@@ -286,14 +288,14 @@ class Journal:
         ).digest()
 
     def _associated_data(self) -> bytes:
-        return self._salt + self._sequence.to_bytes(8, "big") + self._previous
+        return self._salt + self._sequence.to_bytes(8, "big") + self._previous_checksum
 
     def _encrypt(self, plain: bytes) -> bytes:
         if self._key is None:
             return plain
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_encrypt as encrypt
 
-        nonce = secrets.token_bytes(_NONCE)
+        nonce = secrets.token_bytes(_NONCE_LENGTH)
         key = self._key.reveal_to("journal encryption")
         return nonce + encrypt(plain, self._associated_data(), nonce, key)
 
@@ -305,7 +307,9 @@ class Journal:
 
         key = self._key.reveal_to("journal encryption")
         try:
-            return bytes(decrypt(body[_NONCE:], self._associated_data(), body[:_NONCE], key))
+            return bytes(
+                decrypt(body[_NONCE_LENGTH:], self._associated_data(), body[:_NONCE_LENGTH], key)
+            )
         except CryptoError:
             raise ValueError("not encrypted under this key") from None
 

@@ -22,18 +22,18 @@ from veilgrid.machine import NodeId
 from veilgrid.pki import Identity
 from veilgrid.runtime import codec as wire
 
-_RECORD: Final = 16384
-_BATCH: Final = 1 << 20
+_TLS_RECORD_LENGTH: Final = 16384
+_BATCH_LENGTH: Final = 1 << 20
 """The number of bytes that are read or written before other connections are served."""
 _HELLO_LENGTH_MAX: Final = 384
-_NOBODY: Final = bytes(16)
+_UNKNOWN_INSTANCE: Final = bytes(16)
 
 
 Receipt = tuple[bytes, int]
 """The peer's instance id and a frame's sequence number, to which an acknowledgement refers."""
 
 
-class Run(msgspec.Struct, frozen=True, array_like=True):
+class RunIdentity(msgspec.Struct, frozen=True, array_like=True):
     """The run that a process takes part in. Processes in different runs reject each other.
 
     Attributes
@@ -53,7 +53,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes
     ----------
-    incarnation, peer_incarnation
+    instance_id, peer_instance_id
         The sender's instance id, and the last one of the receiver that it knows.
     delivered
         The last sequence number that the sender has received from that instance.
@@ -65,10 +65,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         The sender's Ed25519 signature on its own TLS public key, or empty if it has no signing key.
     """
 
-    incarnation: bytes
-    peer_incarnation: bytes
+    instance_id: bytes
+    peer_instance_id: bytes
     delivered: int
-    run: Run = Run()
+    run: RunIdentity = RunIdentity()
     clock_s: float = 0.0
     key_proof: bytes = b""
 
@@ -76,29 +76,31 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 _hello_decoder = msgspec.msgpack.Decoder(Hello)
 
 
-class Bucket:
+class TokenBucket:
     """A token bucket; ``take`` returns the number of seconds that the caller has to wait."""
 
-    __slots__ = ("_burst", "_level", "_rate", "_then")
+    __slots__ = ("_burst", "_rate", "_tokens", "_updated_s")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
-        self._rate, self._burst, self._level, self._then = rate, burst, burst, now
+        self._rate, self._burst, self._tokens, self._updated_s = rate, burst, burst, now
 
     def take(self, amount: float, now: float) -> float:
-        self._level = min(self._burst, self._level + (now - self._then) * self._rate) - amount
-        self._then = now
-        return max(0.0, -self._level / self._rate)
+        self._tokens = (
+            min(self._burst, self._tokens + (now - self._updated_s) * self._rate) - amount
+        )
+        self._updated_s = now
+        return max(0.0, -self._tokens / self._rate)
 
     def admits(self, now: float) -> bool:
         """Take a token if one is available; a failed attempt costs nothing."""
         self.take(0, now)
-        if self._level < 1:
+        if self._tokens < 1:
             return False
-        self._level -= 1
+        self._tokens -= 1
         return True
 
     def is_full(self, now: float) -> bool:
-        return self._level + (now - self._then) * self._rate >= self._burst
+        return self._tokens + (now - self._updated_s) * self._rate >= self._burst
 
 
 class Link:
@@ -114,18 +116,18 @@ class Link:
         "failure",
         "has_timer",
         "last_acknowledged",
-        "peer_incarnation",
-        "queued_octets",
+        "peer_instance_id",
+        "queued_bytes",
         "unacknowledged",
     )
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
-        self.peer_incarnation = _NOBODY
+        self.peer_instance_id = _UNKNOWN_INSTANCE
         self.unacknowledged: deque[bytes] = deque()
         self._first = 1  # The sequence number of unacknowledged[0].
         self._position = 0  # The index in unacknowledged of the next frame to write.
-        self.queued_octets = 0
+        self.queued_bytes = 0
         self.delivered = 0  # The last sequence number that was passed to the driver.
         self.consumed = 0  # The last one that was fully processed; this is what is acknowledged.
         self.last_acknowledged = 0  # Last acknowledgement that was written.
@@ -139,7 +141,7 @@ class Link:
 
     def push(self, body: bytes) -> None:
         self.unacknowledged.append(body)
-        self.queued_octets += len(body)
+        self.queued_bytes += len(body)
 
     def pull(self) -> tuple[int, bytes]:
         """Return the sequence number and body of the next frame to write."""
@@ -158,18 +160,18 @@ class Link:
         if sequence >= self._first + self._position:
             raise wire.MalformedFrame("the peer acknowledges frames that were never sent")
         while self._first <= sequence:
-            self.queued_octets -= len(self.unacknowledged.popleft())
+            self.queued_bytes -= len(self.unacknowledged.popleft())
             self._first += 1
             self._position -= 1
 
-    def resume(self, mine: bytes, hello: Hello) -> None:
+    def resume(self, own_instance_id: bytes, hello: Hello) -> None:
         """Resume or restart the session according to the peer's hello."""
-        if hello.incarnation != self.peer_incarnation:
-            self.peer_incarnation = hello.incarnation
+        if hello.instance_id != self.peer_instance_id:
+            self.peer_instance_id = hello.instance_id
             self.delivered = self.consumed = self.last_acknowledged = 0
-        elif hello.peer_incarnation != mine and self._first > 1:
+        elif hello.peer_instance_id != own_instance_id and self._first > 1:
             raise wire.MalformedFrame("the peer's hello is older than its own acknowledgements")
-        if hello.peer_incarnation == mine:
+        if hello.peer_instance_id == own_instance_id:
             position = hello.delivered + 1 - self._first
             if not 0 <= position <= len(self.unacknowledged):
                 raise wire.MalformedFrame("the peer claims frames that were never sent")
@@ -186,9 +188,9 @@ class LinkLimits:
     ----------
     frame_length_max : bytes
         Longest frame accepted or sent.
-    queue_octets_max, queue_frames_max
+    queue_bytes_max, queue_frames_max
         The limits on unacknowledged data for one peer. Further messages are dropped and counted.
-    receive_octets_per_s, receive_frames_per_s
+    receive_bytes_per_s, receive_frames_per_s
         The receive rate limits. A faster peer is throttled, not disconnected.
     accept_per_s, accept_burst
         The rate limit on new connections from one address; further ones are closed before the
@@ -201,9 +203,9 @@ class LinkLimits:
     """
 
     frame_length_max: int = wire.FRAME_LENGTH_MAX
-    queue_octets_max: int = 1 << 30
+    queue_bytes_max: int = 1 << 30
     queue_frames_max: int = 1 << 17
-    receive_octets_per_s: float = float(4 << 30)
+    receive_bytes_per_s: float = float(4 << 30)
     receive_frames_per_s: float = 500_000.0
     accept_per_s: float = 50.0
     accept_burst: int = 200
@@ -240,7 +242,7 @@ class Metrics:
 Deliver = Callable[[NodeId, Any, Receipt], None]
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """The interface through which a connection calls its endpoint."""
 
     codec: wire.Codec
@@ -251,11 +253,13 @@ class Owner(Protocol):
     now: Callable[[], float]
     after_reading: Callable[[], None]
 
-    def adopt(self, connection: Connection, hello: Hello) -> None:
+    def attach(self, connection: Connection, hello: Hello) -> None:
         """Attach a connection to the link of its peer, whose hello has arrived."""
         ...
 
-    def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
+    def on_connection_lost(
+        self, connection: Connection, reason: str, failure: TransportError | None
+    ) -> None:
         """Handle a closed connection."""
         ...
 
@@ -263,30 +267,30 @@ class Owner(Protocol):
 class Connection:
     """An authenticated TLS connection that reads frames and writes its link's queue."""
 
-    def __init__(self, endpoint: Owner, sock: ssl.SSLSocket, identity: Identity) -> None:
+    def __init__(self, endpoint: ConnectionOwner, sock: ssl.SSLSocket, identity: Identity) -> None:
         self.identity = identity
         self.link: Link | None = None
-        self.heard = endpoint.now()
+        self.last_received_s = endpoint.now()
         self._endpoint = endpoint
         self._loop = endpoint.loop
         self._socket = sock
-        self._number = sock.fileno()
+        self._descriptor = sock.fileno()
         self._reader = wire.FrameReader(_HELLO_LENGTH_MAX)
         self._chunks: deque[memoryview] = deque()
         self._is_writing = False
         self._pauses: set[str] = set()
         self.is_closed = False
-        self.is_adopted = False
-        self._octets_read = 0
+        self.is_attached = False
+        self._bytes_read = 0
         self._frames_read = 0
-        limits, now = endpoint.limits, self.heard
-        self._octet_bucket = Bucket(
-            limits.receive_octets_per_s, 2 * limits.receive_octets_per_s, now
+        limits, now = endpoint.limits, self.last_received_s
+        self._byte_bucket = TokenBucket(
+            limits.receive_bytes_per_s, 2 * limits.receive_bytes_per_s, now
         )
-        self._frame_bucket = Bucket(
+        self._frame_bucket = TokenBucket(
             limits.receive_frames_per_s, 2 * limits.receive_frames_per_s, now
         )
-        self._loop.add_reader(self._number, self.read)
+        self._loop.add_reader(self._descriptor, self.read)
         self._loop.call_soon(self.read)  # The TLS layer may already have buffered frames.
 
     @property
@@ -298,9 +302,9 @@ class Connection:
         """Read available data and deliver complete frames."""
         if self.is_closed or self._pauses:
             return
-        before = self._octets_read
+        before = self._bytes_read
         try:
-            self._read_on(before + _BATCH)
+            self._read_until(before + _BATCH_LENGTH)
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLWantWriteError:
@@ -312,36 +316,36 @@ class Connection:
             self._endpoint.metrics.malformed += 1
             self.close(str(error), error)
         except OSError as error:
-            failure = self._refusal() if isinstance(error, ssl.SSLError) else None
+            failure = self._rejection_error() if isinstance(error, ssl.SSLError) else None
             self.close(f"reading failed ({type(error).__name__})", failure)
-        if self._octets_read > before:
-            self.heard = self._endpoint.now()
-            self._endpoint.metrics.octets_received += self._octets_read - before
-            self._throttle(self._octets_read - before)
+        if self._bytes_read > before:
+            self.last_received_s = self._endpoint.now()
+            self._endpoint.metrics.octets_received += self._bytes_read - before
+            self._throttle(self._bytes_read - before)
         self._endpoint.after_reading()
 
-    def _read_on(self, octets_max: int) -> None:
-        while self._octets_read < octets_max:
+    def _read_until(self, bytes_read_max: int) -> None:
+        while self._bytes_read < bytes_read_max:
             count = self._socket.recv_into(self._reader.buffer())
             if count == 0:
-                self.close("the peer closed the connection", self._refusal())
+                self.close("the peer closed the connection", self._rejection_error())
                 return
-            self._octets_read += count
+            self._bytes_read += count
             for frame in self._reader.advance(count):
                 self._frames_read += 1
-                self._take(frame)
+                self._handle_frame(frame)
                 if self.is_closed:
                     return
-            if count < _RECORD and not self._socket.pending():
+            if count < _TLS_RECORD_LENGTH and not self._socket.pending():
                 return
         self._loop.call_soon(self.read)  # A selector does not see data buffered by TLS.
 
-    def _refusal(self) -> HandshakeFailed | None:
+    def _rejection_error(self) -> HandshakeFailed | None:
         """Explain a closed connection. Closing before the hello means a rejection.
 
         With TLS 1.3 the dialling side learns only here that its certificate was not accepted.
         """
-        if self.is_adopted:
+        if self.is_attached:
             return None
         return HandshakeFailed(
             f"{self.identity.node} refused this process; check that its deployment.toml "
@@ -349,7 +353,7 @@ class Connection:
             "same authority"
         )
 
-    def _take(self, frame: wire.Frame) -> None:
+    def _handle_frame(self, frame: wire.Frame) -> None:
         endpoint, link = self._endpoint, self.link
         if link is None:
             if frame.kind != wire.HELLO:
@@ -359,7 +363,7 @@ class Connection:
             except msgspec.DecodeError:
                 raise wire.MalformedFrame("the peer's hello is malformed") from None
             self._reader.length_max = endpoint.limits.frame_length_max
-            endpoint.adopt(self, hello)
+            endpoint.attach(self, hello)
             return
         endpoint.metrics.frames_received += 1
         if frame.acknowledged:
@@ -368,7 +372,7 @@ class Connection:
             if frame.sequence == link.delivered + 1:
                 message = endpoint.codec.decode(frame.body)
                 link.delivered += 1
-                receipt = (link.peer_incarnation, link.delivered)
+                receipt = (link.peer_instance_id, link.delivered)
                 endpoint.deliver(self.identity.node, message, receipt)
             elif frame.sequence <= link.delivered:
                 endpoint.metrics.repeats_dropped += 1
@@ -379,30 +383,30 @@ class Connection:
         elif frame.kind == wire.HELLO:
             raise wire.MalformedFrame("the peer sent a second hello")
 
-    def _throttle(self, data: int) -> None:
+    def _throttle(self, byte_count: int) -> None:
         frame_count, self._frames_read = self._frames_read, 0
         wait = max(
-            self._octet_bucket.take(data, self.heard),
-            self._frame_bucket.take(frame_count, self.heard),
+            self._byte_bucket.take(byte_count, self.last_received_s),
+            self._frame_bucket.take(frame_count, self.last_received_s),
         )
         if wait > 0.001:
             self._endpoint.metrics.throttled += 1
             self.pause("rate")
             self._loop.call_later(wait, self.resume, "rate")
 
-    def pause(self, why: str) -> None:
+    def pause(self, reason: str) -> None:
         """Stop reading; the peer's TCP window fills and slows it down."""
         if not self.is_closed:
             if not self._pauses:
-                self._loop.remove_reader(self._number)
-            self._pauses.add(why)
+                self._loop.remove_reader(self._descriptor)
+            self._pauses.add(reason)
 
-    def resume(self, why: str) -> None:
+    def resume(self, reason: str) -> None:
         """Resume reading, unless it is also paused for another reason."""
-        if why in self._pauses and not self.is_closed:
-            self._pauses.discard(why)
+        if reason in self._pauses and not self.is_closed:
+            self._pauses.discard(reason)
             if not self._pauses:
-                self._loop.add_reader(self._number, self.read)
+                self._loop.add_reader(self._descriptor, self.read)
                 self._loop.call_soon(self.read)
 
     def post(self, kind: int, body: bytes = b"") -> None:
@@ -415,7 +419,7 @@ class Connection:
         if not self._is_writing:
             self.write()
 
-    def beat(self) -> None:
+    def send_heartbeat(self) -> None:
         """Send a heartbeat, unless the peer is not reading anyway."""
         if self.link is not None and not self._chunks:
             self.post(wire.HEARTBEAT)
@@ -426,7 +430,7 @@ class Connection:
             return
         sent, chunks, send = 0, self._chunks, self._socket.send
         try:
-            while sent < _BATCH:
+            while sent < _BATCH_LENGTH:
                 if not chunks and not self._fill():
                     break
                 chunk = chunks[0]
@@ -446,12 +450,12 @@ class Connection:
             self._watch_writes()
         elif self._is_writing:
             self._is_writing = False
-            self._loop.remove_writer(self._number)
+            self._loop.remove_writer(self._descriptor)
 
     def _watch_writes(self) -> None:
         if not self._is_writing:
             self._is_writing = True
-            self._loop.add_writer(self._number, self.write)
+            self._loop.add_writer(self._descriptor, self.write)
 
     def _fill(self) -> bool:
         """Turn the next frames of the link into chunks; small ones share a TLS record."""
@@ -460,11 +464,11 @@ class Connection:
             return False
         consumed = link.consumed
         batch = bytearray()
-        while link.has_unsent and len(batch) < _RECORD:
+        while link.has_unsent and len(batch) < _TLS_RECORD_LENGTH:
             sequence, body = link.pull()
             self._endpoint.metrics.frames_sent += 1
             batch += wire.pack_header(wire.DATA, len(body), sequence, consumed)
-            room = _RECORD - len(batch)
+            room = _TLS_RECORD_LENGTH - len(batch)
             if len(body) <= room:
                 batch += body
                 continue
@@ -486,10 +490,10 @@ class Connection:
             return
         self.is_closed = True
         if not self._pauses:
-            self._loop.remove_reader(self._number)
+            self._loop.remove_reader(self._descriptor)
         if self._is_writing:
-            self._loop.remove_writer(self._number)
+            self._loop.remove_writer(self._descriptor)
         with contextlib.suppress(OSError, ValueError):
             self._socket.unwrap()  # Sends close_notify; does not wait for the answer.
         self._socket.close()
-        self._endpoint.lost(self, reason, failure)
+        self._endpoint.on_connection_lost(self, reason, failure)

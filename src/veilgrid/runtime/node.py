@@ -27,19 +27,19 @@ from veilgrid.runtime.audit_log import AuditLog, AuditUnwritable
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import Driver
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.link import LinkLimits, Metrics, Run
+from veilgrid.runtime.link import LinkLimits, Metrics, RunIdentity
 from veilgrid.runtime.transport import Endpoint, Peer
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 _EARLY_MAX: Final = 10_000
 _DRAIN_S: Final = 2.0
 
-_DECIDED_S: Final = 0.25
+_AUDIT_INTERVAL_S: Final = 0.25
 """Outcomes within this time share one line of the audit log."""
 
 _log = logging.getLogger("veilgrid.node.audit")
 
-Build = Callable[[Sequence[Any]], Machine]
+MachineFactory = Callable[[Sequence[Any]], Machine]
 """A function that builds the machine from its journal's records, oldest first."""
 
 
@@ -74,15 +74,15 @@ class NodeProcess:
         *,
         codec: Codec,
         credentials: Credentials,
-        build: Build,
+        build: MachineFactory,
         on_decide: Callable[[Any], None],
         journal: Journal | None = None,
         audit: AuditLog | None = None,
         limits: LinkLimits | None = None,
         guest_roles: frozenset[str] = frozenset(),
         compute_threads: int = 1,
-        run: Run | None = None,
-        signer: Signs | None = None,
+        run: RunIdentity | None = None,
+        signer: SupportsSigning | None = None,
     ) -> None:
         self.me = me
         self._build = build
@@ -118,9 +118,9 @@ class NodeProcess:
         """Apply a new list of peers."""
         self._endpoint.update_peers(peers)
 
-    async def connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
-        """Wait for the peers, or for those in ``among``; see :meth:`Endpoint.connected`."""
-        await self._endpoint.connected(timeout_s, among)
+    async def wait_connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
+        """Wait for the peers, or for those in ``among``; see :meth:`Endpoint.wait_connected`."""
+        await self._endpoint.wait_connected(timeout_s, among)
 
     @property
     def missing(self) -> list[NodeId]:
@@ -138,14 +138,14 @@ class NodeProcess:
         return self._endpoint.peer_count
 
     @property
-    def silences_s(self) -> dict[NodeId, float]:
+    def idle_times_s(self) -> dict[NodeId, float]:
         """The time since each connected peer last sent anything, heartbeats included."""
-        return self._endpoint.silences_s()
+        return self._endpoint.idle_times_s()
 
     @property
-    def clocks_ahead_s(self) -> dict[NodeId, float]:
+    def clock_offsets_s(self) -> dict[NodeId, float]:
         """The offset of each connected peer's clock from ours, measured on connecting."""
-        return self._endpoint.clocks_ahead_s()
+        return self._endpoint.clock_offsets_s()
 
     @property
     def record_count(self) -> int:
@@ -160,7 +160,7 @@ class NodeProcess:
             self.me,
             self._build(records),
             self._endpoint,
-            on_decide=self._decided,
+            on_decide=self._on_outcome,
             journal=self._journal,
             compute_threads=self._compute_threads,
         )
@@ -178,7 +178,7 @@ class NodeProcess:
 
         SIGHUP reloads the keys.
         """
-        driver = self._built()
+        driver = self._require_driver()
         self._is_started = True
         self._watch_signals(stop_signals)
         self._write_audit("started", records=self._record_count)
@@ -192,20 +192,20 @@ class NodeProcess:
 
     def post(self, event: Event) -> None:
         """Deliver a local event to the machine."""
-        self._built().post(event)
+        self._require_driver().post(event)
 
-    def compact(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
+    def compact(self, select_records: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
         """Shorten the journal; see :meth:`Driver.compact`."""
-        self._built().compact(needed)
+        self._require_driver().compact(select_records)
 
     def fail(self, error: BaseException) -> None:
         """End :meth:`run` with ``error``."""
-        self._built().fail(error)
+        self._require_driver().fail(error)
 
     async def stop(self) -> None:
         """End :meth:`run` once connected peers have acknowledged what was sent, or after 2 s."""
-        await self._endpoint.drained(_DRAIN_S)
-        self._built().stop()
+        await self._endpoint.wait_drained(_DRAIN_S)
+        self._require_driver().stop()
 
     def rotate(self) -> None:
         """Reload keys and certificates from their files."""
@@ -230,21 +230,21 @@ class NodeProcess:
 
     # -- internals -------------------------------------------------------------------------------
 
-    def _built(self) -> Driver:
+    def _require_driver(self) -> Driver:
         invariant(self._driver is not None, "the machine is built before it is used")
         return self._driver  # type: ignore[return-value]
 
     def _deliver(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
         if self._is_started:
-            self._built().on_message(peer, message, receipt)
+            self._require_driver().on_message(peer, message, receipt)
             return
         self._early.append((peer, message, receipt))
         if len(self._early) >= _EARLY_MAX:
             self._endpoint.pause()
 
-    def _decided(self, outcome: Any) -> None:
+    def _on_outcome(self, outcome: Any) -> None:
         # Each line costs a disk sync, and a machine may have an outcome for each of many clients.
-        if time.monotonic() - self._audited_s >= _DECIDED_S:
+        if time.monotonic() - self._audited_s >= _AUDIT_INTERVAL_S:
             self._write_audit("decided")
             self._audited_s = time.monotonic()
         self._on_decide(outcome)
@@ -279,7 +279,7 @@ def freeze_garbage_collector() -> None:
     gc.set_threshold(20_000, 10, 10)
 
 
-def alarm(text: str) -> None:
+def log_audit_failure(text: str) -> None:
     """Report that the audit log cannot be written."""
     _log.critical("ALARM: %s", text)
 

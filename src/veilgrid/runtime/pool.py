@@ -21,13 +21,13 @@ from typing import Any, Final, Generic, TypeVar
 from veilgrid.errors import Finding, InputError, SetupError, Unreachable, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 
-Piece = TypeVar("Piece")
+Item = TypeVar("Item")
 Result = TypeVar("Result")
 
-TRIES: Final = 3
+ATTEMPTS_MAX: Final = 3
 """The number of attempts at an item whose process dies, after which the item has failed."""
 
-_AHEAD: Final = 2
+_ITEMS_PER_THREAD: Final = 2
 """The number of items submitted per worker thread of a cluster, so that no thread is idle."""
 
 _CONNECT_S: Final = 10
@@ -65,17 +65,17 @@ class JobResult(Generic[Result]):
     ----------
     result
         The function's result, or None.
-    fault
+    error
         The reason why there is no result; empty if there is one.
     """
 
     name: str
     result: Result | None
-    fault: str = ""
+    error: str = ""
 
 
-def each(
-    function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], workers: Workers
+def map_unordered(
+    function: Callable[[Item], Result], items: Iterable[tuple[str, Item]], workers: Workers
 ) -> Iterator[JobResult[Result]]:
     """Yield the result of the function for each named item as soon as it is ready.
 
@@ -90,12 +90,12 @@ def each(
         The scheduler was lost, or the cluster stayed without workers.
     """
     if workers.cluster is not None:
-        yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
+        yield from _on_cluster(function, items, workers.cluster, workers.modules)
     elif workers.jobs == 1:
-        for name, item in pieces:
-            yield _run_piece(function, name, item)
+        for name, item in items:
+            yield _run_item(function, name, item)
     else:
-        yield from _in_processes(function, pieces, workers.jobs)
+        yield from _in_processes(function, items, workers.jobs)
 
 
 def check_workers(workers: Workers) -> None:
@@ -116,10 +116,10 @@ def check_workers(workers: Workers) -> None:
         raise InputError(findings)
 
 
-def _run_piece(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobResult[Result]:
+def _run_item(function: Callable[[Item], Result], name: str, item: Item) -> JobResult[Result]:
     """Return the result of one item, or the description of its exception."""
     try:
-        return JobResult(name, function(piece))
+        return JobResult(name, function(item))
     except InputError as error:
         return JobResult(name, None, "; ".join(str(finding) for finding in error.findings))
     except VeilgridError as error:
@@ -132,36 +132,38 @@ def _run_piece(function: Callable[[Piece], Result], name: str, piece: Piece) -> 
 
 
 def _in_processes(
-    function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], jobs: int
+    function: Callable[[Item], Result], items: Iterable[tuple[str, Item]], jobs: int
 ) -> Iterator[JobResult[Result]]:
     """Keep ``jobs`` processes busy; when one ends early, continue with new ones.
 
     A pool does not report which item's process died. All items that were running are therefore
     repeated one by one, so that only the item at fault fails.
     """
-    waiting, is_complete = iter(pieces), False
+    waiting, is_complete = iter(items), False
     while not is_complete:
         unfinished = yield from _run_pool(function, waiting, jobs)
         is_complete = not unfinished
         for name, item in unfinished:
-            for _ in range(TRIES - 1):
+            for _ in range(ATTEMPTS_MAX - 1):
                 if not (yield from _run_pool(function, iter([(name, item)]), 1)):
                     break
             else:
-                yield JobResult(name, None, f"its process ended {TRIES} times before it was done")
+                yield JobResult(
+                    name, None, f"its process ended {ATTEMPTS_MAX} times before it was done"
+                )
 
 
 def _run_pool(
-    function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]], width: int
-) -> Generator[JobResult[Result], None, list[tuple[str, Piece]]]:
+    function: Callable[[Item], Result], items: Iterator[tuple[str, Item]], process_count: int
+) -> Generator[JobResult[Result], None, list[tuple[str, Item]]]:
     """Yield results until no item is left or a process dies; return the unfinished items."""
-    running: dict[Future[JobResult[Result]], tuple[str, Piece]] = {}
-    unfinished: list[tuple[str, Piece]] = []
-    with ProcessPoolExecutor(width, get_context("spawn"), _use_one_processor) as pool:
+    running: dict[Future[JobResult[Result]], tuple[str, Item]] = {}
+    unfinished: list[tuple[str, Item]] = []
+    with ProcessPoolExecutor(process_count, get_context("spawn"), _use_one_processor) as pool:
         while not unfinished:
-            for name, item in islice(pieces, width - len(running)):
+            for name, item in islice(items, process_count - len(running)):
                 try:
-                    running[pool.submit(_run_piece, function, name, item)] = name, item
+                    running[pool.submit(_run_item, function, name, item)] = name, item
                 except BrokenProcessPool:
                     unfinished.append((name, item))
             if not running:
@@ -190,8 +192,8 @@ def _use_one_processor() -> None:
 
 
 def _on_cluster(
-    function: Callable[[Piece], Result],
-    pieces: Iterable[tuple[str, Piece]],
+    function: Callable[[Item], Result],
+    items: Iterable[tuple[str, Item]],
     address: str,
     modules: Iterable[Path],
 ) -> Iterator[JobResult[Result]]:
@@ -208,7 +210,7 @@ def _on_cluster(
     try:
         for path in modules:
             client.upload_file(str(path))
-        yield from _ClusterRun(client, address).results(function, iter(pieces))
+        yield from _ClusterRun(client, address).results(function, iter(items))
     finally:
         with suppress(OSError, TimeoutError):
             client.close(timeout=_CONNECT_S)
@@ -226,16 +228,16 @@ class _ClusterRun:
             raise InputError([Finding(WAIT_VARIABLE, "is not a number of seconds")]) from None
 
     def results(
-        self, function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]]
+        self, function: Callable[[Item], Result], items: Iterator[tuple[str, Item]]
     ) -> Iterator[JobResult[Result]]:
         """Yield the result of each item as soon as it is ready."""
         running: dict[str, tuple[str, Any]] = {}
         finished = queue.SimpleQueue[Any]()
         while True:
-            running_max = _AHEAD * max(self._thread_count(), 1)
-            for name, item in islice(pieces, max(running_max - len(running), 0)):
-                future = self._ask(
-                    self._client.submit, _run_piece, function, name, item, pure=False
+            running_max = _ITEMS_PER_THREAD * max(self._thread_count(), 1)
+            for name, item in islice(items, max(running_max - len(running), 0)):
+                future = self._call_scheduler(
+                    self._client.submit, _run_item, function, name, item, pure=False
                 )
                 running[future.key] = name, future
                 future.add_done_callback(finished.put)
@@ -254,7 +256,7 @@ class _ClusterRun:
         future.release()
         return result
 
-    def _ask(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    def _call_scheduler(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         try:
             if self._client.status == "running":
                 return method(*arguments, **options)
@@ -265,7 +267,9 @@ class _ClusterRun:
 
     def _thread_count(self) -> int:
         """Return the number of worker threads. If it is zero, warn at first and raise later."""
-        count = sum(self._ask(self._client.nthreads, callback_timeout=3 * _CONNECT_S).values())
+        count = sum(
+            self._call_scheduler(self._client.nthreads, callback_timeout=3 * _CONNECT_S).values()
+        )
         problem = f"the Dask cluster at {self._address} has no workers"
         if count:
             self._idle_since = None

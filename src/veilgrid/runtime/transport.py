@@ -28,7 +28,7 @@ import msgspec
 from veilgrid.errors import (
     FrameTooLarge,
     HandshakeFailed,
-    OtherRun,
+    RunMismatch,
     SetupError,
     TransportError,
     Unreachable,
@@ -46,9 +46,9 @@ from veilgrid.runtime.link import (
     LinkLimits,
     Metrics,
     Receipt,
-    Run,
+    RunIdentity,
 )
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
@@ -134,12 +134,12 @@ class Endpoint:
         limits: LinkLimits | None = None,
         guest_roles: frozenset[str] = frozenset(),
         audit: AuditWriter | None = None,
-        run: Run | None = None,
-        signer: Signs | None = None,
+        run: RunIdentity | None = None,
+        signer: SupportsSigning | None = None,
     ) -> None:
         self.me = me
         self._signer = signer
-        self._run = run or Run()
+        self._run = run or RunIdentity()
         self.codec = codec
         self.deliver = deliver
         self.limits = limits or LinkLimits()
@@ -151,7 +151,7 @@ class Endpoint:
         self._audit = audit or _no_audit
         self._last_heartbeat_s = self.now()
         self.port: int | None = None
-        self._incarnation = secrets.token_bytes(16)
+        self._instance_id = secrets.token_bytes(16)
         self._guest_roles = guest_roles
         self._guests: list[NodeId] = []
         self._peers: dict[NodeId, Peer] = {}
@@ -239,7 +239,7 @@ class Endpoint:
             return b""
         return self._signer.sign(_KEY_PROOF_DOMAIN, credentials.public_key())
 
-    async def connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
+    async def wait_connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
         """Wait until all peers of the directory are connected, or only those in ``among``.
 
         Raises
@@ -279,16 +279,16 @@ class Endpoint:
         """Return why each missing peer is not connected, as far as that is known."""
         return {node: self._links[node].failure for node in self.missing()}
 
-    def silences_s(self) -> dict[NodeId, float]:
+    def idle_times_s(self) -> dict[NodeId, float]:
         """Return how long each connected peer has sent nothing, not even a heartbeat."""
         now = self.now()
         return {
-            node: now - link.connection.heard
+            node: now - link.connection.last_received_s
             for node, link in self._links.items()
             if link.connection is not None
         }
 
-    def clocks_ahead_s(self) -> dict[NodeId, float]:
+    def clock_offsets_s(self) -> dict[NodeId, float]:
         """Return by how much each connected peer's clock was ahead of ours at its hello."""
         return {node: link.clock_ahead_s for node, link in self._links.items() if link.connection}
 
@@ -313,7 +313,7 @@ class Endpoint:
             )
         if (
             link is None
-            or link.queued_octets + len(body) > limits.queue_octets_max
+            or link.queued_bytes + len(body) > limits.queue_bytes_max
             or len(link.unacknowledged) >= limits.queue_frames_max
         ):
             self.metrics.messages_dropped += 1
@@ -324,7 +324,7 @@ class Endpoint:
     def acknowledge(self, peer: NodeId, receipt: Receipt) -> None:
         """Acknowledge that the step caused by the frame of ``receipt`` is complete."""
         link = self._links.get(peer)
-        if link is None or link.peer_incarnation != receipt[0]:
+        if link is None or link.peer_instance_id != receipt[0]:
             return  # The peer has restarted or left in the meantime.
         link.consumed = max(link.consumed, receipt[1])
         if link.consumed - link.last_acknowledged >= 64:
@@ -349,7 +349,7 @@ class Endpoint:
             elif link.consumed > link.last_acknowledged:
                 link.connection.post(wire.ACKNOWLEDGE)
 
-    async def drained(self, timeout_s: float) -> bool:
+    async def wait_drained(self, timeout_s: float) -> bool:
         """Wait until connected peers have acknowledged everything; False if time ran out."""
         self.flush()
         deadline = self.now() + timeout_s
@@ -470,14 +470,14 @@ class Endpoint:
             except TransportError as error:
                 if isinstance(error, HandshakeFailed):
                     self.metrics.handshakes_failed += 1
-                if not isinstance(link.failure, OtherRun):
+                if not isinstance(link.failure, RunMismatch):
                     link.failure = error  # A run mismatch remains the reported reason.
                 _log.info("cannot reach %s: %s", node, error)
             if connection is not None:
                 while not connection.is_closed:
                     await dialler.wake.wait()
                     dialler.wake.clear()
-                if connection.is_adopted:
+                if connection.is_attached:
                     pause = self.limits.backoff_min_s
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(dialler.wake.wait(), pause * _jitter.uniform(0.5, 1.0))
@@ -503,8 +503,8 @@ class Endpoint:
         self._connections.add(connection)
         link = self._links[identity.node]
         hello = Hello(
-            self._incarnation,
-            link.peer_incarnation,
+            self._instance_id,
+            link.peer_instance_id,
             link.delivered,
             self._run,
             self.clock(),
@@ -513,7 +513,7 @@ class Endpoint:
         connection.post(wire.HELLO, msgspec.msgpack.encode(hello))
         return connection
 
-    def adopt(self, connection: Connection, hello: Hello) -> None:
+    def attach(self, connection: Connection, hello: Hello) -> None:
         """Attach a connection to the link of its peer, whose hello has arrived."""
         node = connection.identity.node
         link = self._links.get(node)
@@ -530,13 +530,13 @@ class Endpoint:
             connection.close(reason, HandshakeFailed(reason))
             return
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
-        if (problem := self._other_run(node, hello.run)) is not None:
+        if (problem := self._describe_run_mismatch(node, hello.run)) is not None:
             if abs(ahead_s) >= CLOCK_DIFFERENCE_S:  # This may be why it is in another run.
                 direction = "ahead" if ahead_s > 0 else "behind"
                 problem += f"; its clock is {abs(ahead_s):.0f} s {direction}"
-            if not isinstance(link.failure, OtherRun):
+            if not isinstance(link.failure, RunMismatch):
                 self._audit("refused", reason=problem)
-            link.failure = OtherRun(problem)
+            link.failure = RunMismatch(problem)
             connection.close(problem, link.failure)
             return
         link.clock_ahead_s = ahead_s
@@ -545,10 +545,10 @@ class Endpoint:
         if previous is not None:
             previous.link = None
             previous.close("replaced by a newer connection")
-        link.resume(self._incarnation, hello)
+        link.resume(self._instance_id, hello)
         link.failure = None
         link.connection, connection.link = connection, link
-        connection.is_adopted = True
+        connection.is_attached = True
         self._audit("connected", peer=node, role=connection.identity.role)
         self._changed.set()
         connection.write()
@@ -561,7 +561,7 @@ class Endpoint:
         tls_key = public_key_of(connection.peer_certificate)
         return verify(peer.verify_key, _KEY_PROOF_DOMAIN, tls_key, hello.key_proof)
 
-    def _other_run(self, node: NodeId, peer_run: Run) -> str | None:
+    def _describe_run_mismatch(self, node: NodeId, peer_run: RunIdentity) -> str | None:
         """Return how a peer's run differs from that of this process; None if it does not."""
         own_run = self._run
         if not own_run.name or not peer_run.name or own_run == peer_run:
@@ -570,7 +570,9 @@ class Endpoint:
             return f"{node} takes part in {peer_run.name!r}, this process in {own_run.name!r}"
         return f"{node} and this process have different files for {own_run.name!r}"
 
-    def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
+    def on_connection_lost(
+        self, connection: Connection, reason: str, failure: TransportError | None
+    ) -> None:
         """Handle a closed connection."""
         node = connection.identity.node
         self._audit("disconnected", peer=node, reason=reason)
@@ -579,7 +581,7 @@ class Endpoint:
         link = self._links.get(node)
         if link is not None:
             if failure is not None:
-                if not isinstance(link.failure, OtherRun):
+                if not isinstance(link.failure, RunMismatch):
                     link.failure = failure
                 if isinstance(failure, HandshakeFailed):
                     self.metrics.handshakes_failed += 1
@@ -597,8 +599,8 @@ class Endpoint:
         was_busy = now - self._last_heartbeat_s > 2 * limits.heartbeat_s
         self._last_heartbeat_s = now
         for connection in list(self._connections):
-            if now - connection.heard > limits.silence_max_s and not was_busy:
+            if now - connection.last_received_s > limits.silence_max_s and not was_busy:
                 connection.close("silent for too long")
             else:
-                connection.beat()
+                connection.send_heartbeat()
         self._heartbeat_timer = self.loop.call_later(limits.heartbeat_s, self._heartbeat)

@@ -9,22 +9,22 @@ import pandas as pd
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.scenario.files.branches import BRANCH_COLUMNS
 from veilgrid.scenario.files.contracts import CONTRACT_COLUMNS
-from veilgrid.scenario.files.devices import DEVICE_COLUMNS, FURTHER_DEVICE_COLUMNS
+from veilgrid.scenario.files.devices import DEVICE_COLUMNS, EXTRA_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import unescape_formula
 from veilgrid.tables.reader import suggest_name
 
-NUMBERS = (
+NUMERIC_COLUMNS = (
     *BRANCH_COLUMNS[2:],
     *DEVICE_COLUMNS[3:],
-    *FURTHER_DEVICE_COLUMNS,
+    *EXTRA_DEVICE_COLUMNS,
     *CONTRACT_COLUMNS[1:],
 )
-INDEX = {"buses": "bus", "devices": "device", "contracts": "bus"}
+INDEX_COLUMNS = {"buses": "bus", "devices": "device", "contracts": "bus"}
 
 
-def tables_of_files(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
+def files_to_tables(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
     """Parse the files of a valid scenario, keeping the names of buses and devices as strings."""
     settings = tomllib.loads(files["scenario.toml"].decode())
     values = pd.Series(settings, dtype=object, name="value").rename_axis("key")
@@ -39,18 +39,18 @@ def tables_of_files(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
             io.BytesIO(contents),
             dtype=dict.fromkeys(text_columns, str),
             keep_default_na=False,
-            na_values={column: [""] for column in NUMBERS},
+            na_values={column: [""] for column in NUMERIC_COLUMNS},
             float_precision="round_trip",
         )
         frame = frame.rename(columns=unescape_formula)
         for column in frame.columns.intersection(list(text_columns)):
             frame[column] = frame[column].map(unescape_formula).astype(frame[column].dtype)
-        index = INDEX.get(table_name, "interval" if "interval" in frame.columns else None)
+        index = INDEX_COLUMNS.get(table_name, "interval" if "interval" in frame.columns else None)
         tables[table_name] = frame.set_index(index) if index else frame
     return tables
 
 
-def files_of_tables(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
+def tables_to_files(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
     """Serialise DataFrames as the files of a scenario, without validating their cells.
 
     Raises

@@ -1,6 +1,6 @@
 """Serialisation of a scenario to files, from which the same scenario can be read back."""
 
-from veilgrid.scenario.content import Content
+from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.files.branches import format_branches
 from veilgrid.scenario.files.buses import format_buses
 from veilgrid.scenario.files.contracts import format_contracts
@@ -9,7 +9,7 @@ from veilgrid.scenario.files.time_series import format_time_series
 from veilgrid.scenario.settings import format_settings
 
 
-def format_scenario(scenario: Content) -> dict[str, str]:
+def format_scenario(scenario: ScenarioData) -> dict[str, str]:
     """Return the text of each file of the scenario's folder, by file name."""
     return {
         "scenario.toml": format_settings(scenario),

@@ -4,11 +4,11 @@ import re
 import tomllib
 from typing import Any, Final
 
-from veilgrid.tables.diagnostics import Notes
+from veilgrid.tables.diagnostics import Diagnostics
 
-_QUOTES: Final = "“”„‟‘’‚«»″"
-_CAUSES: Final = (
-    (rf"=.*[{_QUOTES}]", "has typographic quotes", 'write straight ones: "…"'),
+_TYPOGRAPHIC_QUOTES: Final = "“”„‟‘’‚«»″"
+_COMMON_MISTAKES: Final = (
+    (rf"=.*[{_TYPOGRAPHIC_QUOTES}]", "has typographic quotes", 'write straight ones: "…"'),
     (r"=\s*[+-]?\d+,\d+\s*(#|$)", "has a decimal comma", "decimals are written with a point"),
     (
         r'=\s*"[^"]*\\',
@@ -26,13 +26,13 @@ _CAUSES: Final = (
 """The pattern, problem and remedy of each common mistake. The first matching pattern applies."""
 
 
-def parse_toml(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
+def parse_toml(file: str, text: str, diagnostics: Diagnostics) -> dict[str, Any] | None:
     """Parse TOML, or report every offending line and return ``None``."""
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as error:
         reason = str(error)
-    error_count = len(notes.findings)
+    error_count = len(diagnostics.errors)
     keys: dict[str, int] = {}
     for line, content in enumerate(text.splitlines(), 1):
         location = f"{file} line {line}"
@@ -42,14 +42,18 @@ def parse_toml(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
         try:
             for key in tomllib.loads(content):
                 if key in keys:
-                    notes.fault(location, f"key {key} is already in line {keys[key]}", "keep one")
+                    diagnostics.add_error(
+                        location, f"key {key} is already in line {keys[key]}", "keep one"
+                    )
                 keys.setdefault(key, line)
         except (ValueError, RecursionError):
-            for pattern, problem, advice in _CAUSES:
+            for pattern, problem, advice in _COMMON_MISTAKES:
                 if re.search(pattern, content):
-                    notes.fault(location, f"{problem}: {content.strip()[:60]}", advice)
+                    diagnostics.add_error(location, f"{problem}: {content.strip()[:60]}", advice)
                     break
-    if len(notes.findings) == error_count or "'''" in text or '"""' in text:
-        del notes.findings[error_count:]
-        notes.fault(file, f"is not valid TOML: {reason}", 'put strings in double quotes: "…"')
+    if len(diagnostics.errors) == error_count or "'''" in text or '"""' in text:
+        del diagnostics.errors[error_count:]
+        diagnostics.add_error(
+            file, f"is not valid TOML: {reason}", 'put strings in double quotes: "…"'
+        )
     return None

@@ -10,7 +10,7 @@ from veilgrid.grid.network import Floats, Network
 
 
 @dataclass(frozen=True, kw_only=True)
-class Content:
+class ScenarioData:
     """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented.
 
     ``buy`` and ``sell`` are the import and export prices. ``remarks`` holds the reader's warnings.

@@ -11,13 +11,13 @@ from typing import Final
 
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.diagnostics import Notes, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import csv_text, number
+from veilgrid.tables.reader import csv_text, parse_number
 from veilgrid.tables.units import stem_and_unit
-from veilgrid.tables.workbook import is_workbook, sheets_of
+from veilgrid.tables.workbook import is_workbook, read_sheets
 
-_ENDINGS: Final = re.compile(r"(\.(csv|tsv|txt|xlsx|xlsm|ods|gz|toml|json))+", re.IGNORECASE)
+_EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xlsx|xlsm|ods|gz|toml|json))+", re.IGNORECASE)
 _TABLE_SUFFIXES: Final = (
     ".csv",
     ".tsv",
@@ -32,7 +32,7 @@ _TABLE_SUFFIXES: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class InputFile:
     """A file of a folder, or a sheet of a workbook.
 
     Attributes
@@ -48,9 +48,11 @@ class File:
     unit: str = ""
 
 
-def refers_to_table(name: str, known: Sequence[str]) -> bool:
-    """Return whether a file name is one of the ``known`` tables or a misspelling of one."""
-    return _match_file_name(name, known) is not None or bool(_suggest_spelling(name, known))
+def refers_to_table(name: str, standard_names: Sequence[str]) -> bool:
+    """Return whether a file name is one of ``standard_names`` or a misspelling of one."""
+    return _match_file_name(name, standard_names) is not None or bool(
+        _suggest_spelling(name, standard_names)
+    )
 
 
 def may_be_input(name: str) -> bool:
@@ -59,33 +61,37 @@ def may_be_input(name: str) -> bool:
     return name.casefold().endswith(suffixes) and not name.startswith((".", "~"))
 
 
-def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
+def unused_files(files: Iterable[str], standard_names: Sequence[str]) -> list[str]:
     """Return the files that look like tables but are none of the standard ones."""
     tables = [
         name for name in files if may_be_input(name) and name.casefold().endswith(_TABLE_SUFFIXES)
     ]
-    return [name for name in tables if not refers_to_table(name, known)]
+    return [name for name in tables if not refers_to_table(name, standard_names)]
 
 
-def _suggest_spelling(name: str, known: Sequence[str]) -> str:
-    is_table = _ENDINGS.search(name) and not name.casefold().endswith(".json")
+def _suggest_spelling(name: str, standard_names: Sequence[str]) -> str:
+    is_table = _EXTENSIONS.search(name) and not name.casefold().endswith(".json")
     # The name cop.csv is so short that it resembles unrelated ones, such as log.csv and costs.csv.
-    return suggest_name(name, [file for file in known if file != "cop.csv"]) if is_table else ""
+    return (
+        suggest_name(name, [file for file in standard_names if file != "cop.csv"])
+        if is_table
+        else ""
+    )
 
 
-def _match_file_name(name: str, known: Sequence[str]) -> tuple[str, str] | None:
-    """Return the ``known`` file that a name refers to, and the unit in the name."""
-    extension = _ENDINGS.search(name)
+def _match_file_name(name: str, standard_names: Sequence[str]) -> tuple[str, str] | None:
+    """Return the ``standard_names`` file that a name refers to, and the unit in the name."""
+    extension = _EXTENSIONS.search(name)
     if extension is None or extension.end() < len(name) or not extension.start():
         return None
-    match = _match_title(name[: extension.start()], known)
+    match = _match_stem(name[: extension.start()], standard_names)
     is_json = name.casefold().endswith(".json")
     return None if match and is_json and match[0].endswith(".toml") else match
 
 
-def _match_title(title: str, known: Sequence[str]) -> tuple[str, str] | None:
+def _match_stem(title: str, standard_names: Sequence[str]) -> tuple[str, str] | None:
     stem, unit = stem_and_unit(title)
-    for file in known:
+    for file in standard_names:
         standard_title = file.partition(".")[0]
         if fold_name(standard_title) == fold_name(title) or fold_name(
             stem_and_unit(standard_title)[0]
@@ -94,46 +100,50 @@ def _match_title(title: str, known: Sequence[str]) -> tuple[str, str] | None:
     return None
 
 
-def match_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) -> dict[str, File]:
+def match_files(
+    files: Mapping[str, bytes], standard_names: Sequence[str], diagnostics: Diagnostics
+) -> dict[str, InputFile]:
     """Return the files by their standard names in the format."""
-    tables: dict[str, File] = {}
-    for name in sorted(files, key=lambda name: name not in known):
-        for file, candidate in _tables_in(name, files[name], known, notes):
+    tables: dict[str, InputFile] = {}
+    for name in sorted(files, key=lambda name: name not in standard_names):
+        for file, candidate in _tables_in(name, files[name], standard_names, diagnostics):
             if file not in tables:
                 tables[file] = candidate
             elif tables[file].name == file:
-                notes.remark(candidate.name, f"is not read, because {file} is used")
+                diagnostics.add_warning(candidate.name, f"is not read, because {file} is used")
             else:
                 problem = f"holds the same table as {tables[file].name}"
-                notes.fault(candidate.name, problem, "keep one of the two")
+                diagnostics.add_error(candidate.name, problem, "keep one of the two")
     return tables
 
 
 def _tables_in(
-    name: str, data: bytes, known: Sequence[str], notes: Notes
-) -> Iterator[tuple[str, File]]:
+    name: str, data: bytes, standard_names: Sequence[str], diagnostics: Diagnostics
+) -> Iterator[tuple[str, InputFile]]:
     """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
-    match = _match_file_name(name, known)
+    match = _match_file_name(name, standard_names)
     is_scenario_workbook = is_workbook(data) and (match is None or match[0].endswith(".toml"))
     if not is_scenario_workbook:
         if match is not None:
-            yield match[0], File(name, data, match[1])
-        elif _suggest_spelling(name, known):
-            notes.fault(
-                name, "is not a file of the scenario format", _suggest_spelling(name, known)
+            yield match[0], InputFile(name, data, match[1])
+        elif _suggest_spelling(name, standard_names):
+            diagnostics.add_error(
+                name,
+                "is not a file of the scenario format",
+                _suggest_spelling(name, standard_names),
             )
         return
-    for sheet in sheets_of(name, data, notes):
-        match = _match_title(sheet.name, known)
+    for sheet in read_sheets(name, data, diagnostics):
+        match = _match_stem(sheet.name, standard_names)
         if match is None:
-            notes.remark(
+            diagnostics.add_warning(
                 f"{name} sheet {sheet.name}",
                 "is not read: it is not a table of the scenario format",
             )
         else:
             is_settings = match[0].endswith(".toml")
             text = _sheet_to_toml(sheet) if is_settings else _sheet_to_csv(sheet)
-            yield match[0], File(f"{name} sheet {sheet.name}", text.encode(), match[1])
+            yield match[0], InputFile(f"{name} sheet {sheet.name}", text.encode(), match[1])
 
 
 def _sheet_to_csv(sheet: Sheet) -> str:
@@ -148,5 +158,5 @@ def _sheet_to_toml(sheet: Sheet) -> str:
     lines = []
     for _, (key, value, *_) in ((line, [*cells, ""]) for line, cells in sheet.rows):
         if key and value and key.casefold() != "key":
-            lines.append(toml_line(key, value) if number(value)[1] else f"{key} = {value}")
+            lines.append(toml_line(key, value) if parse_number(value)[1] else f"{key} = {value}")
     return "\n".join(lines)

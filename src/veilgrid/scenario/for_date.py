@@ -9,12 +9,12 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import match_files, refers_to_table
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
-READINGS: Final = "readings_mw.csv"
+READINGS_FILE: Final = "readings_mw.csv"
 
 
-def on_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) -> Scenario:
+def move_to_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) -> Scenario:
     """Return the scenario moved to another date, starting at the same time of day.
 
     Parameters
@@ -37,7 +37,7 @@ def on_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) 
     time = typical.horizon.local_time(0).time()
     start = datetime.combine(date.fromisoformat(day), time, horizon.zone)
     moved = replace(typical, horizon=replace(horizon, start=start.isoformat()))
-    if replaced := tables_among(files):
+    if replaced := table_names_in(files):
         unchanged = {name: data for name, data in moved.files().items() if name not in replaced}
         moved = Scenario.from_files({**unchanged, **_scenario_files(files)})
     end = moved.horizon.local_time(horizon.interval_count)
@@ -48,7 +48,7 @@ def on_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) 
     return replace(moved, remarks=(*moved.remarks, warning))
 
 
-def tables_among(files: Mapping[str, bytes]) -> set[str]:
+def table_names_in(files: Mapping[str, bytes]) -> set[str]:
     """Return the standard names of the tables that the files hold, in any spelling and file type.
 
     Raises
@@ -56,10 +56,10 @@ def tables_among(files: Mapping[str, bytes]) -> set[str]:
     InputError
         A name is misspelt, or two files are the same table.
     """
-    notes = Notes()
-    tables = match_files(_scenario_files(files), FILES, notes)
-    if notes.findings:
-        raise InputError(notes.findings)
+    diagnostics = Diagnostics()
+    tables = match_files(_scenario_files(files), FILES, diagnostics)
+    if diagnostics.errors:
+        raise InputError(diagnostics.errors)
     return set(tables)
 
 
@@ -67,6 +67,6 @@ def _scenario_files(files: Mapping[str, bytes]) -> dict[str, bytes]:
     return {name: data for name, data in files.items() if refers_to_table(name, FILES)}
 
 
-def are_readings(name: str) -> bool:
+def is_readings_file(name: str) -> bool:
     """Return whether a file name denotes a table of meter readings."""
-    return refers_to_table(name, (READINGS,))
+    return refers_to_table(name, (READINGS_FILE,))

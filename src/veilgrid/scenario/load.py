@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Any
 
 from veilgrid.scenario import members
-from veilgrid.scenario.discovery import File, match_files, refers_to_table, unused_files
-from veilgrid.scenario.downloads.sources import Source, read_sources, section_header
+from veilgrid.scenario.discovery import InputFile, match_files, refers_to_table, unused_files
+from veilgrid.scenario.downloads.sources import SourceOptions, read_sources, section_header
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import build_network, read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
@@ -25,8 +25,8 @@ from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.scenario.settings import read_settings
-from veilgrid.scenario.time_axis import horizon_of
-from veilgrid.tables.reader import Notes, format_names, suggest_name
+from veilgrid.scenario.time_axis import read_horizon
+from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 REQUIRED_FILES = {
     "scenario.toml": "names the horizon, the currency and the substation",
@@ -39,121 +39,127 @@ REQUIRED_FILES = {
 }
 DEVICE_SERIES_FILES = ("available_mw.csv", "heat_mw.csv")
 FILES = (*REQUIRED_FILES, *DEVICE_SERIES_FILES, *OPTIONAL_DEVICE_FILES, *CONTRACT_FILES)
-_LISTS = ("scenario.toml", "buses.csv", "branches.csv", "devices.csv", "contracts.csv")
-SHORTENED_SHARE_MIN = 0.75
+_NON_SERIES_FILES = ("scenario.toml", "buses.csv", "branches.csv", "devices.csv", "contracts.csv")
+SHORTENED_FRACTION_MIN = 0.75
 """A day is shortened to the end of its prices only if this share of it remains."""
 
 
 def read_files(
     files: Mapping[str, bytes], *, best_effort: bool = False
-) -> tuple[dict[str, Any] | None, Notes]:
+) -> tuple[dict[str, Any] | None, Diagnostics]:
     """Read a scenario from the contents of its files.
 
     Returns
     -------
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
-    draft = _start_reading(files, best_effort=best_effort)
+    draft = _start_draft(files, best_effort=best_effort)
     scenario_fields, horizon, count = _read_tables(draft), draft.horizon, draft.priced_intervals
     if scenario_fields or horizon is None or "interval_count" in draft.settings:
-        return scenario_fields, draft.notes
-    if count >= SHORTENED_SHARE_MIN * horizon.interval_count:
-        shorter = _start_reading(files, best_effort=best_effort)
+        return scenario_fields, draft.diagnostics
+    if count >= SHORTENED_FRACTION_MIN * horizon.interval_count:
+        shorter = _start_draft(files, best_effort=best_effort)
         shorter.horizon = replace(horizon, interval_count=count)
         if scenario_fields := _read_tables(shorter):
             end, full_count = horizon.local_time(count), horizon.interval_count
             problem = f"ends at {end:%H:%M}, so {count} of {full_count} intervals are planned"
             advice = "add the prices of the day before to have the rest estimated"
-            shorter.notes.remark(shorter.files["tariff.csv"].name, problem, advice)
-            return scenario_fields, shorter.notes
-    return None, draft.notes
+            shorter.diagnostics.add_warning(shorter.files["tariff.csv"].name, problem, advice)
+            return scenario_fields, shorter.diagnostics
+    return None, draft.diagnostics
 
 
-def _start_reading(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
+def _start_draft(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
     """Read the settings, and assign the other files to the tables that they hold."""
-    notes = Notes()
-    settings = read_settings(files[SETTINGS_FILE], notes) if SETTINGS_FILE in files else {}
-    sources = read_sources(settings, [file for file in FILES if file not in _LISTS], notes)
+    diagnostics = Diagnostics()
+    settings = read_settings(files[SETTINGS_FILE], diagnostics) if SETTINGS_FILE in files else {}
+    sources = read_sources(
+        settings, [file for file in FILES if file not in _NON_SERIES_FILES], diagnostics
+    )
     source_files = {source.file for entries in sources.values() for source in entries}
     others = {name: data for name, data in files.items() if name not in source_files}
     unused = (
         unused_files(others, FILES) if any(refers_to_table(name, FILES) for name in others) else []
     )
     tables = match_files(
-        {name: others[name] for name in others if name not in unused}, FILES, notes
+        {name: others[name] for name in others if name not in unused}, FILES, diagnostics
     )
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
-        settings = read_settings(tables[SETTINGS_FILE].data, notes)
-    draft = PartialScenario(tables, notes, best_effort, settings, unused_files=unused)
+        settings = read_settings(tables[SETTINGS_FILE].data, diagnostics)
+    draft = PartialScenario(tables, diagnostics, best_effort, settings, unused_files=unused)
     if SETTINGS_FILE in tables:
-        draft.horizon = horizon_of(settings, notes)
+        draft.horizon = read_horizon(settings, diagnostics)
     for table, entries in sources.items():
         _add_sources(draft, tables, table, entries, files)
     for name in unused:
         advice = f'to use it, rename it or write file = "{name}" in a section of {SETTINGS_FILE}'
-        notes.remark(name, "is not read: it is not a table of the scenario format", advice)
+        diagnostics.add_warning(
+            name, "is not read: it is not a table of the scenario format", advice
+        )
     return draft
 
 
 def _add_sources(
-    reading: PartialScenario,
-    tables: dict[str, File],
+    draft: PartialScenario,
+    tables: dict[str, InputFile],
     table: str,
-    sources: list[Source],
+    sources: list[SourceOptions],
     files: Mapping[str, bytes],
 ) -> None:
     """Register the files that sections of the settings name, beside the table's standard file."""
     standard = tables.get(table)
     if standard and all(source.file for source in sources):
         if table == "tariff.csv":
-            reading.notes.remark(standard.name, f"is not read: {sources[0].file} is the tariff")
+            draft.diagnostics.add_warning(
+                standard.name, f"is not read: {sources[0].file} is the tariff"
+            )
             del tables[table]
         else:
-            sources = [Source(), *sources]
-    reading.sources[table] = sources
+            sources = [SourceOptions(), *sources]
+    draft.sources[table] = sources
     for source in sources:
         if source.file in files:
-            standard_match = match_files({source.file: b""}, (table,), Notes()).get(table)
-            file = File(
+            standard_match = match_files({source.file: b""}, (table,), Diagnostics()).get(table)
+            file = InputFile(
                 source.file, files[source.file], standard_match.unit if standard_match else ""
             )
-            reading.downloads[source.file] = file
+            draft.downloads[source.file] = file
             tables.setdefault(table, file)
         elif source.file:
             where = f"{SETTINGS_FILE} section {section_header(table).strip('[]')}, key file"
             problem = f"is {source.file!r}, which is not in the scenario folder"
-            reading.notes.fault(where, problem, suggest_name(source.file, files))
+            draft.diagnostics.add_error(where, problem, suggest_name(source.file, files))
         elif standard is None and table not in REQUIRED_FILES:
             problem = f"is missing, though {SETTINGS_FILE} has a section {section_header(table)}"
-            reading.notes.fault(table, problem, 'name its file there with file = "..."')
+            draft.diagnostics.add_error(table, problem, 'name its file there with file = "..."')
 
 
-def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
-    notes = reading.notes
-    members.default_base_voltage(reading)
-    _check_required_files(reading)
-    _warn_of_unit_override(reading)
-    _read_network(reading)
-    read_device_rows(reading)
-    load_p, load_q = read_loads(reading, "load_p_mw.csv"), read_loads(reading, "load_q_mvar.csv")
-    if load_p is not None and "load_q_mvar.csv" not in reading.files:
-        load_q = load_p * math.tan(math.acos(reading.settings.get("load_power_factor", 1.0)))
+def _read_tables(draft: PartialScenario) -> dict[str, Any] | None:
+    diagnostics = draft.diagnostics
+    members.set_default_base_voltage(draft)
+    _check_required_files(draft)
+    _warn_of_unit_override(draft)
+    _read_network(draft)
+    read_device_rows(draft)
+    load_p, load_q = read_loads(draft, "load_p_mw.csv"), read_loads(draft, "load_q_mvar.csv")
+    if load_p is not None and "load_q_mvar.csv" not in draft.files:
+        load_q = load_p * math.tan(math.acos(draft.settings.get("load_power_factor", 1.0)))
     for kind_file in DEVICE_SERIES_FILES:
-        read_device_series(reading, kind_file)
-    devices = build_devices(reading)
-    tariff = read_tariff(reading)
-    contracts = read_contracts(reading)
-    members.name_member_list(reading)
-    if notes.findings or reading.horizon is None or tariff is None:
+        read_device_series(draft, kind_file)
+    devices = build_devices(draft)
+    tariff = read_tariff(draft)
+    contracts = read_contracts(draft)
+    members.redirect_member_errors(draft)
+    if diagnostics.errors or draft.horizon is None or tariff is None:
         return None
-    if load_p is None or load_q is None or reading.buses is None or reading.branches is None:
+    if load_p is None or load_q is None or draft.buses is None or draft.branches is None:
         return None
     scenario_fields = {
-        "name": reading.settings["name"],
-        "description": reading.settings.get("description", ""),
-        "horizon": reading.horizon,
-        "currency": reading.settings["currency"],
-        "network": build_network(reading, reading.buses, reading.branches),
+        "name": draft.settings["name"],
+        "description": draft.settings.get("description", ""),
+        "horizon": draft.horizon,
+        "currency": draft.settings["currency"],
+        "network": build_network(draft, draft.buses, draft.branches),
         "devices": tuple(devices),
         "load_p_mw": load_p,
         "load_q_mvar": load_q,
@@ -161,47 +167,47 @@ def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
         "sell": tariff[1],
         "contracts": contracts,
     }
-    check_plausible(scenario_fields, reading)
-    return None if notes.findings else scenario_fields
+    check_plausible(scenario_fields, draft)
+    return None if diagnostics.errors else scenario_fields
 
 
-def _check_required_files(reading: PartialScenario) -> None:
-    optional = set(members.NETWORK_FILES if members.lacks_network(reading) else ())
-    if "load_power_factor" in reading.settings or not reading.settings:
+def _check_required_files(draft: PartialScenario) -> None:
+    optional = set(members.NETWORK_FILES if members.lacks_network(draft) else ())
+    if "load_power_factor" in draft.settings or not draft.settings:
         optional.add("load_q_mvar.csv")
-    if fixed_tariff(reading):
+    if fixed_tariff(draft):
         optional.add("tariff.csv")
     for file, role in REQUIRED_FILES.items():
-        if file not in reading.files and file not in optional:
-            reading.notes.fault(
+        if file not in draft.files and file not in optional:
+            draft.diagnostics.add_error(
                 file,
                 "is missing",
-                f"it {role}{reading.download_advice(file) * (file not in _LISTS)}",
+                f"it {role}{draft.download_advice(file) * (file not in _NON_SERIES_FILES)}",
             )
 
 
-def _read_network(reading: PartialScenario) -> None:
-    if members.lacks_network(reading):
-        read_buses(reading, has_network=False)
-        members.infer_members(reading)
-        members.connect_members(reading)
+def _read_network(draft: PartialScenario) -> None:
+    if members.lacks_network(draft):
+        read_buses(draft, has_network=False)
+        members.infer_members(draft)
+        members.connect_members(draft)
     else:
-        read_buses(reading)
-        _default_slack_bus(reading)
-        read_branches(reading)
+        read_buses(draft)
+        _default_slack_bus(draft)
+        read_branches(draft)
 
 
-def _default_slack_bus(reading: PartialScenario) -> None:
+def _default_slack_bus(draft: PartialScenario) -> None:
     """Use the bus of kind ``slack`` as the substation if the settings do not name one."""
-    slack_buses = [str(bus.name) for bus in reading.buses or () if bus.kind == "slack"]
+    slack_buses = [str(bus.name) for bus in draft.buses or () if bus.kind == "slack"]
     if len(slack_buses) == 1:
-        reading.settings.setdefault("slack_bus", slack_buses[0])
+        draft.settings.setdefault("slack_bus", slack_buses[0])
 
 
-def _warn_of_unit_override(reading: PartialScenario) -> None:
+def _warn_of_unit_override(draft: PartialScenario) -> None:
     """Warn of files whose names end with a different unit from the one in the settings."""
-    unit = reading.settings.get("power_unit", "MW")
-    names = [file.name for file in reading.files.values() if file.unit.lower() in ("mw", "mvar")]
+    unit = draft.settings.get("power_unit", "MW")
+    names = [file.name for file in draft.files.values() if file.unit.lower() in ("mw", "mvar")]
     if unit != "MW" and names:
         problem = f"is {unit}: it overrides the unit in the names of {format_names(names)}"
-        reading.notes.remark(f"{SETTINGS_FILE} key power_unit", problem)
+        draft.diagnostics.add_warning(f"{SETTINGS_FILE} key power_unit", problem)

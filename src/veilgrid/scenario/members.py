@@ -21,82 +21,82 @@ CONNECTION_POINT: Final = "grid"
 _LOADS: Final = "load_p_mw.csv"
 
 
-def lacks_network(reading: PartialScenario) -> bool:
+def lacks_network(draft: PartialScenario) -> bool:
     """Return whether the scenario is meant to have no network.
 
     Voltage limits show that ``branches.csv`` was forgotten rather than left out.
     """
-    has_limits = any(key in reading.settings for key in ("voltage_min_pu", "voltage_max_pu"))
-    return "branches.csv" not in reading.files and not has_limits
+    has_limits = any(key in draft.settings for key in ("voltage_min_pu", "voltage_max_pu"))
+    return "branches.csv" not in draft.files and not has_limits
 
 
-def infer_members(reading: PartialScenario) -> None:
+def infer_members(draft: PartialScenario) -> None:
     """Take the members from the load table if there is no ``buses.csv``."""
-    if "buses.csv" in reading.files or _LOADS not in reading.files:
+    if "buses.csv" in draft.files or _LOADS not in draft.files:
         return
-    names = reading.member_names(_LOADS)
+    names = draft.member_names(_LOADS)
     if names:
-        slack = reading.settings.get("slack_bus")
-        reading.buses = [
+        slack = draft.settings.get("slack_bus")
+        draft.buses = [
             Bus(name=BusId(name), kind="slack" if name == slack else "customer") for name in names
         ]
-        _warn_of_misspelt_members(reading, names)
+        _warn_of_misspelt_members(draft, names)
 
 
-def _warn_of_misspelt_members(reading: PartialScenario, names: list[str]) -> None:
+def _warn_of_misspelt_members(draft: PartialScenario, names: list[str]) -> None:
     """Warn if the setting ``columns`` adds a member whose name resembles that of another."""
 
     def numbering(name: str) -> list[str]:
         # The members flat-1 and flat-2, or flat-a and flat-b, are neighbours and not misspellings.
         return re.findall(r"\d+|(?<![^\W_])[^\W_]$", name.casefold())
 
-    mapped = [name for source in reading.sources.get(_LOADS, ()) for name in source.columns]
+    mapped = [name for source in draft.sources.get(_LOADS, ()) for name in source.columns]
     others = [name for name in names if name not in mapped]
     for name in mapped:
         similar = [other for other in others if numbering(other) == numbering(name)]
         if suggestion := suggest_name(name, similar):
             where = f"{SETTINGS_FILE} section load, key columns"
             advice = f"{suggestion} Then correct the name and remove that member's other series"
-            reading.notes.remark(where, f"adds {name} as a further member", advice)
+            draft.diagnostics.add_warning(where, f"adds {name} as a further member", advice)
 
 
-def connect_members(reading: PartialScenario) -> None:
+def connect_members(draft: PartialScenario) -> None:
     """Connect every member to the connection point, which is added if it is not listed."""
-    if reading.buses is None:
+    if draft.buses is None:
         return
-    slack = next((str(bus.name) for bus in reading.buses if bus.kind == "slack"), None)
+    slack = next((str(bus.name) for bus in draft.buses if bus.kind == "slack"), None)
     if slack is None:
-        slack = reading.settings.get("slack_bus", CONNECTION_POINT)
-        while any(bus.name == slack for bus in reading.buses):
+        slack = draft.settings.get("slack_bus", CONNECTION_POINT)
+        while any(bus.name == slack for bus in draft.buses):
             slack += "-connection"
-        reading.buses.insert(0, Bus(name=BusId(slack), kind="slack"))
-    elif "buses.csv" in reading.files:
+        draft.buses.insert(0, Bus(name=BusId(slack), kind="slack"))
+    elif "buses.csv" in draft.files:
         problem = "is absent, so no voltage or line limits are checked"
-        reading.notes.remark("branches.csv", problem, "add it if the network matters")
-    reading.settings["slack_bus"] = slack
-    reading.branches = [
+        draft.diagnostics.add_warning("branches.csv", problem, "add it if the network matters")
+    draft.settings["slack_bus"] = slack
+    draft.branches = [
         (0, Branch(parent=BusId(slack), child=bus.name, resistance_pu=0.0, reactance_pu=0.0))
-        for bus in reading.buses
+        for bus in draft.buses
         if bus.name != slack
     ]
 
 
-def name_member_list(reading: PartialScenario) -> None:
+def redirect_member_errors(draft: PartialScenario) -> None:
     """Make errors about unknown members name the load table if that is where they are listed."""
-    if "buses.csv" not in reading.files and _LOADS in reading.files:
-        listed = f"is not a column of {reading.files[_LOADS].name}, which lists the members"
-        reading.notes.findings[:] = [
+    if "buses.csv" not in draft.files and _LOADS in draft.files:
+        listed = f"is not a column of {draft.files[_LOADS].name}, which lists the members"
+        draft.diagnostics.errors[:] = [
             replace(error, problem=error.problem.replace("is not in buses.csv", listed))
-            for error in reading.notes.findings
+            for error in draft.diagnostics.errors
         ]
 
 
-def default_base_voltage(reading: PartialScenario) -> None:
+def set_default_base_voltage(draft: PartialScenario) -> None:
     """Assume low voltage without network data; with a network, ``base_kv`` is required."""
-    if not reading.settings or "base_kv" in reading.settings:
+    if not draft.settings or "base_kv" in draft.settings:
         return
     where = f"{SETTINGS_FILE} key base_kv"
-    if lacks_network(reading):
-        reading.settings["base_kv"] = LOW_VOLTAGE_KV
-    elif all(error.where != where for error in reading.notes.findings):
-        reading.notes.fault(where, "is missing", "in kV, not V")
+    if lacks_network(draft):
+        draft.settings["base_kv"] = LOW_VOLTAGE_KV
+    elif all(error.where != where for error in draft.diagnostics.errors):
+        draft.diagnostics.add_error(where, "is missing", "in kV, not V")

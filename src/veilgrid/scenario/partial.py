@@ -12,16 +12,16 @@ import numpy as np
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, Floats
-from veilgrid.scenario.discovery import File
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads import layout
 from veilgrid.scenario.downloads.raw_table import RawTable
-from veilgrid.scenario.downloads.series import Column, PartTable, read_part
-from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
-from veilgrid.scenario.downloads.time_columns import ALIASES, ROW_COLUMNS
+from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart, read_part
+from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header
+from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, TIME_COLUMNS
 from veilgrid.scenario.resample import RowAlignment, read_values
 from veilgrid.tables.reader import (
+    Diagnostics,
     HeaderMatcher,
-    Notes,
     Row,
     Table,
     TableSchema,
@@ -30,9 +30,15 @@ from veilgrid.tables.reader import (
 )
 from veilgrid.tables.units import unit_of
 
-_UNITS: Final = {"mw": "{}W", "mvar": "{}var", "mva": "{}VA", "mwh": "{}Wh", "mvarh": "{}varh"}
+_UNIT_TEMPLATES: Final = {
+    "mw": "{}W",
+    "mvar": "{}var",
+    "mva": "{}VA",
+    "mwh": "{}Wh",
+    "mvarh": "{}varh",
+}
 """The standard units, as templates for the prefix of a scenario's ``power_unit``."""
-_PRICES: Final = {
+_PRICE_ALIASES: Final = {
     "buy": (
         *("price", "buy price", "import", "import price", "purchase price", "energy price"),
         *("day-ahead price", "spot price", "bezug", "bezugspreis", "arbeitspreis", "strompreis"),
@@ -56,18 +62,18 @@ class PartialScenario:
         For each table of the format, the (first) file that holds it.
     is_best_effort
         True if devices may require more energy than they can get.
-    places
+    alignments
         By file, the alignment of its rows with the intervals.
     sources, downloads
         The sections of the settings for each table, and the files that they name.
-    parts
+    summed_columns
         By file and name, the columns whose sum is a series that has no column of that name.
     priced_intervals
         If the tariff ends before the horizon does, the number of intervals that it covers.
     """
 
-    files: Mapping[str, File]
-    notes: Notes = field(default_factory=Notes)
+    files: Mapping[str, InputFile]
+    diagnostics: Diagnostics = field(default_factory=Diagnostics)
     is_best_effort: bool = False
     settings: dict[str, Any] = field(default_factory=dict)
     horizon: Horizon | None = None
@@ -78,14 +84,14 @@ class PartialScenario:
     devices: list[tuple[Row, dict[str, Any]]] = field(default_factory=list)
     devices_table: Table | None = None
     series: dict[str, dict[str, Floats]] = field(default_factory=dict)
-    places: dict[str, RowAlignment] = field(default_factory=dict)
-    sources: dict[str, list[Source]] = field(default_factory=dict)
-    downloads: dict[str, File] = field(default_factory=dict)
+    alignments: dict[str, RowAlignment] = field(default_factory=dict)
+    sources: dict[str, list[SourceOptions]] = field(default_factory=dict)
+    downloads: dict[str, InputFile] = field(default_factory=dict)
     unused_files: Sequence[str] = ()
-    parts: dict[tuple[str, str], list[Column]] = field(default_factory=dict)
+    summed_columns: dict[tuple[str, str], list[AlignedColumn]] = field(default_factory=dict)
     priced_intervals: int = 0
 
-    def table(
+    def read_entity_table(
         self, file: str, required: Sequence[str], optional: Sequence[str] = ()
     ) -> Table | None:
         """Read a table of entities, converting its values to the standard units."""
@@ -97,11 +103,11 @@ class PartialScenario:
         schema = TableSchema(
             required=required,
             optional=optional,
-            written={column: unit for column, unit in file_units.items() if unit},
-            also={"bus": ("member",)} if "bus" in required else {},
+            file_units={column: unit for column, unit in file_units.items() if unit},
+            aliases={"bus": ("member",)} if "bus" in required else {},
             currency=self.settings.get("currency", ""),
         )
-        return read_table(self.files[file].name, self.files[file].data, schema, self.notes)
+        return read_table(self.files[file].name, self.files[file].data, schema, self.diagnostics)
 
     def download_advice(self, file: str) -> str:
         """Return how to name an unused file as a missing table; empty if there is none."""
@@ -116,28 +122,34 @@ class PartialScenario:
         The export of a single meter belongs to the owner of the devices, or else to ``home``.
         """
         names: list[str] = []
-        notes = Notes()
+        diagnostics = Diagnostics()
         for source, data_file in self._sources_of(file):
             if source.columns:
                 names += source.columns
                 continue
-            matcher = HeaderMatcher(TableSchema(required=(), optional=ROW_COLUMNS, also=ALIASES))
-            sheet = read_sheet(data_file.name, data_file.data, matcher, notes, allows_json=True)
+            matcher = HeaderMatcher(
+                TableSchema(required=(), optional=TIME_COLUMNS, aliases=TIME_ALIASES)
+            )
+            sheet = read_sheet(
+                data_file.name, data_file.data, matcher, diagnostics, allows_json=True
+            )
             if sheet is not None:
                 listed = layout.member_names(
-                    RawTable(data_file.name, file, sheet, source, matcher, notes)
+                    RawTable(data_file.name, file, sheet, source, matcher, diagnostics)
                 )
                 names += [self._device_owner()] if listed is None else listed
         if not names:
-            self.notes.findings += notes.findings
+            self.diagnostics.errors += diagnostics.errors
             problem = "names no member"
-            self.notes.fault(
+            self.diagnostics.add_error(
                 self.files[file].name, problem, "give every member a column of numbers"
             )
         return list(dict.fromkeys(names))
 
     def _device_owner(self) -> str:
-        table = replace(self, notes=Notes()).table("devices.csv", ("device", "bus", "kind"))
+        table = replace(self, diagnostics=Diagnostics()).read_entity_table(
+            "devices.csv", ("device", "bus", "kind")
+        )
         owners = {row.cells["bus"] for row in table.rows} if table else set()
         return owners.pop() if len(owners) == 1 else _SINGLE_MEMBER
 
@@ -146,15 +158,15 @@ class PartialScenario:
         power, price = self.settings.get("power_unit", ""), self.settings.get("price_unit", "")
         prefix = power.lower().partition("w")[0] if power else ""
         suffix = column.rpartition("_")[2]
-        if power and suffix in _UNITS:
-            return _UNITS[suffix].format(prefix)
+        if power and suffix in _UNIT_TEMPLATES:
+            return _UNIT_TEMPLATES[suffix].format(prefix)
         if price and column in ("buy", "sell", "cost_linear", "import_fee", "export_fee"):
             return str(price)
         if price and column == "cost_quadratic":
             return f"{price}/{prefix or 'M'}W"
         return ""
 
-    def by_interval(
+    def read_time_series(
         self,
         file: str,
         names: Sequence[str],
@@ -166,19 +178,22 @@ class PartialScenario:
     ) -> Table | None:
         """Read a time series table, which may be spread over several downloaded files.
 
-        The result's header contains those ``names`` that have a series, and :meth:`values` returns
-        them in ``unit``. If only one name is ``needed``, an unlabelled series is assigned to it.
+        The result's header contains those ``names`` that have a series, and :meth:`series_values`
+        returns them in ``unit``. If only one name is ``needed``, an unlabelled series is assigned
+        to it.
         """
         if file not in self.files:
             return None
         schema = TableSchema(
             required=required,
-            optional=[*optional, *(column for column in ROW_COLUMNS if column not in names)],
-            names=names,
-            unit=unit,
-            also={
+            optional=[*optional, *(column for column in TIME_COLUMNS if column not in names)],
+            entity_columns=names,
+            entity_unit=unit,
+            aliases={
                 column: [alias for alias in aliases if alias not in names]
-                for column, aliases in (ALIASES | (_PRICES if "buy" in required else {})).items()
+                for column, aliases in (
+                    TIME_ALIASES | (_PRICE_ALIASES if "buy" in required else {})
+                ).items()
                 if column not in names
             },
             hours=self.horizon.hours if self.horizon else 1.0,
@@ -192,15 +207,20 @@ class PartialScenario:
         ]
         return self._combine_tables(file, results) if results and all(results) else None
 
-    def _sources_of(self, file: str) -> Iterator[tuple[Source, File]]:
-        for source in self.sources.get(file, [Source()]):
+    def _sources_of(self, file: str) -> Iterator[tuple[SourceOptions, InputFile]]:
+        for source in self.sources.get(file, [SourceOptions()]):
             data_file = self.downloads.get(source.file) if source.file else self.files.get(file)
             if data_file is not None:
                 yield source, data_file
 
     def _read_source(
-        self, file: str, source: Source, data_file: File, schema: TableSchema, needed: Sequence[str]
-    ) -> list[PartTable]:
+        self,
+        file: str,
+        source: SourceOptions,
+        data_file: InputFile,
+        schema: TableSchema,
+        needed: Sequence[str],
+    ) -> list[ParsedPart]:
         """Read one file of a table; the result is empty if it is not usable."""
         prices = (*schema.required, *schema.optional)
         file_units = {
@@ -208,26 +228,28 @@ class PartialScenario:
             for column in prices
             if not schema.is_text(column)
         }
-        file_units["*"] = source.unit or self._series_unit(data_file, schema.unit)
+        file_units["*"] = source.unit or self._series_unit(data_file, schema.entity_unit)
         schema = replace(
-            schema, written={column: unit for column, unit in file_units.items() if unit}
+            schema, file_units={column: unit for column, unit in file_units.items() if unit}
         )
         matcher = HeaderMatcher(schema)
-        sheet = read_sheet(data_file.name, data_file.data, matcher, self.notes, allows_json=True)
+        sheet = read_sheet(
+            data_file.name, data_file.data, matcher, self.diagnostics, allows_json=True
+        )
         if sheet is None:
             return []
-        error_count = len(self.notes.findings)
-        raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.notes)
+        error_count = len(self.diagnostics.errors)
+        raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.diagnostics)
         zone, parts = raw_table.zone(), layout.find_parts(raw_table, needed)
-        if len(self.notes.findings) > error_count:
+        if len(self.diagnostics.errors) > error_count:
             return []
-        is_price = not schema.unit or "/" in schema.unit
+        is_price = not schema.entity_unit or "/" in schema.entity_unit
         tables = [
             read_part(raw_table, part, self.horizon, zone, is_price=is_price) for part in parts
         ]
         return [table for table in tables if table] if all(tables) else []
 
-    def _combine_tables(self, file: str, results: Sequence[Sequence[PartTable]]) -> Table:
+    def _combine_tables(self, file: str, results: Sequence[Sequence[ParsedPart]]) -> Table:
         """Return one table whose header names the series of all files."""
         name = self.files[file].name
         standard_parts = [part for parts in results for part in parts if not part.columns]
@@ -235,27 +257,27 @@ class PartialScenario:
             replace(standard_parts[0].table, file=name) if standard_parts else Table(name, (), ())
         )
         if standard_parts and standard_parts[0].alignment:
-            self.places[name] = standard_parts[0].alignment
-        if file == TARIFF:
-            self.priced_intervals = results[0][0].covered
+            self.alignments[name] = standard_parts[0].alignment
+        if file == TARIFF_FILE:
+            self.priced_intervals = results[0][0].covered_intervals
         for parts in results:
-            series: dict[str, list[Column]] = {}
+            series: dict[str, list[AlignedColumn]] = {}
             for part in parts:
                 others = [] if part.columns or part is standard_parts[0] else part.table.header
                 named_columns = [
-                    (column, Column(part.table, part.alignment, column)) for column in others
+                    (column, AlignedColumn(part.table, part.alignment, column)) for column in others
                 ]
                 for member, column in (*part.columns, *named_columns):
-                    if member not in ROW_COLUMNS or part.columns:
+                    if member not in TIME_COLUMNS or part.columns:
                         series.setdefault(member, []).append(column)
             for member in series.keys() & set(table.header):
                 problem = f"has a series for {member}, and so has another file or section"
-                self.notes.fault(parts[0].table.file, problem, "keep one of them")
-            self.parts |= {(name, member): columns for member, columns in series.items()}
+                self.diagnostics.add_error(parts[0].table.file, problem, "keep one of them")
+            self.summed_columns |= {(name, member): columns for member, columns in series.items()}
             table = replace(table, header=tuple(dict.fromkeys((*table.header, *series))))
         return table
 
-    def _series_unit(self, data_file: File, unit: str) -> str:
+    def _series_unit(self, data_file: InputFile, unit: str) -> str:
         """Return the unit of a file's numbers according to its name or the settings, if any."""
         if "/" in unit or not unit:
             return str(self.settings.get("price_unit", "")) if unit else ""
@@ -265,53 +287,67 @@ class PartialScenario:
         is_standard_unit = unit_of(data_file.unit) == unit_of(unit)
         return stated if stated and is_standard_unit else data_file.unit or stated
 
-    def values(
+    def series_values(
         self,
         table: Table,
         columns: Sequence[str],
-        rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
+        check_value: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
     ) -> Floats | None:
         """Return series of a table as (column, interval); see :func:`read_values`."""
-        direct_columns = [column for column in columns if (table.file, column) not in self.parts]
+        direct_columns = [
+            column for column in columns if (table.file, column) not in self.summed_columns
+        ]
         if len(direct_columns) == len(columns):
-            return read_values(table, self.places.get(table.file), columns, self.notes, rule)
-        direct_values = self.values(table, direct_columns, rule) if direct_columns else None
+            return read_values(
+                table, self.alignments.get(table.file), columns, self.diagnostics, check_value
+            )
+        direct_values = (
+            self.series_values(table, direct_columns, check_value) if direct_columns else None
+        )
         series = (
             {} if direct_values is None else dict(zip(direct_columns, direct_values, strict=True))
         )
         for column in columns:
             if (
                 column not in direct_columns
-                and (total := self._sum(table.file, column, rule)) is not None
+                and (total := self._sum_columns(table.file, column, check_value)) is not None
             ):
                 series[column] = total
         return np.array([series[name] for name in columns]) if len(series) == len(columns) else None
 
-    def _sum(self, file: str, name: str, rule: Callable[[float], str]) -> Floats | None:
+    def _sum_columns(
+        self, file: str, name: str, check_value: Callable[[float], str]
+    ) -> Floats | None:
         terms = []
-        for summand in self.parts[file, name]:
+        for summand in self.summed_columns[file, name]:
             if summand.alignment is None:
                 return None
-            values = read_values(summand.table, summand.alignment, [summand.name], self.notes, rule)
+            values = read_values(
+                summand.table, summand.alignment, [summand.name], self.diagnostics, check_value
+            )
             if values is None:
                 return None
             terms.append(summand.sign * values[0])
         total: Floats = np.sum(terms, axis=0)
         total[np.abs(total) < 1e-15] = 0.0
-        if problem := rule(float(total.min())):
-            self.notes.fault(
-                self._cell(file, int(total.argmin()), name), f"gives a sum that {problem}"
+        if problem := check_value(float(total.min())):
+            self.diagnostics.add_error(
+                self._cell_location(file, int(total.argmin()), name), f"gives a sum that {problem}"
             )
             return None
         return total
 
-    def at(self, file: str, interval: int, column: str) -> str:
+    def cell_location(self, file: str, interval: int, column: str) -> str:
         """Return the location of an interval's cell for a message."""
-        return self._cell(self.files[file].name, interval, column) if file in self.files else file
+        return (
+            self._cell_location(self.files[file].name, interval, column)
+            if file in self.files
+            else file
+        )
 
-    def _cell(self, file: str, interval: int, column: str) -> str:
-        for summand in self.parts.get((file, column), ())[:1]:
+    def _cell_location(self, file: str, interval: int, column: str) -> str:
+        for summand in self.summed_columns.get((file, column), ())[:1]:
             if summand.alignment:
-                return summand.table.at(summand.alignment.lines[interval], summand.name)
-        row = f" row {self.places[file].lines[interval]}," if file in self.places else ""
+                return summand.table.cell_location(summand.alignment.lines[interval], summand.name)
+        row = f" row {self.alignments[file].lines[interval]}," if file in self.alignments else ""
         return f"{file}{row} column {column}"

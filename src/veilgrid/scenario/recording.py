@@ -17,16 +17,16 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import File, match_files
-from veilgrid.scenario.downloads.series import Column, PartTable
-from veilgrid.scenario.downloads.sources import TARIFF, Source
-from veilgrid.scenario.load import _read_tables, _start_reading
+from veilgrid.scenario.discovery import InputFile, match_files
+from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart
+from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions
+from veilgrid.scenario.load import _read_tables, _start_draft
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.plausibility import OVERSIZE
-from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.scenario.plausibility import FORECAST_TO_RATING_MAX
+from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import parse_times, repeat_daily
-from veilgrid.tables.reader import Notes, Table, TableSchema, merge_repeated_findings
+from veilgrid.tables.reader import Diagnostics, Table, TableSchema, merge_repeated_findings
 from veilgrid.tables.units import format_power
 
 MEASURED_FILES: Final = {
@@ -37,12 +37,12 @@ MEASURED_FILES: Final = {
 }
 """The tables that hold measurements, with the unit in which they are returned."""
 
-_DAY: Final = 1440
+_MINUTES_PER_DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
-_FORECAST_EXCESS: Final = 10.0
+_FORECAST_EXCESS_FACTOR: Final = 10.0
 """An external forecast that exceeds the highest reading by this factor gets a warning."""
 _NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
-_SUPERSEDED: Final = re.compile(
+_IRRELEVANT_WARNINGS: Final = re.compile(
     "holds only once|cuts the daily window|lie outside the|each holds until"
 )
 """Warnings of the reader that do not apply to a recording."""
@@ -74,14 +74,18 @@ class _ExtentProbe(PartialScenario):
 
     extents: dict[str, _Extent] = field(default_factory=dict)
 
-    def by_interval(self, file: str, *arguments: Any, **options: Any) -> None:
-        if self.horizon is None or file not in (*MEASURED_FILES, TARIFF):
+    def read_time_series(self, file: str, *arguments: Any, **options: Any) -> None:
+        if self.horizon is None or file not in (*MEASURED_FILES, TARIFF_FILE):
             return
         unaligned = replace(
-            PartialScenario(**_fields(self)), horizon=None, notes=Notes(), parts={}, places={}
+            PartialScenario(**_fields(self)),
+            horizon=None,
+            diagnostics=Diagnostics(),
+            summed_columns={},
+            alignments={},
         )
-        table = unaligned.by_interval(file, *arguments, **options)
-        parts = [part.table for columns in unaligned.parts.values() for part in columns]
+        table = unaligned.read_time_series(file, *arguments, **options)
+        parts = [part.table for columns in unaligned.summed_columns.values() for part in columns]
         tables = {
             id(candidate.rows): candidate for candidate in [*parts, *([table] if table else [])]
         }
@@ -101,20 +105,25 @@ class _GapReader(PartialScenario):
     series_files: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def _read_source(
-        self, file: str, source: Source, data_file: File, schema: TableSchema, needed: Sequence[str]
-    ) -> list[PartTable]:
-        error_count = len(self.notes.findings)
+        self,
+        file: str,
+        source: SourceOptions,
+        data_file: InputFile,
+        schema: TableSchema,
+        needed: Sequence[str],
+    ) -> list[ParsedPart]:
+        error_count = len(self.diagnostics.errors)
         parts = super()._read_source(file, source, data_file, schema, needed)
         if file not in MEASURED_FILES or source.missing or all(part.alignment for part in parts):
             return parts
         # Align the rows again with gaps allowed. That rule would also fill empty cells with zeros,
         # so the cells are kept from the first attempt.
-        del self.notes.findings[error_count:]
-        warning_count = len(self.notes.remarks)
+        del self.diagnostics.errors[error_count:]
+        warning_count = len(self.diagnostics.warnings)
         lenient = super()._read_source(
             file, replace(source, missing="zero"), data_file, schema, needed
         )
-        del self.notes.remarks[warning_count:]
+        del self.diagnostics.warnings[warning_count:]
         return [
             replace(
                 part,
@@ -127,27 +136,27 @@ class _GapReader(PartialScenario):
             for part, other in zip(parts, lenient, strict=False)
         ]
 
-    def values(
+    def series_values(
         self,
         table: Table,
         columns: Sequence[str],
-        rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
+        check_value: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
     ) -> Floats | None:
         for file in MEASURED_FILES:
             has_own_rule = any(source.missing for source in self.sources.get(file, ()))
             if file in self.files and self.files[file].name == table.file and not has_own_rule:
                 for name in columns:
-                    direct_column = Column(table, self.places.get(table.file), name)
-                    parts = self.parts.get((table.file, name), [direct_column])
+                    direct_column = AlignedColumn(table, self.alignments.get(table.file), name)
+                    parts = self.summed_columns.get((table.file, name), [direct_column])
                     key, masks = (file.removesuffix(".csv"), name), map(_mark_gaps, parts)
                     self.series_files[key] = parts[0].table.file
                     is_night = any(
                         warning.where == table.file and "for the night" in warning.problem
-                        for warning in self.notes.remarks
+                        for warning in self.diagnostics.warnings
                     )
                     if (gap_masks := [mask for mask in masks if mask.any()]) and not is_night:
                         self.gaps.setdefault(key, np.logical_or.reduce(gap_masks))
-        return super().values(table, columns, rule)
+        return super().series_values(table, columns, check_value)
 
 
 def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording:
@@ -160,9 +169,9 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
     ScenarioError
         If the scenario is invalid. Missing rows and empty cells of measured series are not errors.
     """
-    probe = _ExtentProbe(**_fields(_start_reading(files, best_effort=True)))
+    probe = _ExtentProbe(**_fields(_start_draft(files, best_effort=True)))
     _read_tables(probe)
-    reader = _GapReader(**_fields(_start_reading(files, best_effort=True)))
+    reader = _GapReader(**_fields(_start_draft(files, best_effort=True)))
     if reader.horizon is not None:
         has_interval_count = "interval_count" in reader.settings
         reader.horizon = _whole_horizon(
@@ -170,9 +179,11 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
         )
     scenario_fields = _read_tables(reader)
     if scenario_fields is None:
-        raise ScenarioError(merge_repeated_findings(reader.notes.findings))
+        raise ScenarioError(merge_repeated_findings(reader.diagnostics.errors))
     warnings = [
-        warning for warning in reader.notes.remarks if not _SUPERSEDED.search(warning.problem)
+        warning
+        for warning in reader.diagnostics.warnings
+        if not _IRRELEVANT_WARNINGS.search(warning.problem)
     ]
     scenario = Scenario(**scenario_fields, remarks=tuple(merge_repeated_findings(warnings)))
     return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
@@ -182,7 +193,7 @@ def read_forecast_tables(
     files: Mapping[str, bytes],
     scenario: Scenario,
     readings: Mapping[tuple[str, str], Floats],
-    notes: Notes,
+    diagnostics: Diagnostics,
 ) -> dict[tuple[str, str], Floats]:
     """Read external forecasts, which are named like the measured tables.
 
@@ -194,26 +205,27 @@ def read_forecast_tables(
     ScenarioError
         If there is no such table, or a table is invalid.
     """
-    reader = _GapReader(match_files(files, tuple(MEASURED_FILES), notes), notes)
+    reader = _GapReader(match_files(files, tuple(MEASURED_FILES), diagnostics), diagnostics)
     reader.horizon = scenario.horizon
     if not reader.files:
         advice = "name the tables like the measured ones, such as available_kw.csv"
-        notes.fault("--forecasts", "the folder holds no table of forecasts", advice)
+        diagnostics.add_error("--forecasts", "the folder holds no table of forecasts", advice)
     series = {}
     for file in reader.files:
         key = file.removesuffix(".csv")
         names = [device.name for device in scenario.devices if hasattr(device, key)]
         names += [str(bus.name) for bus in scenario.network.buses if hasattr(scenario, key)]
-        table = reader.by_interval(file, names, MEASURED_FILES[file], needed=names)
+        table = reader.read_time_series(file, names, MEASURED_FILES[file], needed=names)
         if table is None:
             continue
         for column in table.header:
-            if column not in (*names, *ROW_COLUMNS):
-                notes.fault(
-                    table.at(table.head, column), f"is not a column of {key} in the scenario"
+            if column not in (*names, *TIME_COLUMNS):
+                diagnostics.add_error(
+                    table.cell_location(table.header_line, column),
+                    f"is not a column of {key} in the scenario",
                 )
         present, is_signed = [name for name in names if name in table.header], "_q_" in file
-        values = reader.values(
+        values = reader.series_values(
             table,
             present,
             lambda value: "" if value >= 0.0 or is_signed else "is negative",  # noqa: B023
@@ -221,38 +233,47 @@ def read_forecast_tables(
         for name, row in zip(present, () if values is None else values, strict=False):
             series[key, name] = np.where(reader.gaps.get((key, name), False), np.nan, row)
             peak = int(np.abs(row).argmax())
-            if problem := _excess(scenario, (key, name), abs(row[peak]), readings[key, name]):
+            if problem := _describe_excess(
+                scenario, (key, name), abs(row[peak]), readings[key, name]
+            ):
                 advice = "check the unit in the name of the file or column; the value is used"
-                notes.remark(reader.at(file, peak, name), problem, advice)
-    if notes.findings:
-        raise ScenarioError(merge_repeated_findings(notes.findings))
-    notes.remarks[:] = [
-        warning for warning in notes.remarks if not _SUPERSEDED.search(warning.problem)
+                diagnostics.add_warning(reader.cell_location(file, peak, name), problem, advice)
+    if diagnostics.errors:
+        raise ScenarioError(merge_repeated_findings(diagnostics.errors))
+    diagnostics.warnings[:] = [
+        warning
+        for warning in diagnostics.warnings
+        if not _IRRELEVANT_WARNINGS.search(warning.problem)
     ]
     return series
 
 
-def _excess(scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: Floats) -> str:
+def _describe_excess(
+    scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: Floats
+) -> str:
     """Describe a forecast far above the plant's rating or the readings; empty if it is not."""
     plants = [device for device in scenario.devices if key == ("available_mw", device.name)]
     rating = getattr(plants[0], "p_max_mw", math.inf) if plants else math.inf
     highest = float(np.abs(np.nan_to_num(readings)).max())
     if 0.0 < rating < math.inf:
-        is_excessive, reference = peak_mw > OVERSIZE * rating, f"rating of {format_power(rating)}"
+        is_excessive, reference = (
+            peak_mw > FORECAST_TO_RATING_MAX * rating,
+            f"rating of {format_power(rating)}",
+        )
     else:
-        is_excessive = peak_mw > _FORECAST_EXCESS * highest > 0.0
+        is_excessive = peak_mw > _FORECAST_EXCESS_FACTOR * highest > 0.0
         reference = f"highest reading of {format_power(highest)}"
     return f"is {format_power(peak_mw)}, far above the {reference}" if is_excessive else ""
 
 
-def _fields(reading: PartialScenario) -> dict[str, Any]:
+def _fields(draft: PartialScenario) -> dict[str, Any]:
     """Return the fields that a reader inherits from :class:`PartialScenario`."""
-    return {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
+    return {name: getattr(draft, name) for name in PartialScenario.__dataclass_fields__}
 
 
 def _extent(table: Table, horizon: Horizon) -> _Extent | None:
     """Return the time that a table covers; None if its rows hold on every day."""
-    columns = [name for name in ROW_COLUMNS if name in table.header]
+    columns = [name for name in TIME_COLUMNS if name in table.header]
     if not columns or len(table.rows) < 2:
         return None
     if columns == ["interval"] and (table.numbers("interval") < 1e9).any():
@@ -266,31 +287,33 @@ def _extent(table: Table, horizon: Horizon) -> _Extent | None:
         return None
     spacings, counts = np.unique(np.diff(times), return_counts=True)
     length = float(spacings[counts.argmax()])
-    are_ends = columns[-1] == "end" or (times[0] % _DAY == length and times[-1] % _DAY == 0.0)
+    are_ends = columns[-1] == "end" or (
+        times[0] % _MINUTES_PER_DAY == length and times[-1] % _MINUTES_PER_DAY == 0.0
+    )
     return _Extent(times[0] - are_ends * length, times[-1] + (not are_ends) * length, is_dated=True)
 
 
 def _whole_horizon(
-    horizon: Horizon, extents: Mapping[str, _Extent], days_ahead: int, is_counted: bool
+    horizon: Horizon, extents: Mapping[str, _Extent], days_ahead: int, has_interval_count: bool
 ) -> Horizon:
     """Return the time axis of all measured rows that have prices."""
     step = horizon.interval_minutes
-    if _DAY % step:
+    if _MINUTES_PER_DAY % step:
         problem = f"is {step}, but forecasts need intervals that divide a day"
         raise ScenarioError([Finding("scenario.toml key interval_minutes", problem)])
-    measured = [extent for file, extent in extents.items() if file != TARIFF]
-    is_dated, tariff = all(extent.is_dated for extent in extents.values()), extents.get(TARIFF)
-    if not measured or (is_counted and not is_dated):
+    measured = [extent for file, extent in extents.items() if file != TARIFF_FILE]
+    is_dated, tariff = all(extent.is_dated for extent in extents.values()), extents.get(TARIFF_FILE)
+    if not measured or (has_interval_count and not is_dated):
         return horizon
     end, first = max(extent.end for extent in measured), 0
     if is_dated:  # An hour of slack allows for a change of the clocks.
-        days = math.floor((min(extent.begin for extent in measured) + 60) / _DAY)
-        prices_end = end + days_ahead * _DAY
+        days = math.floor((min(extent.begin for extent in measured) + 60) / _MINUTES_PER_DAY)
+        prices_end = end + days_ahead * _MINUTES_PER_DAY
         if tariff is not None:
-            days = max(days, math.ceil((tariff.begin - 60) / _DAY))
+            days = max(days, math.ceil((tariff.begin - 60) / _MINUTES_PER_DAY))
             prices_end = min(prices_end, tariff.end)
         # The reader estimates the prices of a last day that has none.
-        end = max(end, prices_end) if prices_end > end - _DAY else prices_end
+        end = max(end, prices_end) if prices_end > end - _MINUTES_PER_DAY else prices_end
         first = horizon.days_later(0, days)
     count = int(end // step) - first
     if not 0 < count <= _INTERVAL_COUNT_MAX:
@@ -300,7 +323,7 @@ def _whole_horizon(
     return replace(horizon, start=horizon.local_time(first).isoformat(), interval_count=count)
 
 
-def _mark_gaps(column: Column) -> NDArray[np.bool_]:
+def _mark_gaps(column: AlignedColumn) -> NDArray[np.bool_]:
     """Return the intervals without a reading, and let the cells without one read as zero."""
     table, alignment = column.table, column.alignment
     if alignment is None:
@@ -308,7 +331,7 @@ def _mark_gaps(column: Column) -> NDArray[np.bool_]:
     is_empty = np.isnan(table.numbers(column.name))
     texts = {table.rows[position].cells[column.name] for position in np.flatnonzero(is_empty)}
     if blanks := {text: "0" for text in texts if _NO_READING.fullmatch(text)}:
-        table.rows[0].cells.respell(column.name, blanks)
+        table.rows[0].cells.replace_texts(column.name, blanks)
     if alignment.overlap is None:
         return np.asarray(is_empty[alignment.rows].any(axis=1))
     return np.asarray(alignment.overlap @ ~is_empty[alignment.rows] < alignment.minutes - 1e-6)

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Protocol
 import numpy as np
 
 from veilgrid.errors import Finding, ScenarioError
-from veilgrid.grid.contract import add_contract_charges, charges_of, traded_sell
+from veilgrid.grid.contract import add_contract_charges, capped_sell_price, charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site_rules import build_site
 from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
 from veilgrid.scenario._save import format_scenario
-from veilgrid.scenario.content import Content
+from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.discovery import may_be_input, refers_to_table
 from veilgrid.scenario.load import FILES, read_files
 from veilgrid.tables.reader import merge_repeated_findings
@@ -64,7 +64,7 @@ class WritableFolder(Protocol):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Scenario(Content):
+class Scenario(ScenarioData):
     """The contents of a scenario folder in physical units, with methods to read and write them.
 
     Attributes
@@ -122,10 +122,10 @@ class Scenario(Content):
         ScenarioError
             As in :meth:`read`.
         """
-        scenario_fields, notes = read_files(files, best_effort=best_effort)
+        scenario_fields, diagnostics = read_files(files, best_effort=best_effort)
         if scenario_fields is None:
-            raise ScenarioError(merge_repeated_findings(notes.findings))
-        return cls(**scenario_fields, remarks=tuple(merge_repeated_findings(notes.remarks)))
+            raise ScenarioError(merge_repeated_findings(diagnostics.errors))
+        return cls(**scenario_fields, remarks=tuple(merge_repeated_findings(diagnostics.warnings)))
 
     def files(self) -> dict[str, bytes]:
         """Return the contents of the scenario's files, by file name."""
@@ -145,9 +145,9 @@ class Scenario(Content):
         ScenarioError
             As in :meth:`read`. Rows are numbered as if the tables had been written to files.
         """
-        from veilgrid.scenario._dataframes import files_of_tables
+        from veilgrid.scenario._dataframes import tables_to_files
 
-        return cls.from_files(files_of_tables(tables))
+        return cls.from_files(tables_to_files(tables))
 
     def tables(self) -> "dict[str, pd.DataFrame]":
         """Return the scenario as pandas tables: ``scenario`` and one for each CSV file.
@@ -155,9 +155,9 @@ class Scenario(Content):
         Keys are file names without their extension, and an index represents the file's first
         column. The table ``scenario`` holds the settings in its column ``value``, indexed by key.
         """
-        from veilgrid.scenario._dataframes import tables_of_files
+        from veilgrid.scenario._dataframes import files_to_tables
 
-        return tables_of_files(self.files())
+        return files_to_tables(self.files())
 
     def own_part(self, buses: Collection[str]) -> "Scenario":
         """Return a scenario with only the devices, loads and contracts of these buses.
@@ -196,6 +196,6 @@ class Scenario(Content):
             network=network,
             sites=tuple(sites),
             buy=self.buy * (hours * base),
-            sell=traded_sell(self.buy, self.sell) * (hours * base),
+            sell=capped_sell_price(self.buy, self.sell) * (hours * base),
             currency=self.currency,
         )

@@ -7,8 +7,14 @@ from typing import Any
 import numpy as np
 
 from veilgrid.scenario._toml import parse_toml
-from veilgrid.scenario.content import Content
-from veilgrid.tables.reader import Notes, decode_text, number, plain, suggest_name
+from veilgrid.scenario.content import ScenarioData
+from veilgrid.tables.reader import (
+    Diagnostics,
+    decode_text,
+    normalise_text,
+    parse_number,
+    suggest_name,
+)
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
@@ -18,29 +24,33 @@ INTERVAL_COUNT_MAX = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Number:
+class _NumberRule:
     """The inclusive range of a numeric setting, and the remedy for a value outside it."""
 
     low: float
     high: float
     advice: str
-    is_whole: bool = False
+    is_integer: bool = False
     is_required: bool = False
 
 
-_PER_UNIT = "per-unit: 1.0 is nominal, so 10.3 kV on a base of 10 kV is 1.03"
-NUMBERS = {
-    "interval_minutes": _Number(1, 1440, "whole minutes, e.g. 15", is_whole=True, is_required=True),
-    "interval_count": _Number(1, INTERVAL_COUNT_MAX, "a day has 96 quarter hours", is_whole=True),
-    "base_kv": _Number(0.05, 1500.0, "in kV, not V"),
-    "base_mva": _Number(1e-4, 1e4, "in MVA, not kVA; 1.0 is typical"),
-    "slack_voltage_pu": _Number(0.5, 1.5, _PER_UNIT),
-    "voltage_min_pu": _Number(0.5, 1.5, _PER_UNIT),
-    "voltage_max_pu": _Number(0.5, 1.5, _PER_UNIT),
-    "voltage_margin_pu": _Number(0.0, 0.5, "0.002 is typical"),
-    "load_power_factor": _Number(0.1, 1.0, "0.95 is typical; 1 is no reactive power"),
+_PER_UNIT_ADVICE = "per-unit: 1.0 is nominal, so 10.3 kV on a base of 10 kV is 1.03"
+NUMBER_SETTINGS = {
+    "interval_minutes": _NumberRule(
+        1, 1440, "whole minutes, e.g. 15", is_integer=True, is_required=True
+    ),
+    "interval_count": _NumberRule(
+        1, INTERVAL_COUNT_MAX, "a day has 96 quarter hours", is_integer=True
+    ),
+    "base_kv": _NumberRule(0.05, 1500.0, "in kV, not V"),
+    "base_mva": _NumberRule(1e-4, 1e4, "in MVA, not kVA; 1.0 is typical"),
+    "slack_voltage_pu": _NumberRule(0.5, 1.5, _PER_UNIT_ADVICE),
+    "voltage_min_pu": _NumberRule(0.5, 1.5, _PER_UNIT_ADVICE),
+    "voltage_max_pu": _NumberRule(0.5, 1.5, _PER_UNIT_ADVICE),
+    "voltage_margin_pu": _NumberRule(0.0, 0.5, "0.002 is typical"),
+    "load_power_factor": _NumberRule(0.1, 1.0, "0.95 is typical; 1 is no reactive power"),
 }
-TEXTS = {
+TEXT_SETTINGS = {
     "name": "names the scenario in reports",
     "start": 'e.g. "2016-07-18T00:00:00+02:00", or "2016-07-18 00:00" beside a time_zone',
     "currency": 'the currency of all prices, e.g. "EUR"',
@@ -50,15 +60,15 @@ TEXTS = {
     "power_unit": 'the default unit of powers, e.g. "kW"',
     "price_unit": 'the unit of all prices, e.g. "EUR/kWh"',
 }
-REQUIRED_TEXTS = ("name", "start", "currency")
+REQUIRED_TEXT_SETTINGS = ("name", "start", "currency")
 DEFAULTS = {"base_mva": 1.0, "slack_voltage_pu": 1.0}
-KEYS = (*TEXTS, *NUMBERS)
+KEYS = (*TEXT_SETTINGS, *NUMBER_SETTINGS)
 
 
-def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
+def read_settings(data: bytes, diagnostics: Diagnostics) -> dict[str, Any]:
     """Return the valid settings with their defaults, and report the invalid ones."""
-    text = decode_text(FILE, data, notes)
-    raw = None if text is None else parse_toml(FILE, text, notes)
+    text = decode_text(FILE, data, diagnostics)
+    raw = None if text is None else parse_toml(FILE, text, diagnostics)
     if raw is None:
         return {}
     sections = {}
@@ -68,32 +78,38 @@ def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
             sections[key] = entries
         elif key not in KEYS:
             known = f"known keys: {', '.join(KEYS)}"
-            notes.fault(f"{FILE} key {key}", "is unknown", suggest_name(key, KEYS) or known)
+            diagnostics.add_error(
+                f"{FILE} key {key}", "is unknown", suggest_name(key, KEYS) or known
+            )
     settings: dict[str, Any] = {**DEFAULTS, SECTIONS: sections}
     for key in KEYS:
-        location, rule = f"{FILE} key {key}", NUMBERS.get(key)
+        location, rule = f"{FILE} key {key}", NUMBER_SETTINGS.get(key)
         if key in raw and rule is not None:
-            settings |= _read_number(location, key, raw[key], rule, notes)
+            settings |= _read_number(location, key, raw[key], rule, diagnostics)
         elif key in raw:
-            settings |= _read_text(location, key, raw[key], notes)
-        elif key in REQUIRED_TEXTS or (rule is not None and rule.is_required):
-            notes.fault(location, "is missing", rule.advice if rule else TEXTS[key])
-    _check_units(settings, notes)
-    _check_voltages(settings, notes)
+            settings |= _read_text(location, key, raw[key], diagnostics)
+        elif key in REQUIRED_TEXT_SETTINGS or (rule is not None and rule.is_required):
+            diagnostics.add_error(
+                location, "is missing", rule.advice if rule else TEXT_SETTINGS[key]
+            )
+    _check_units(settings, diagnostics)
+    _check_voltages(settings, diagnostics)
     return settings
 
 
-def _read_text(location: str, key: str, raw: object, notes: Notes) -> dict[str, Any]:
+def _read_text(location: str, key: str, raw: object, diagnostics: Diagnostics) -> dict[str, Any]:
     if key == "start":  # TOML dates and times need no quotes.
         raw = getattr(raw, "isoformat", lambda: raw)()
     if key == "slack_bus" and isinstance(raw, int) and not isinstance(raw, bool):
         raw = str(raw)
     if not isinstance(raw, str) or not (raw.strip() or key == "description"):
-        notes.fault(location, f"is {str(raw)[:40]!r}, a string is needed", TEXTS[key])
+        diagnostics.add_error(
+            location, f"is {str(raw)[:40]!r}, a string is needed", TEXT_SETTINGS[key]
+        )
         return {}
     if key == "currency":
         raw = _currency_code(raw)
-    return {key: raw if key == "description" else plain(raw)}
+    return {key: raw if key == "description" else normalise_text(raw)}
 
 
 def _currency_code(text: str) -> str:
@@ -104,32 +120,38 @@ def _currency_code(text: str) -> str:
 
 
 def _read_number(
-    location: str, key: str, raw: object, rule: _Number, notes: Notes
+    location: str, key: str, raw: object, rule: _NumberRule, diagnostics: Diagnostics
 ) -> dict[str, Any]:
     value = raw
-    if isinstance(raw, str) and not number(raw)[1]:
-        value = number(raw)[0]
-        notes.remark(location, f"is the text {raw!r}, read as a number", "leave the quotes out")
-    if isinstance(value, float) and rule.is_whole and value.is_integer():
+    if isinstance(raw, str) and not parse_number(raw)[1]:
+        value = parse_number(raw)[0]
+        diagnostics.add_warning(
+            location, f"is the text {raw!r}, read as a number", "leave the quotes out"
+        )
+    if isinstance(value, float) and rule.is_integer and value.is_integer():
         value = int(value)
-    kinds = (int,) if rule.is_whole else (int, float)
+    kinds = (int,) if rule.is_integer else (int, float)
     if isinstance(value, bool) or not isinstance(value, kinds):
-        kind = "a whole number" if rule.is_whole else "a number"
-        notes.fault(location, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
+        kind = "a whole number" if rule.is_integer else "a number"
+        diagnostics.add_error(location, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
         return {}
     if not rule.low <= value <= rule.high:
         excerpt = str(raw)[:24]
-        notes.fault(location, f"is {excerpt}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
+        diagnostics.add_error(
+            location, f"is {excerpt}, must be in {rule.low:g} … {rule.high:g}", rule.advice
+        )
         return {}
-    return {key: value if rule.is_whole else float(value)}
+    return {key: value if rule.is_integer else float(value)}
 
 
-def _check_units(settings: dict[str, Any], notes: Notes) -> None:
+def _check_units(settings: dict[str, Any], diagnostics: Diagnostics) -> None:
     """Report unknown units, and a price unit in another currency than the scenario's."""
     power, price = settings.get("power_unit"), settings.get("price_unit")
     if power is not None and getattr(unit_of(power), "kind", "") not in ("power", "energy"):
         advice = 'one of "kW", "W", "MW", or "kWh" for energy in each interval'
-        notes.fault(f"{FILE} key power_unit", f"is {power!r}, not a unit of power", advice)
+        diagnostics.add_error(
+            f"{FILE} key power_unit", f"is {power!r}, not a unit of power", advice
+        )
         del settings["power_unit"]
     unit = None if price is None else unit_of(price)
     if price is None:
@@ -141,30 +163,34 @@ def _check_units(settings: dict[str, Any], notes: Notes) -> None:
     elif unit.currencies and not unit.currencies & codes:
         problem = f"is {price!r}, currency is {settings.get('currency')}"
     if problem:
-        notes.fault(f"{FILE} key price_unit", problem, 'e.g. "EUR/kWh", "ct/kWh" or "EUR/MWh"')
+        diagnostics.add_error(
+            f"{FILE} key price_unit", problem, 'e.g. "EUR/kWh", "ct/kWh" or "EUR/MWh"'
+        )
         del settings["price_unit"]
 
 
-def _check_voltages(settings: dict[str, Any], notes: Notes) -> None:
+def _check_voltages(settings: dict[str, Any], diagnostics: Diagnostics) -> None:
     low, high = settings.get("voltage_min_pu"), settings.get("voltage_max_pu")
     margin = settings.get("voltage_margin_pu", 0.0)
     if low is not None and high is not None:
         if low >= high:
-            notes.fault(f"{FILE} key voltage_min_pu", f"is {low}, not below voltage_max_pu {high}")
+            diagnostics.add_error(
+                f"{FILE} key voltage_min_pu", f"is {low}, not below voltage_max_pu {high}"
+            )
         elif low + margin >= high - margin:
-            notes.fault(
+            diagnostics.add_error(
                 f"{FILE} key voltage_margin_pu",
                 f"is {margin}, so wide that nothing is left between {low} and {high}",
             )
     slack = settings.get("slack_voltage_pu")
     location = f"{FILE} key slack_voltage_pu"
     if slack is not None and low is not None and slack < low:
-        notes.remark(location, f"is {slack}, below voltage_min_pu {low}")
+        diagnostics.add_warning(location, f"is {slack}, below voltage_min_pu {low}")
     if slack is not None and high is not None and slack > high:
-        notes.remark(location, f"is {slack}, above voltage_max_pu {high}")
+        diagnostics.add_warning(location, f"is {slack}, above voltage_max_pu {high}")
 
 
-def format_settings(scenario: Content) -> str:
+def format_settings(scenario: ScenarioData) -> str:
     """Return the text of ``scenario.toml``."""
     network, horizon = scenario.network, scenario.horizon
     values: dict[str, str | int | float | None] = {

@@ -11,11 +11,80 @@ _BRANCH_COLUMNS: Final = (
     *("from_bus", "to_bus", "type", "length_km"),
     *("r_ohm", "x_ohm", "rating_a"),
 )
-_HOME: Final = (3, 2, 2, 2, 2, 3, 5, 8, 6, 5, 5, 6, 8, 6, 5, 5, 6, 9, 13, 14, 12, 9, 6, 4)
-_SUN: Final = (0, 0, 0, 0, 0, 0, 3, 10, 22, 37, 51, 62, 68, 67, 60, 49, 35, 20, 8, 2, 0, 0, 0, 0)
-_WIND: Final = (42, 45, 47, 44, 40, 36, 33, 30, 26, 24, 22, 21, 22, 24, 27, 30, 33, *[36] * 7)
-_HEAT: Final = (*[20] * 5, 35, 40, 35, 25, *[15] * 8, 25, 30, 30, 25, 20, 20, 20)
-_PRICE: Final = (
+_HOUSEHOLD_PROFILE: Final = (
+    3,
+    2,
+    2,
+    2,
+    2,
+    3,
+    5,
+    8,
+    6,
+    5,
+    5,
+    6,
+    8,
+    6,
+    5,
+    5,
+    6,
+    9,
+    13,
+    14,
+    12,
+    9,
+    6,
+    4,
+)
+_PV_PROFILE: Final = (
+    0,
+    0,
+    0,
+    0,
+    0,
+    0,
+    3,
+    10,
+    22,
+    37,
+    51,
+    62,
+    68,
+    67,
+    60,
+    49,
+    35,
+    20,
+    8,
+    2,
+    0,
+    0,
+    0,
+    0,
+)
+_WIND_PROFILE: Final = (
+    42,
+    45,
+    47,
+    44,
+    40,
+    36,
+    33,
+    30,
+    26,
+    24,
+    22,
+    21,
+    22,
+    24,
+    27,
+    30,
+    33,
+    *[36] * 7,
+)
+_HEAT_PROFILE: Final = (*[20] * 5, 35, 40, 35, 25, *[15] * 8, 25, 30, 30, 25, 20, 20, 20)
+_PRICE_PROFILE: Final = (
     *[25] * 5,
     26,
     30,
@@ -46,9 +115,9 @@ class Template:
 
     Attributes
     ----------
-    lines
+    branches
         Rows of branches.csv: from, to, type, km. Without any, the scenario has no network.
-    types
+    suggested_types
         Cable and transformer types that the README suggests.
     devices
         Rows of devices.csv.
@@ -56,10 +125,10 @@ class Template:
         Hourly series by bus or device.
     """
 
-    about: str
+    description: str
     base_kv: float
-    lines: Sequence[tuple[str, str, str, object]]
-    types: str
+    branches: Sequence[tuple[str, str, str, object]]
+    suggested_types: str
     columns: Sequence[str]
     devices: Sequence[Sequence[object]]
     load_kw: Mapping[str, Sequence[float]] = field(repr=False)
@@ -74,16 +143,20 @@ def _scale_profile(shape: Sequence[int], size: float) -> list[float]:
 _CABLE: Final = "NAYY 4x150 SE"
 _HOMES: Final = tuple(f"home-{number}" for number in range(1, 7))
 STREET: Final = Template(
-    about="Six homes on one cable behind a transformer, with PV, batteries, a car, a heat pump",
+    description=(
+        "Six homes on one cable behind a transformer, with PV, batteries, a car, a heat pump"
+    ),
     base_kv=0.4,
-    lines=(
+    branches=(
         ("grid", "station", "0.4 MVA 20/0.4 kV", ""),
         *(
             (start, end, _CABLE, 0.04)
             for start, end in zip(("station", *_HOMES), _HOMES, strict=False)
         ),
     ),
-    types="NAYY 4x50 SE, NAYY 4x120 SE, NAYY 4x150 SE, 0.25 MVA 20/0.4 kV, 0.63 MVA 20/0.4 kV",
+    suggested_types=(
+        "NAYY 4x50 SE, NAYY 4x120 SE, NAYY 4x150 SE, 0.25 MVA 20/0.4 kV, 0.63 MVA 20/0.4 kV"
+    ),
     columns=(
         *("p_max_kw", "charge_max_kw", "discharge_max_kw", "energy_max_kwh", "energy_initial_kwh"),
         *("energy_final_min_kwh", "charge_efficiency", "discharge_efficiency"),
@@ -98,20 +171,23 @@ STREET: Final = Template(
         ("car-3", "home-3", "ev_charger", "", 11, "", "", "", "", 0.92, "", 14, "17:00", "24:00"),
         ("heating-5", "home-5", "heat_pump", 3, "", "", 6, 3, 3, "", "", "", "", "", 3.5),
     ),
-    load_kw={home: _scale_profile(_HOME, 8 + 2 * (index % 3)) for index, home in enumerate(_HOMES)},
-    available_kw={
-        "roof-1": _scale_profile(_SUN, 8),
-        "roof-4": _scale_profile(_SUN, 10),
-        "roof-6": _scale_profile(_SUN, 6),
+    load_kw={
+        home: _scale_profile(_HOUSEHOLD_PROFILE, 8 + 2 * (index % 3))
+        for index, home in enumerate(_HOMES)
     },
-    heat_kw={"heating-5": _scale_profile(_HEAT, 10)},
+    available_kw={
+        "roof-1": _scale_profile(_PV_PROFILE, 8),
+        "roof-4": _scale_profile(_PV_PROFILE, 10),
+        "roof-6": _scale_profile(_PV_PROFILE, 6),
+    },
+    heat_kw={"heating-5": _scale_profile(_HEAT_PROFILE, 10)},
 )
-_VILLAGES: Final = ("mill", "harbour", "school", "farm", "quarry")
+_FEEDER_SITES: Final = ("mill", "harbour", "school", "farm", "quarry")
 _LINE: Final = "NA2XS2Y 1x150 RM/25 12/20 kV"
 FEEDER: Final = Template(
-    about="Five sites on a 20 kV cable, with a solar park, wind, a battery and an engine",
+    description="Five sites on a 20 kV cable, with a solar park, wind, a battery and an engine",
     base_kv=20.0,
-    lines=(
+    branches=(
         ("grid", "substation", "25 MVA 110/20 kV", ""),
         ("substation", "mill", _LINE, 2.5),
         ("mill", "harbour", _LINE, 3),
@@ -119,7 +195,7 @@ FEEDER: Final = Template(
         ("mill", "farm", _LINE, 4),
         ("farm", "quarry", _LINE, 2.2),
     ),
-    types="NA2XS2Y 1x95 RM/25 12/20 kV, 94-AL1/15-ST1A 20.0, 40 MVA 110/20 kV",
+    suggested_types="NA2XS2Y 1x95 RM/25 12/20 kV, 94-AL1/15-ST1A 20.0, 40 MVA 110/20 kV",
     columns=(
         *("p_max_kw", "charge_max_kw", "discharge_max_kw", "energy_max_kwh", "energy_initial_kwh"),
         *("energy_final_min_kwh", "charge_efficiency", "discharge_efficiency"),
@@ -132,19 +208,20 @@ FEEDER: Final = Template(
         ("engine-quarry", "quarry", "generator", 800, "", "", "", "", "", "", "", 0.22, 0.0001),
     ),
     load_kw={
-        name: _scale_profile(_HOME, 4000 + 1500 * index) for index, name in enumerate(_VILLAGES)
+        name: _scale_profile(_HOUSEHOLD_PROFILE, 4000 + 1500 * index)
+        for index, name in enumerate(_FEEDER_SITES)
     },
     available_kw={
-        "solar-park": _scale_profile(_SUN, 3000),
-        "wind-harbour": _scale_profile(_WIND, 2000),
+        "solar-park": _scale_profile(_PV_PROFILE, 3000),
+        "wind-harbour": _scale_profile(_WIND_PROFILE, 2000),
     },
     heat_kw={},
 )
 BUILDING: Final = Template(
-    about="Three flats and the common rooms of one building share PV and a battery",
+    description="Three flats and the common rooms of one building share PV and a battery",
     base_kv=0.4,
-    lines=(),
-    types="",
+    branches=(),
+    suggested_types="",
     columns=STREET.columns[:-1],
     devices=(
         ("roof", "common", "pv", 12),
@@ -152,10 +229,13 @@ BUILDING: Final = Template(
         ("car", "flat-2", "ev_charger", "", 11, "", "", "", "", 0.92, "", 10, "17:00", "24:00"),
     ),
     load_kw={
-        **{f"flat-{number}": _scale_profile(_HOME, 4 + 2 * number) for number in (1, 2, 3)},
+        **{
+            f"flat-{number}": _scale_profile(_HOUSEHOLD_PROFILE, 4 + 2 * number)
+            for number in (1, 2, 3)
+        },
         "common": [0.2] * 24,
     },
-    available_kw={"roof": _scale_profile(_SUN, 12)},
+    available_kw={"roof": _scale_profile(_PV_PROFILE, 12)},
     heat_kw={},
 )
 TEMPLATES: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
@@ -237,23 +317,25 @@ _COMMENTS: Final = {
 """Comments above the tables; without commas and semicolons, which spreadsheets would split."""
 
 
-def files_of(
+def render_template(
     template: Template, *, name: str, folder: str, day: str, time_zone: str
 ) -> dict[str, str]:
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
-    labels = {"name": name, "description": template.about}
+    labels = {"name": name, "description": template.description}
     tables = _network_tables(template) | {
         "devices.csv": _pad_rows(("device", "bus", "kind", *template.columns), template.devices),
         "load_p_kw.csv": _hourly_table(template.load_kw),
         "available_kw.csv": _hourly_table(template.available_kw),
-        "tariff.csv": _hourly_table({"buy": _scale_profile(_PRICE, 1), "sell": [0.08] * 24}),
+        "tariff.csv": _hourly_table(
+            {"buy": _scale_profile(_PRICE_PROFILE, 1), "sell": [0.08] * 24}
+        ),
     }
     if template.heat_kw:
         tables["heat_kw.csv"] = _hourly_table(template.heat_kw)
     settings, advice = _SETTINGS.format(**labels, day=day, time_zone=time_zone), _MEMBER_ADVICE
-    if template.lines:
+    if template.branches:
         settings += _NETWORK_SETTINGS.format(base_kv=template.base_kv)
-        advice = _NETWORK_ADVICE.format(types=template.types)
+        advice = _NETWORK_ADVICE.format(types=template.suggested_types)
     rows = "".join(f"| {file} | {_ROW_MEANINGS[file]} |\n" for file in ("scenario.toml", *tables))
     readme = _README.format(**labels, folder=folder, files=rows, advice=advice)
     return {"README.md": readme, "scenario.toml": settings} | {
@@ -263,13 +345,13 @@ def files_of(
 
 
 def _network_tables(template: Template) -> dict[str, _Table]:
-    if not template.lines:
+    if not template.branches:
         return {}
-    buses = dict.fromkeys(end for line in template.lines for end in line[:2])
+    buses = dict.fromkeys(end for line in template.branches for end in line[:2])
     kinds = {bus: "customer" if bus in template.load_kw else "junction" for bus in buses}
     return {
-        "buses.csv": (("bus", "kind"), (kinds | {template.lines[0][0]: "slack"}).items()),
-        "branches.csv": _pad_rows(_BRANCH_COLUMNS, template.lines),
+        "buses.csv": (("bus", "kind"), (kinds | {template.branches[0][0]: "slack"}).items()),
+        "branches.csv": _pad_rows(_BRANCH_COLUMNS, template.branches),
     }
 
 

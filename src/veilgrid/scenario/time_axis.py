@@ -6,11 +6,11 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.settings import FILE, TEXTS
-from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.diagnostics import Notes, suggest_name
+from veilgrid.scenario.settings import FILE, TEXT_SETTINGS
+from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 
-CHANGING_ZONES: Final = (
+DST_ZONES: Final = (
     *("Europe/Berlin", "Europe/London", "Europe/Helsinki"),
     *("America/New_York", "America/Chicago", "America/Denver", "America/Los_Angeles"),
     *("America/Halifax", "America/St_Johns", "America/Anchorage", "America/Santiago"),
@@ -21,23 +21,23 @@ _CENTRAL_EUROPE: Final = re.compile("mez|mesz|cest")
 _DAY: Final = timedelta(days=1)
 
 
-def horizon_of(settings: dict[str, Any], notes: Notes) -> Horizon | None:
+def read_horizon(settings: dict[str, Any], diagnostics: Diagnostics) -> Horizon | None:
     """Return the horizon, or ``None`` if the settings have errors."""
-    zone = _zone(settings, notes)
+    zone = _read_zone(settings, diagnostics)
     if zone is None and "time_zone" in settings:
         return None
-    start = _start(settings["start"], zone, notes) if "start" in settings else None
+    start = _read_start(settings["start"], zone, diagnostics) if "start" in settings else None
     minutes = settings.get("interval_minutes")
     if start is None or minutes is None:
         return None
     count = settings.get("interval_count")
     if count is None:
-        count = _intervals_a_day(start, minutes, notes)
+        count = _intervals_per_day(start, minutes, diagnostics)
     if count is None:
         return None
     end = start.astimezone(UTC) + timedelta(minutes=minutes * count)
     if zone is None:
-        zone = _zone_by_length(start, end, notes)
+        zone = _infer_zone(start, end, diagnostics)
     return Horizon(
         start=start.isoformat(),
         interval_minutes=minutes,
@@ -46,7 +46,7 @@ def horizon_of(settings: dict[str, Any], notes: Notes) -> Horizon | None:
     )
 
 
-def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
+def _read_zone(settings: dict[str, Any], diagnostics: Diagnostics) -> ZoneInfo | None:
     name = settings.get("time_zone")
     if name is None:
         return None
@@ -59,12 +59,12 @@ def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
     for normalise in (str.casefold, _city):
         matches = [zone for zone in zone_names if normalise(zone) == key]
         if len(matches) == 1:
-            notes.remark(location, f"is {name!r}, read as {matches[0]}")
+            diagnostics.add_warning(location, f"is {name!r}, read as {matches[0]}")
             return ZoneInfo(matches[0])
-    advice = suggest_name(name, zone_names) or TEXTS["time_zone"]
+    advice = suggest_name(name, zone_names) or TEXT_SETTINGS["time_zone"]
     if re.search(r"[+-]\d", name):
         advice = 'write a zone such as "Europe/Berlin", or omit it and add the offset to start'
-    notes.fault(location, f"is {name!r}, no such zone is known", advice)
+    diagnostics.add_error(location, f"is {name!r}, no such zone is known", advice)
     return None
 
 
@@ -73,48 +73,52 @@ def _city(zone: str) -> str:
     return "" if zone.startswith("Etc/") else zone.rpartition("/")[2].casefold()
 
 
-def _start(text: str, zone: ZoneInfo | None, notes: Notes) -> datetime | None:
+def _read_start(text: str, zone: ZoneInfo | None, diagnostics: Diagnostics) -> datetime | None:
     """Read the start as a moment in its zone or with its offset."""
     location = f"{FILE} key start"
-    first, second = times_of(text, date.max)
+    first, second = parse_time(text, date.max)
     if first is None and second is None:
         problem = f"is {text[:40]!r}, no such date and time exists"
-        notes.fault(location, problem, TEXTS["start"])
+        diagnostics.add_error(location, problem, TEXT_SETTINGS["start"])
     elif first is None or second is None or first != second:
-        notes.fault(location, f"is {text!r}, which is an ambiguous date", "write 2026-05-04 00:00")
+        diagnostics.add_error(
+            location, f"is {text!r}, which is an ambiguous date", "write 2026-05-04 00:00"
+        )
     elif first.tzinfo is not None:
         start = first.astimezone(zone or first.tzinfo)
         if start.replace(tzinfo=None) != first.replace(tzinfo=None):
-            notes.remark(location, f"is {text}, when clocks in {zone} show {start:%H:%M}")
+            diagnostics.add_warning(
+                location, f"is {text}, when clocks in {zone} show {start:%H:%M}"
+            )
         return start
     elif zone is None:
         advice = 'add time_zone, e.g. "Europe/Berlin", or an offset, e.g. +02:00'
-        notes.fault(location, f"is {text!r}, a local time without a time zone", advice)
+        diagnostics.add_error(location, f"is {text!r}, a local time without a time zone", advice)
     else:
         start = first.replace(tzinfo=zone)
         if start.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == first:
             return start
-        notes.fault(location, f"is {text!r}, which daylight saving skips in {zone}")
+        diagnostics.add_error(location, f"is {text!r}, which daylight saving skips in {zone}")
     return None
 
 
-def _intervals_a_day(start: datetime, minutes: int, notes: Notes) -> int | None:
+def _intervals_per_day(start: datetime, minutes: int, diagnostics: Diagnostics) -> int | None:
     """Return the number of intervals until the local time of the start recurs."""
     length = (start + _DAY).astimezone(UTC) - start.astimezone(UTC)
     count, remainder = divmod(length, timedelta(minutes=minutes))
     if remainder:
         problem = f"is missing, and intervals of {minutes} minutes do not fill a day"
-        notes.fault(f"{FILE} key interval_count", problem)
+        diagnostics.add_error(f"{FILE} key interval_count", problem)
         return None
     return count
 
 
-def _zone_by_length(start: datetime, end: datetime, notes: Notes) -> ZoneInfo | None:
+def _infer_zone(start: datetime, end: datetime, diagnostics: Diagnostics) -> ZoneInfo | None:
     """Infer the time zone in which a horizon with only a UTC offset spans whole days.
 
     For example, 25 hours are a whole day only where daylight saving time ends on that day.
     """
-    for zone in map(ZoneInfo, CHANGING_ZONES):
+    for zone in map(ZoneInfo, DST_ZONES):
         if start.astimezone(zone).utcoffset() != start.utcoffset():
             continue
         if end.astimezone(zone).utcoffset() == start.utcoffset():
@@ -125,10 +129,10 @@ def _zone_by_length(start: datetime, end: datetime, notes: Notes) -> ZoneInfo | 
             problem = (
                 f"has the offset {offset} only; clocks are read as in {zone}, where they change"
             )
-            notes.remark(location, problem, advice)
+            diagnostics.add_warning(location, problem, advice)
             return zone
         if not (end - start) % _DAY:
             problem = f"keeps the offset {offset} throughout, though clocks change in {zone}"
-            notes.remark(location, problem, advice)
+            diagnostics.add_warning(location, problem, advice)
             return None
     return None

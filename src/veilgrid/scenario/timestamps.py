@@ -32,7 +32,7 @@ _TIME: Final = re.compile(
     rf"(?:[^\W\d]{{2,}}\.?,?\s+)?(?:{_DATE})(?:\s*[T,\s]\s*{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?)?",
     re.IGNORECASE,
 )
-_ALONE: Final = re.compile(rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?", re.IGNORECASE)
+_TIME_OF_DAY: Final = re.compile(rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?", re.IGNORECASE)
 _HOUR: Final = re.compile(r"(\d\d?)\s*(?:h|Uhr|([ap]\.?m\.?))", re.IGNORECASE)
 _RANGE: Final = re.compile(
     r"(?P<long>.+?)\s+(?:-|–|—|bis|to|until)\s+\S.*|(?P<short>\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d"
@@ -53,15 +53,15 @@ _DAY_AND_NAME: Final = re.compile(
     r"(\d\d?)(?:\.|st|nd|rd|th)?[ -]*([^\W\d]{3,9})\.?[ ,-]*(\d{4}|\d\d)\b"
 )
 _NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
-_SINCE_1900: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
+_SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
-_SECONDS: Final = re.compile(r"1\d{9}(\d{3})?")
-_PARTS: Final = ("year", "month", "day")
+_UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3})?")
+_DATE_PARTS: Final = ("year", "month", "day")
 _DAY: Final = timedelta(days=1)
 
 
-WRITE: Final = "write times as 2026-05-04 00:15"
-WITH_OFFSET: Final = "write times with their offset, as 2026-05-04T00:15+02:00"
+FORMAT_ADVICE: Final = "write times as 2026-05-04 00:15"
+OFFSET_ADVICE: Final = "write times with their offset, as 2026-05-04T00:15+02:00"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class TimestampError:
 
     positions: Sequence[int]
     problem: str
-    advice: str = WRITE
+    advice: str = FORMAT_ADVICE
 
 
 def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampError]]:
@@ -83,7 +83,7 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
     two passes of the hour that is repeated in autumn are told apart by the order of the rows.
     """
     first, end = horizon.local_time(0).date(), horizon.local_time(horizon.interval_count).date()
-    interpretations = [times_of(text, first) for text in texts]
+    interpretations = [parse_time(text, first) for text in texts]
     valid = [index for index, pair in enumerate(interpretations) if pair != (None, None)]
     minutes, errors = np.full(len(texts), np.nan), []
     if invalid := [index for index, pair in enumerate(interpretations) if pair == (None, None)]:
@@ -108,8 +108,8 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
 
     times = max(orders, key=plausibility)
     text = texts[valid[0]]
-    if times[0].tzinfo is None and times_of(text, first) != times_of(text, first + _DAY):
-        times = _with_days(times)
+    if times[0].tzinfo is None and parse_time(text, first) != parse_time(text, first + _DAY):
+        times = _with_day_rollover(times)
     minutes[valid], dst_errors = _minutes_since_start(times, horizon)
     errors += [
         replace(error, positions=[valid[index] for index in error.positions])
@@ -130,7 +130,7 @@ def _without_jitter(minutes: Floats) -> Floats:
     return np.round(minutes) if len(steps) and steps.min() >= 2.0 else minutes
 
 
-def _with_days(times: Sequence[datetime]) -> list[datetime]:
+def _with_day_rollover(times: Sequence[datetime]) -> list[datetime]:
     """Advance the date wherever times without a date decrease by more than half a day."""
     days, dated = 0, list(times[:1])
     for before, time in pairwise(times):
@@ -168,13 +168,13 @@ def repeat_daily(
     first, end = (horizon.local_time(index).date() for index in (0, horizon.interval_count))
     local_times: list[datetime] = []
     for text in texts:
-        time = times_of(text, first)[0]
-        if time is None or time.tzinfo is not None or time == times_of(text, end + _DAY)[0]:
+        time = parse_time(text, first)[0]
+        if time is None or time.tzinfo is not None or time == parse_time(text, end + _DAY)[0]:
             return None
         local_times.append(time)
     if len({local_time.time() for local_time in local_times}) < len(local_times):
         return None
-    local_times = _with_days(local_times)
+    local_times = _with_day_rollover(local_times)
     if len(local_times) > 1:
         are_ends |= (
             local_times[0].hour + local_times[0].minute > 0
@@ -194,27 +194,27 @@ def repeat_daily(
     return DailyTimes(np.array(begins), np.array(rows), are_ends)
 
 
-def _local_instants(clock: datetime, zone: tzinfo) -> list[datetime]:
+def _local_instants(local_time: datetime, zone: tzinfo) -> list[datetime]:
     """Return the instants at which a zone's clock shows a time: one, or none or two at DST."""
-    early, late = (clock.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
+    early, late = (local_time.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
     return [early] if early == late else [early, late] if early < late else []
 
 
-def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
+def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
     """Return the interval that starts at a time, or a message that explains why none does.
 
-    A time without a date means its first occurrence from interval ``after`` on, even if that is
+    A time without a date means its first occurrence from interval ``earliest`` on, even if that is
     beyond the horizon.
     """
     first = horizon.local_time(0).date()
-    time, other = (times_of(text, day)[0] for day in (first, first + _DAY))
+    time, other = (parse_time(text, day)[0] for day in (first, first + _DAY))
     if time is None:
         return f"is {text[:40]!r}, the number of an interval or a time is needed"
     start, step = datetime.fromisoformat(horizon.start), timedelta(minutes=horizon.interval_minutes)
     while True:
         moment = time if time.tzinfo else time.replace(tzinfo=horizon.zone)
         interval, remainder = divmod(moment.astimezone(UTC) - start, step)
-        if time == other or interval >= after:
+        if time == other or interval >= earliest:
             break
         time += _DAY
     if remainder:
@@ -249,23 +249,23 @@ def _minutes_since_start(
         index for index in skipped if times[index].minute or minutes[index] in others
     ):
         problem = f"is {times[skipped[0]]}, which daylight saving skips in {horizon.time_zone}"
-        errors.append(TimestampError(skipped, problem, WITH_OFFSET))
+        errors.append(TimestampError(skipped, problem, OFFSET_ADVICE))
     ordinary = np.delete(minutes, [*ambiguous, *skipped])[::direction]
     ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
     ambiguous = [index for index in ambiguous if 0.0 <= minutes[index] <= horizon.minutes]
     if any(seen[times[index]] > 1 for index in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
         problem = f"is {times[ambiguous[0]]}, which occurs twice that day, and rows are unsorted"
-        errors.append(TimestampError(ambiguous, problem, WITH_OFFSET))
+        errors.append(TimestampError(ambiguous, problem, OFFSET_ADVICE))
     for error in errors:
         minutes[list(error.positions)] = np.nan
     return minutes, errors
 
 
-Reading = datetime | None
+ParsedTime = datetime | None
 
 
 @lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
-def times_of(text: str, day: date) -> tuple[Reading, Reading]:
+def parse_time(text: str, day: date) -> tuple[ParsedTime, ParsedTime]:
     """Parse a time both day-first and month-first. An invalid result is ``None``.
 
     The two results differ only if the text is ambiguous, as 05/04/2026 is. A range is read as its
@@ -275,19 +275,19 @@ def times_of(text: str, day: date) -> tuple[Reading, Reading]:
     if span is not None:
         text = span["long"] or span["short"]
     if any(letter.isalpha() for letter in text):
-        text = _with_number_of_month(text)
-    if _SINCE_1900.fullmatch(text):
+        text = _replace_month_name(text)
+    if _SERIAL_DATE.fullmatch(text):
         minutes = round(float(text.replace(",", ".")) * 1440.0)
         moment = datetime(1899, 12, 30) + timedelta(minutes=minutes)  # noqa: DTZ001
         return moment, moment
-    if _SECONDS.fullmatch(text):
+    if _UNIX_TIME.fullmatch(text):
         moment = datetime.fromtimestamp(int(text[:10]), UTC)
         return moment, moment
     match = _TIME.fullmatch(text)
     if match is None:
         hour = _HOUR.fullmatch(text)
         text = f"{hour[1]}:00 {hour[2] or ''}".strip() if hour else text
-        clock_match = _ALONE.fullmatch(text) if ":" in text else None
+        clock_match = _TIME_OF_DAY.fullmatch(text) if ":" in text else None
         parsed = (
             None
             if clock_match is None
@@ -295,7 +295,7 @@ def times_of(text: str, day: date) -> tuple[Reading, Reading]:
         )
         return parsed, parsed
     if match["first"] is None:
-        year, month, day_ = (int(match[part] or match[f"{part}2"]) for part in _PARTS)
+        year, month, day_ = (int(match[part] or match[f"{part}2"]) for part in _DATE_PARTS)
         parsed = _build_datetime(match, year, month, day_)
         return parsed, parsed
     first, second, year = (int(match[part]) for part in ("first", "second", "year3"))
@@ -306,7 +306,7 @@ def times_of(text: str, day: date) -> tuple[Reading, Reading]:
     )
 
 
-def _with_number_of_month(text: str) -> str:
+def _replace_month_name(text: str) -> str:
     """Rewrite a date that has a month name in ISO 8601. Other texts are returned unchanged."""
     for pattern, order in ((_DAY_AND_NAME, (3, 2, 1)), (_NAME_AND_DAY, (3, 1, 2))):
         match = pattern.search(text)
@@ -318,7 +318,7 @@ def _with_number_of_month(text: str) -> str:
     return text
 
 
-def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> Reading:
+def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> ParsedTime:
     hour, minute, seconds = (int(match[part] or 0) for part in ("hour", "minute", "seconds"))
     if match["half"]:
         hour = hour % 12 + 12 * (match["half"].lower() == "p")

@@ -3,7 +3,7 @@
 from collections import deque
 
 from veilgrid.grid.network import Branch
-from veilgrid.tables.reader import Notes, format_names
+from veilgrid.tables.reader import Diagnostics, format_names
 
 FILE = "branches.csv"
 
@@ -13,7 +13,7 @@ def check_radial(
     slack: str,
     branches: list[tuple[int, Branch]],
     is_complete: bool,
-    notes: Notes,
+    diagnostics: Diagnostics,
 ) -> None:
     """Report duplicate branches, loops, reversed branches and unreachable buses.
 
@@ -28,13 +28,13 @@ def check_radial(
         start, end = str(branch.parent), str(branch.child)
         location = f"{FILE} row {line}"
         if start == end:
-            notes.fault(f"{location}, column to_bus", f"both ends are bus {start}")
+            diagnostics.add_error(f"{location}, column to_bus", f"both ends are bus {start}")
         elif end in neighbours[start]:
             problem = f"buses {start} and {end} are already joined in row {neighbours[start][end]}"
-            notes.fault(location, problem, "merge parallel branches into one")
+            diagnostics.add_error(location, problem, "merge parallel branches into one")
         elif _find_root(component, start) == _find_root(component, end):
-            loop = [*path(neighbours, start, end), start]
-            notes.fault(
+            loop = [*find_path(neighbours, start, end), start]
+            diagnostics.add_error(
                 location,
                 f"closes the loop {' - '.join(loop)}: the network is not radial",
                 "leave out the branch whose switch is open",
@@ -52,20 +52,20 @@ def check_radial(
                 reached.add(other)
                 queue.append(other)
                 if (bus, other) in backwards:
-                    notes.fault(
+                    diagnostics.add_error(
                         f"{FILE} row {backwards[bus, other]}",
                         f"bus {bus} is nearer the substation than bus {other}",
                         "swap from_bus and to_bus",
                     )
     if is_complete:
-        _check_islands(buses, neighbours, reached, slack, notes)
+        _check_islands(buses, neighbours, reached, slack, diagnostics)
 
 
-def _find_root(group: dict[str, str], bus: str) -> str:
+def _find_root(component: dict[str, str], bus: str) -> str:
     """Return the representative of a bus's connected component (union-find)."""
-    while group[bus] != bus:
-        group[bus] = group[group[bus]]
-        bus = group[bus]
+    while component[bus] != bus:
+        component[bus] = component[component[bus]]
+        bus = component[bus]
     return bus
 
 
@@ -74,7 +74,7 @@ def _check_islands(
     neighbours: dict[str, dict[str, int]],
     reached: set[str],
     slack: str,
-    notes: Notes,
+    diagnostics: Diagnostics,
 ) -> None:
     """Report each group of buses that is not connected to the substation."""
     unreached = dict.fromkeys(bus for bus in buses if bus not in reached)
@@ -86,14 +86,14 @@ def _check_islands(
                 if other in unreached:
                     del unreached[other]
                     island.append(other)
-        notes.fault(
+        diagnostics.add_error(
             f"buses.csv row {buses[island[0]]}, column bus",
             f"no path leads from substation {slack} to bus {format_names(island)}",
             f"add the missing branch to {FILE}",
         )
 
 
-def path(neighbours: dict[str, dict[str, int]], start: str, end: str) -> list[str]:
+def find_path(neighbours: dict[str, dict[str, int]], start: str, end: str) -> list[str]:
     """Return the buses from start to end, both included; empty if no path exists."""
     predecessor = {start: start}
     queue = deque([start])

@@ -1,6 +1,6 @@
 """Anderson acceleration of a sealed day, decided from public inner products [sealed 4.4].
 
-The algorithm is that of :class:`veilgrid.coordination.anderson.GuardedAnderson`. The parties
+The algorithm is that of :class:`veilgrid.coordination.anderson.SafeguardedAnderson`. The parties
 compute the inner products on shares, and every site applies the resulting public coefficients to
 its own history. The parties use the same coefficients to check the sites, so all arithmetic here
 gives the same bits on every processor.
@@ -21,9 +21,12 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.anderson import GROWTH_MAX, safeguard_step
-from veilgrid.coordination.deterministic_float import added, inverse, matmul
-from veilgrid.coordination.public.public_parameters import FACTOR_BITS, factors
+from veilgrid.coordination.anderson import RESIDUAL_GROWTH_MAX, safeguard_step
+from veilgrid.coordination.deterministic_float import inverse, matmul, ordered_sum
+from veilgrid.coordination.public.public_parameters import (
+    COEFFICIENT_BITS,
+    coefficients_to_fixed_point,
+)
 from veilgrid.grid.network import Floats
 
 REGULARISATION: Final = 1e-10
@@ -51,11 +54,16 @@ class Mixture:
     base: int
     terms: tuple[tuple[int, int, int], ...] = ()
 
-    def apply(self, points: Mapping[int, Floats], images: Mapping[int, Floats]) -> Floats:
+    def apply(
+        self, start_states: Mapping[int, Floats], updated_states: Mapping[int, Floats]
+    ) -> Floats:
         """Return the state, given the start states and updated states by iteration."""
-        base = images[self.base]
-        move = sum(a * (images[k] - base) + b * (images[k] - points[k]) for k, a, b in self.terms)
-        return np.asarray(base + move / 2.0**FACTOR_BITS)
+        base = updated_states[self.base]
+        move = sum(
+            a * (updated_states[k] - base) + b * (updated_states[k] - start_states[k])
+            for k, a, b in self.terms
+        )
+        return np.asarray(base + move / 2.0**COEFFICIENT_BITS)
 
 
 class MixingRule:
@@ -77,22 +85,22 @@ class MixingRule:
     def __init__(self, memory: int, interval: int) -> None:
         self._memory, self._interval = memory, interval
         self.window: list[int] = []
-        self._steps: dict[tuple[int, int], float] = {}
-        self._hops: dict[tuple[int, int], float] = {}
-        self._count = 0
+        self._residual_products: dict[tuple[int, int], float] = {}
+        self._difference_products: dict[tuple[int, int], float] = {}
+        self._iteration_count = 0
         self._mixed_at: int | None = None
         self._undo_to: int | None = None
-        self._residual, self._stretch = math.inf, 1.0
+        self._residual_norm, self._extrapolation = math.inf, 1.0
 
     @property
-    def is_next_due(self) -> bool:
+    def is_next_mixed(self) -> bool:
         """True if the next iteration is mixed."""
-        return (self._count + 1) % self._interval == 0 and self._undo_to is None
+        return (self._iteration_count + 1) % self._interval == 0 and self._undo_to is None
 
     @property
-    def is_striding(self) -> bool:
+    def is_extrapolating(self) -> bool:
         """True if the iteration drifts, so that the residual is extrapolated along the drift."""
-        return self._stretch > 1.0
+        return self._extrapolation > 1.0
 
     @property
     def is_safeguard_due(self) -> bool:
@@ -100,38 +108,46 @@ class MixingRule:
         return self._mixed_at is not None
 
     @property
-    def unmeasured(self) -> list[int]:
+    def pending_iterations(self) -> list[int]:
         """The iterations of the window whose inner products are not known yet."""
-        return [k for k in self.window if (k, k) not in self._steps]
+        return [k for k in self.window if (k, k) not in self._residual_products]
 
-    def begin(self, iteration: int, *, is_measurable: bool = True) -> Mixture:
+    def begin(self, iteration: int, *, has_residual: bool = True) -> Mixture:
         """Begin an iteration, and return its next state unless :meth:`mix` replaces it."""
         if self._undo_to is not None:
-            base, self._undo_to, self._stretch = self._undo_to, None, 1.0
+            base, self._undo_to, self._extrapolation = self._undo_to, None, 1.0
             self.window = []
             return Mixture(base)
-        self._count += 1
-        if is_measurable:
+        self._iteration_count += 1
+        if has_residual:
             self.window = [*self.window, iteration][-self._memory :]
         return Mixture(iteration)
 
-    def apply_safeguard(self, square: float) -> None:
+    def apply_safeguard(self, squared_residual: float) -> None:
         """Undo the last mixing if the squared residual after it is much larger than before."""
-        if math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual:
+        if math.sqrt(max(squared_residual, 0.0)) > RESIDUAL_GROWTH_MAX * self._residual_norm:
             self._undo_to = self._mixed_at
         self._mixed_at = None
 
-    def learn(self, steps: Sequence[Sequence[float]], hops: Sequence[Sequence[float]]) -> None:
+    def record_products(
+        self,
+        residual_products: Sequence[Sequence[float]],
+        difference_products: Sequence[Sequence[float]],
+    ) -> None:
         """Record one row of inner products for each of :attr:`pending_iterations`.
 
         A row of ``residual_products`` pairs that iteration's residual with those of the window up
         to itself. ``difference_products`` holds the same for the differences of consecutive updated
         states, so its rows lack the first iteration of the window.
         """
-        for k, residual_row, difference_row in zip(self.unmeasured, steps, hops, strict=True):
+        for k, residual_row, difference_row in zip(
+            self.pending_iterations, residual_products, difference_products, strict=True
+        ):
             earlier = [j for j in self.window if j <= k]
-            self._steps |= {(j, k): value for j, value in zip(earlier, residual_row, strict=True)}
-            self._hops |= {
+            self._residual_products |= {
+                (j, k): value for j, value in zip(earlier, residual_row, strict=True)
+            }
+            self._difference_products |= {
                 (j, k): value for j, value in zip(earlier[1:], difference_row, strict=True)
             }
 
@@ -139,18 +155,22 @@ class MixingRule:
         """Return the next state of an iteration that is mixed, once its products are recorded."""
         if self._memory == 1 or not self.window or self._undo_to is not None:
             return Mixture(iteration)
-        gram = _gram_matrix(self._steps, self.window)
+        gram = _gram_matrix(self._residual_products, self.window)
         weights = _mixing_weights(gram)
-        self._mixed_at, self._residual = iteration, math.sqrt(max(float(gram[-1, -1]), 0.0))
+        self._mixed_at, self._residual_norm = iteration, math.sqrt(max(float(gram[-1, -1]), 0.0))
         # The move from the newest updated state to the mixed one weighs each difference by the sum
         # of the weights before it.
-        distance = _norm(_gram_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
-        damping, self._stretch = safeguard_step(
-            distance, _norm(gram, weights), self._residual, self._stretch
+        distance = _norm(
+            _gram_matrix(self._difference_products, self.window[1:]),
+            np.add.accumulate(weights)[:-1],
         )
-        extrapolation = self._stretch if self.is_striding else 0.0
+        damping, self._extrapolation = safeguard_step(
+            distance, _norm(gram, weights), self._residual_norm, self._extrapolation
+        )
+        extrapolation = self._extrapolation if self.is_extrapolating else 0.0
         state_weights, residual_weights = (
-            factors(scale * weights).tolist() for scale in (damping, extrapolation)
+            coefficients_to_fixed_point(scale * weights).tolist()
+            for scale in (damping, extrapolation)
         )
         return Mixture(
             iteration, tuple(zip(self.window, state_weights, residual_weights, strict=True))
@@ -164,7 +184,7 @@ def _gram_matrix(products: Mapping[tuple[int, int], float], iterations: Sequence
 
 def _norm(gram: Floats, weights: Floats) -> float:
     """Return the length of a combination of the vectors that have this Gram matrix."""
-    square = added(matmul(weights[np.newaxis], gram)[0] * weights)
+    square = ordered_sum(matmul(weights[np.newaxis], gram)[0] * weights)
     return math.sqrt(max(float(square), 0.0))
 
 
@@ -172,8 +192,8 @@ def _mixing_weights(gram: Floats) -> Floats:
     """Return weights that sum to one and minimise the mixed residual, else select the newest."""
     count = len(gram)
     with np.errstate(all="ignore"):
-        ridge = gram / (added(np.diag(gram)) / count) + REGULARISATION * np.eye(count)
-        unnormalised = added(inverse(ridge))
-        weights = unnormalised / added(unnormalised)
+        ridge = gram / (ordered_sum(np.diag(gram)) / count) + REGULARISATION * np.eye(count)
+        unnormalised = ordered_sum(inverse(ridge))
+        weights = unnormalised / ordered_sum(unnormalised)
     is_usable = bool(np.all(np.abs(weights) <= WEIGHT_MAX))
     return np.asarray(weights if is_usable else np.eye(count)[-1])

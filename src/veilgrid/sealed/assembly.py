@@ -20,7 +20,7 @@ from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.machine import NodeId
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import SiteKeys
-from veilgrid.sealed.messages import Agreement, Record, SplittingStates
+from veilgrid.sealed.messages import AdmmStates, Agreement, Record
 from veilgrid.sealed.party.factory import party_class
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.schedule import TaskSchedule
@@ -28,7 +28,7 @@ from veilgrid.sealed.site.journal_records import SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signer, Signs
+from veilgrid.signature import Signer, SupportsSigning
 
 
 class PackedAgreement(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class PackedAgreement(msgspec.Struct, frozen=True):
     day: bytes
     parties: list[str]
     degree: int
-    box_keys: list[bytes]
+    encryption_keys: list[bytes] = msgspec.field(name="box_keys")
     site_keys: dict[int, bytes]
     groups: dict[int, str]
     agent: str = ""
@@ -50,20 +50,20 @@ class PackedAgreement(msgspec.Struct, frozen=True):
             agreement.day,
             [str(name) for name in agreement.parties],
             agreement.degree,
-            list(agreement.box_keys),
+            list(agreement.encryption_keys),
             dict(agreement.site_keys),
             {bus: str(name) for bus, name in agreement.groups.items()},
             str(agreement.agent or ""),
             agreement.agent_key,
         )
 
-    def agreement(self) -> Agreement:
+    def unpack(self) -> Agreement:
         """Return the agreement."""
         return Agreement(
             self.day,
             tuple(NodeId(name) for name in self.parties),
             self.degree,
-            tuple(self.box_keys),
+            tuple(self.encryption_keys),
             self.site_keys,
             {bus: NodeId(name) for bus, name in self.groups.items()},
             agent=NodeId(self.agent) if self.agent else None,
@@ -78,14 +78,14 @@ class PartyArguments(msgspec.Struct, frozen=True):
     ----------
     public
         The serialised public parameters of the day.
-    box_key
+    decryption_key
         The party's long-term private key, with which it decrypts the sites' seeds.
     """
 
-    agreed: PackedAgreement
+    agreement: PackedAgreement = msgspec.field(name="agreed")
     public: bytes
-    box_key: bytes
-    patience_ns: int = 20_000_000_000
+    decryption_key: bytes = msgspec.field(name="box_key")
+    timeout_ns: int = msgspec.field(default=20_000_000_000, name="patience_ns")
 
 
 class SiteArguments(msgspec.Struct, frozen=True):
@@ -93,7 +93,7 @@ class SiteArguments(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    plans_alone
+    standalone_plans
         Each site's stand-alone plan, as float64 bytes.
     start
         The sites' final ADMM states of the previous day; ``None`` for a cold start.
@@ -101,13 +101,13 @@ class SiteArguments(msgspec.Struct, frozen=True):
         The keys from which the sites derive the salts of their payment commitments.
     """
 
-    agreed: PackedAgreement
+    agreement: PackedAgreement = msgspec.field(name="agreed")
     public: bytes
     sites: dict[int, bytes]
-    plans_alone: dict[int, bytes]
+    standalone_plans: dict[int, bytes] = msgspec.field(name="plans_alone")
     signing_seeds: dict[int, bytes]
     salt_keys: dict[int, bytes]
-    start: SplittingStates | None = None
+    start: AdmmStates | None = None
 
 
 class AgentArguments(msgspec.Struct, frozen=True):
@@ -119,7 +119,7 @@ class AgentArguments(msgspec.Struct, frozen=True):
         The price unit of the fixed-point representation.
     """
 
-    agreed: PackedAgreement
+    agreement: PackedAgreement = msgspec.field(name="agreed")
     unit: float
     signing_seed: bytes
 
@@ -129,7 +129,7 @@ def build_party(
     arguments: PartyArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> TaskRunner:
     """Build one party; this is the factory that a party's process calls."""
@@ -137,18 +137,18 @@ def build_party(
 
     warm_up()
     public_day = unpack_public(arguments.public)
-    agreement = arguments.agreed.agreement()
+    agreement = arguments.agreement.unpack()
     return party_class(agreement)(
         me,
         agreement,
         TaskSchedule.of(public_day),
         public_day.shapes,
         Tolerances.of(public_day),
-        box_key=Secret(arguments.box_key),
+        decryption_key=Secret(arguments.decryption_key),
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
-        patience_ns=arguments.patience_ns,
+        timeout_ns=arguments.timeout_ns,
         records=records,
     )
 
@@ -158,7 +158,7 @@ def build_sites(
     arguments: SiteArguments,
     records: Sequence[SiteRecord],
     randomness: Randomness,
-    signer: Signs,  # noqa: ARG001 - every site signs with its own key
+    signer: SupportsSigning,  # noqa: ARG001 - every site signs with its own key
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SiteGroup:
     """Build the sites of one process; this is the factory that the process calls."""
@@ -170,10 +170,10 @@ def build_sites(
     }
     return SiteGroup(
         me,
-        arguments.agreed.agreement(),
+        arguments.agreement.unpack(),
         TaskSchedule.of(public_day),
         sites,
-        {bus: decode_doubles(encoded) for bus, encoded in arguments.plans_alone.items()},
+        {bus: decode_doubles(encoded) for bus, encoded in arguments.standalone_plans.items()},
         keys=keys,
         randomness=randomness,
         executor=ThreadPoolExecutor(2),
@@ -187,13 +187,13 @@ def build_agent(
     arguments: AgentArguments,
     records: Sequence[AgentRecord],
     randomness: Randomness,
-    signer: Signs,  # noqa: ARG001 - the day's agreement names another key
+    signer: SupportsSigning,  # noqa: ARG001 - the day's agreement names another key
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SettlementAgent:
     """Build the settlement agent; this is the factory that its process calls."""
     return SettlementAgent(
         me,
-        arguments.agreed.agreement(),
+        arguments.agreement.unpack(),
         arguments.unit,
         signer=Signer(Secret(arguments.signing_seed)),
         randomness=randomness,

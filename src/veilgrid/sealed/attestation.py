@@ -13,8 +13,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from veilgrid.errors import invariant
-from veilgrid.ledger.day.attestation import EVIDENCE_LENGTH_MAX, NONCE_LENGTH_MAX, Assessor, Quote
-from veilgrid.ledger.day.messages import Challenge, Shown
+from veilgrid.ledger.day.attestation import (
+    EVIDENCE_LENGTH_MAX,
+    NONCE_LENGTH_MAX,
+    EvidenceVerifier,
+    QuoteFunction,
+)
+from veilgrid.ledger.day.messages import Challenge, EvidenceResponse
 from veilgrid.machine import (
     START,
     Effect,
@@ -57,20 +62,20 @@ class AdmissionGate:
         me: NodeId,
         keys: Mapping[NodeId, bytes],
         *,
-        quote: Quote,
-        assessor: Assessor,
-        patience_ns: int,
+        quote: QuoteFunction,
+        verifier: EvidenceVerifier,
+        timeout_ns: int,
     ) -> None:
         invariant(me in keys, "a process's own key is among the keys of the attested processes")
         self.machine, self._me, self._key = machine, me, keys[me]
         self._keys = {name: key for name, key in keys.items() if name != me}
-        self._quote, self._assessor, self._timeout_ns = quote, assessor, patience_ns
+        self._quote, self._verifier, self._timeout_ns = quote, verifier, timeout_ns
         self._buffered: dict[NodeId, list[Event]] = {name: [] for name in self._keys}
         self.admitted: set[NodeId] = set()
-        self.refused: dict[NodeId, str] = {}
-        self._early: list[Event] = []
-        self._early_counts: Counter[NodeId | None] = Counter()
-        self._has_begun = False
+        self.rejected: dict[NodeId, str] = {}
+        self._events_before_start: list[Event] = []
+        self._counts_before_start: Counter[NodeId | None] = Counter()
+        self._has_started = False
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -80,68 +85,68 @@ class AdmissionGate:
             case TimerFired(name) if name == _RETRY_TIMER:
                 return self._send_challenges()
             case TimerFired(name) if name == _TIMEOUT_TIMER:
-                return self._begin()
+                return self._start()
             case Received(sender, Challenge() as challenge) if sender in self._keys:
                 return self._answer_challenge(sender, challenge)
-            case Received(sender, Shown() as response) if sender in self._keys:
+            case Received(sender, EvidenceResponse() as response) if sender in self._keys:
                 return self._on_evidence(sender, response)
             case Received(sender, _) if sender in self._keys and sender not in self.admitted:
-                if sender not in self.refused and len(self._buffered[sender]) < BUFFERED_MAX:
+                if sender not in self.rejected and len(self._buffered[sender]) < BUFFERED_MAX:
                     self._buffered[sender].append(event)
                 return []
-        if not self._has_begun:
+        if not self._has_started:
             source = event.sender if isinstance(event, Received) else None
-            self._early_counts[source] += 1
-            if source is None or self._early_counts[source] <= BUFFERED_MAX:
-                self._early.append(event)
+            self._counts_before_start[source] += 1
+            if source is None or self._counts_before_start[source] <= BUFFERED_MAX:
+                self._events_before_start.append(event)
             return []
         return self.machine.handle(event)
 
     def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
         for name, key in self._keys.items():
-            if name not in self.admitted and name not in self.refused:
-                nonce = self._assessor.ask(name, key)
+            if name not in self.admitted and name not in self.rejected:
+                nonce = self._verifier.challenge(name, key)
                 if nonce is not None:
                     effects.append(Send(name, Challenge(name, nonce)))
         return [*effects, SetTimer(_RETRY_TIMER, RETRY_NS)] if effects else []
 
     def _answer_challenge(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
         is_valid = 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX
-        if challenge.who != self._me or not is_valid:
+        if challenge.participant != self._me or not is_valid:
             return []
         evidence = self._quote(self._key, challenge.nonce)
-        return [Send(sender, Shown(challenge.who, challenge.nonce, evidence))]
+        return [Send(sender, EvidenceResponse(challenge.participant, challenge.nonce, evidence))]
 
-    def _on_evidence(self, sender: NodeId, shown: Shown) -> list[Effect]:
-        is_pending = sender not in self.admitted and sender not in self.refused
-        is_valid = shown.who == sender and len(shown.evidence) <= EVIDENCE_LENGTH_MAX
+    def _on_evidence(self, sender: NodeId, response: EvidenceResponse) -> list[Effect]:
+        is_pending = sender not in self.admitted and sender not in self.rejected
+        is_valid = response.participant == sender and len(response.evidence) <= EVIDENCE_LENGTH_MAX
         if not is_pending or not is_valid:
             return []
-        verdict = self._assessor.judge(sender, shown.nonce, shown.evidence)
+        verdict = self._verifier.appraise(sender, response.nonce, response.evidence)
         if verdict is None:
             return []
         if not verdict.is_accepted:
-            self.refused[sender] = verdict.reason
+            self.rejected[sender] = verdict.reason
             self._buffered[sender].clear()
-            return self._begin_if_all_verified()
+            return self._start_if_all_verified()
         self.admitted.add(sender)
         waiting, self._buffered[sender] = self._buffered[sender], []
-        if self._has_begun:
+        if self._has_started:
             return [effect for event in waiting for effect in self.machine.handle(event)]
-        self._early += waiting
-        return self._begin_if_all_verified()
+        self._events_before_start += waiting
+        return self._start_if_all_verified()
 
-    def _begin_if_all_verified(self) -> list[Effect]:
-        verified_count = len(self.admitted) + len(self.refused)
-        return self._begin() if verified_count == len(self._keys) else []
+    def _start_if_all_verified(self) -> list[Effect]:
+        verified_count = len(self.admitted) + len(self.rejected)
+        return self._start() if verified_count == len(self._keys) else []
 
-    def _begin(self) -> list[Effect]:
-        if self._has_begun:
+    def _start(self) -> list[Effect]:
+        if self._has_started:
             return []
-        self._has_begun = True
+        self._has_started = True
         effects = self.machine.handle(TimerFired(START))
-        early, self._early = self._early, []
+        early, self._events_before_start = self._events_before_start, []
         return [*effects, *(effect for event in early for effect in self.machine.handle(event))]
 
 

@@ -47,14 +47,14 @@ class SmallGroup(NamedTuple):
         )
 
 
-def small_groups(day: Day, fewest: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
-    """Return the ratings that could bind and that cover fewer than ``fewest`` sites."""
+def find_small_groups(day: Day, size_min: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
+    """Return the ratings that could bind and that cover fewer than ``size_min`` sites."""
     tree, groups = day.network.tree, []
     has_demand = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
     for branch in np.flatnonzero(np.isfinite(tree.rating_pu)).tolist():
         downstream = tree.subtree[[branch]].indices.tolist()
         members = sorted(bus for bus in downstream if has_demand[bus])
-        if not 0 < len(members) < fewest:
+        if not 0 < len(members) < size_min:
             continue
         ranges = np.sum([_demand_range(day.sites[bus]) for bus in members], axis=0)
         peak = np.abs(ranges).max(axis=0)

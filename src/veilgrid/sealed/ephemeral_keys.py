@@ -18,7 +18,7 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement, DayKey
+from veilgrid.sealed.messages import Agreement, KeyAnnouncement
 from veilgrid.secret import Secret
 
 KEYS_TIMER: Final = "day keys"
@@ -40,14 +40,14 @@ def _is_usable(key: bytes) -> bool:
     return True
 
 
-class DayKeys:
+class EphemeralKeys:
     """The parties' ephemeral public keys, as known to a site process or the settlement agent."""
 
     def __init__(self, agreement: Agreement) -> None:
         self._agreement = agreement
         self._reports: dict[str, dict[NodeId, bytes]] = {party: {} for party in agreement.parties}
 
-    def take(self, sender: NodeId, announcement: DayKey) -> None:
+    def record(self, sender: NodeId, announcement: KeyAnnouncement) -> None:
         """Record a key that a party announced for itself or forwarded for another."""
         if announcement.day == self._agreement.day and _is_usable(announcement.key):
             self._reports.get(announcement.party, {})[sender] = announcement.key
@@ -60,12 +60,12 @@ class DayKeys:
         return reports.get(party) or next(common, None)
 
     @property
-    def are_known(self) -> bool:
+    def are_all_known(self) -> bool:
         """True if the key of every party is known."""
         return all(self._accepted_key(party) is not None for party in self._agreement.parties)
 
     @property
-    def are_enough(self) -> bool:
+    def are_enough_known(self) -> bool:
         """True if the keys of at most ``degree`` parties are missing.
 
         If more long-term keys were used and later stolen, the bids could be decrypted.
@@ -79,5 +79,5 @@ class DayKeys:
     def keys(self) -> tuple[bytes, ...]:
         """The parties' keys in order."""
         agreement = self._agreement
-        pairs = zip(agreement.parties, agreement.box_keys, strict=True)
+        pairs = zip(agreement.parties, agreement.encryption_keys, strict=True)
         return tuple(self._accepted_key(party) or long_term_key for party, long_term_key in pairs)

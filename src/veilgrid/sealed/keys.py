@@ -14,7 +14,7 @@ from nacl.public import PrivateKey
 from veilgrid.machine import NodeId
 from veilgrid.sealed.messages import Agreement
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signer, Signs
+from veilgrid.signature import Signer, SupportsSigning
 
 SITES: Final = NodeId("sites")
 """The name of the process that runs all sites."""
@@ -27,7 +27,7 @@ AGENT_NODE: Final = NodeId("payer")
 class SiteKeys:
     """One site's signing key, and the key from which its commitment salts are derived."""
 
-    signer: Signs
+    signer: SupportsSigning
     salt_key: Secret[bytes]
 
     def salt(self, day: bytes, bus: int) -> bytes:
@@ -45,7 +45,7 @@ class Keys:
 
     Attributes
     ----------
-    boxes, signers
+    decryption_keys, signers
         The parties' decryption keys and signing keys, in order.
     sites, site_seeds
         By bus, each site's keys and the seed of its signing key.
@@ -53,16 +53,16 @@ class Keys:
         The settlement agent's signing key.
     """
 
-    boxes: tuple[PrivateKey, ...]
+    decryption_keys: tuple[PrivateKey, ...]
     signers: tuple[Signer, ...]
     sites: Mapping[int, SiteKeys]
     site_seeds: Mapping[int, Secret[bytes]]
     agent: Signer
 
     @classmethod
-    def drawn(cls, party_count: int, site_count: int, randomness: Randomness) -> "Keys":
+    def generate(cls, party_count: int, site_count: int, randomness: Randomness) -> "Keys":
         """Generate fresh keys."""
-        random_bytes = randomness.octets
+        random_bytes = randomness.random_bytes
         seeds = {bus: Secret(random_bytes(32)) for bus in range(site_count)}
         return cls(
             tuple(PrivateKey(random_bytes(32)) for _ in range(party_count)),
@@ -72,13 +72,13 @@ class Keys:
             Signer(Secret(random_bytes(32))),
         )
 
-    def agreement(self, name: bytes, degree: int, group: NodeId = SITES) -> Agreement:
+    def agreement(self, day_name: bytes, degree: int, group: NodeId = SITES) -> Agreement:
         """Return the public list of participants and keys, with all sites in process ``group``."""
         return Agreement(
-            name,
-            tuple(NodeId(f"party-{number}") for number in range(1, len(self.boxes) + 1)),
+            day_name,
+            tuple(NodeId(f"party-{number}") for number in range(1, len(self.decryption_keys) + 1)),
             degree,
-            tuple(bytes(key.public_key) for key in self.boxes),
+            tuple(bytes(key.public_key) for key in self.decryption_keys),
             {bus: keys.signer.verify_key for bus, keys in self.sites.items()},
             dict.fromkeys(self.sites, group),
             agent=AGENT_NODE,

@@ -20,7 +20,7 @@ from veilgrid.mpc.messages import Message as MpcMessage
 from veilgrid.mpc.messages import Submission
 
 
-class Notice(msgspec.Struct, frozen=True, tag=True):
+class TaskOutput(msgspec.Struct, frozen=True, tag="Notice"):
     """A party's report of a task's outputs; sites accept ``degree + 1`` identical reports.
 
     Attributes
@@ -29,7 +29,7 @@ class Notice(msgspec.Struct, frozen=True, tag=True):
         The task's number.
     result
         The encoded public output.
-    own
+    private_outputs
         The private output of each of the receiver's sites, by bus, masked with that site's one-time
         pad [sealed 3.4].
     """
@@ -37,11 +37,11 @@ class Notice(msgspec.Struct, frozen=True, tag=True):
     day: bytes
     task: int
     result: bytes
-    own: dict[int, bytes] = {}
+    private_outputs: dict[int, bytes] = msgspec.field(default_factory=dict, name="own")
     attempt: int = 0
 
 
-class Rejoined(msgspec.Struct, frozen=True, tag=True):
+class RejoinRequest(msgspec.Struct, frozen=True, tag="Rejoined"):
     """A request for the state of the day by a site process or settlement agent that started.
 
     Attributes
@@ -63,17 +63,17 @@ class Rejoined(msgspec.Struct, frozen=True, tag=True):
     signature: bytes = b""
 
 
-class Stopped(msgspec.Struct, frozen=True, tag=True):
+class AbortNotice(msgspec.Struct, frozen=True, tag="Stopped"):
     """A party's signed notice that it aborted a task; the day then ends or is attempted again.
 
     Attributes
     ----------
     attempt
         The attempt in which the task was aborted.
-    is_lost
+    is_retryable
         Whether a participant was merely unresponsive, so that the day can be retried when all are
         back.
-    is_silence
+    is_timeout
         Whether the cause is a timeout. Every party detects provable misbehaviour by itself.
     cause
         The encoded notice of another party that caused this abort; empty if there was none.
@@ -88,33 +88,33 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
     reason: str
     culprits: list[str]
     attempt: int = 0
-    is_lost: bool = False
-    is_silence: bool = False
+    is_retryable: bool = msgspec.field(default=False, name="is_lost")
+    is_timeout: bool = msgspec.field(default=False, name="is_silence")
     cause: bytes = b""
     signature: bytes = b""
-    restart: Rejoined | None = None
+    restart: RejoinRequest | None = None
 
 
-class Again(msgspec.Struct, frozen=True, tag=True):
+class NewAttemptNotice(msgspec.Struct, frozen=True, tag="Again"):
     """A party's notice to the sites of a new attempt; they accept ``degree + 1`` identical ones.
 
     Attributes
     ----------
     attempt
         The attempt that begins.
-    is_from_bids
+    repeats_bidding
         Whether gate closure was incomplete and has to be repeated.
-    bids
+    bids_result
         The public output of gate closure, for sites that restarted; empty if it was incomplete.
     """
 
     day: bytes
     attempt: int
-    is_from_bids: bool
-    bids: bytes = b""
+    repeats_bidding: bool = msgspec.field(name="is_from_bids")
+    bids_result: bytes = msgspec.field(default=b"", name="bids")
 
 
-class DayOver(msgspec.Struct, frozen=True, tag="Over"):
+class EndOfDayNotice(msgspec.Struct, frozen=True, tag="Over"):
     """A party's notice to a late participant that the day has ended, with its outputs.
 
     Attributes
@@ -123,7 +123,7 @@ class DayOver(msgspec.Struct, frozen=True, tag="Over"):
         The number of the last task plus one.
     public
         The encoded public outputs of the whole day.
-    own
+    private_outputs
         The masked private outputs of the last task for the receiver's sites.
     """
 
@@ -131,10 +131,10 @@ class DayOver(msgspec.Struct, frozen=True, tag="Over"):
     attempt: int
     task: int
     public: bytes
-    own: dict[int, bytes] = {}
+    private_outputs: dict[int, bytes] = msgspec.field(default_factory=dict, name="own")
 
 
-class DayKey(msgspec.Struct, frozen=True, tag=True):
+class KeyAnnouncement(msgspec.Struct, frozen=True, tag="DayKey"):
     """A party's ephemeral public key for this day, sent by that party or forwarded."""
 
     day: bytes
@@ -142,27 +142,27 @@ class DayKey(msgspec.Struct, frozen=True, tag=True):
     key: bytes
 
 
-class DayKeyKept(msgspec.Struct, frozen=True, tag="Keyed"):
+class EphemeralKeyRecord(msgspec.Struct, frozen=True, tag="Keyed"):
     """A party's journal record of its ephemeral private key. Secret."""
 
     key: bytes
 
 
-class Began(msgspec.Struct, frozen=True, tag=True):
+class AttemptRecord(msgspec.Struct, frozen=True, tag="Began"):
     """Journal record of a party or site process that joins an attempt.
 
     Attributes
     ----------
-    returned
+    restarted_groups
         The site processes whose restart caused a new attempt, listed once per restart.
     bids
         At sites: the digest of each committed bid, by bus.
     seeds
         At sites: the seeds of each committed bid, by bus. Secret.
-    is_from_bids
+    repeats_bidding
         At a party: whether gate closure is repeated, so that earlier commitments are void.
     nonces
-        At a party: the nonce of each restart in ``returned``.
+        At a party: the nonce of each restart in ``restarted_groups``.
     submissions
         At sites that bid to four parties: the bids, which are sent again after a restart.
     is_given_up
@@ -170,16 +170,16 @@ class Began(msgspec.Struct, frozen=True, tag=True):
     """
 
     attempt: int
-    returned: list[str] = []
+    restarted_groups: list[str] = msgspec.field(default_factory=list, name="returned")
     bids: dict[int, bytes] = {}
     seeds: dict[int, bytes] = {}
-    is_from_bids: bool = False
+    repeats_bidding: bool = msgspec.field(default=False, name="is_from_bids")
     nonces: list[bytes] = []
     submissions: list[Submission] = []
     is_given_up: bool = False
 
 
-class Collecting(msgspec.Struct, frozen=True, tag=True):
+class AgentSubmissionRecord(msgspec.Struct, frozen=True, tag="Collecting"):
     """The settlement agent's journal record of its gate-closure submission in an attempt.
 
     Attributes
@@ -195,7 +195,7 @@ class Collecting(msgspec.Struct, frozen=True, tag=True):
     submission: Submission
 
 
-class Collected(msgspec.Struct, frozen=True, tag=True):
+class AgentOutcome(msgspec.Struct, frozen=True, tag="Collected"):
     """The outcome of a day for the settlement agent.
 
     Attributes
@@ -210,7 +210,7 @@ class Collected(msgspec.Struct, frozen=True, tag=True):
     public: dict[str, Any]
 
 
-class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
+class CommittedBidsRecord(msgspec.Struct, frozen=True, tag="Committed"):
     """A party's journal record of the committed bids after gate closure.
 
     Attributes
@@ -219,7 +219,7 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
         The session of the task in which the sites committed.
     result
         The public output of that task.
-    shown
+    forwarded_seeds
         The client, the set of parties that hold the seed, and the seed, wherever this party could
         not decrypt a seed and another party sent it privately.
     """
@@ -227,21 +227,23 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
     session: bytes
     submissions: list[Submission]
     result: bytes
-    shown: list[tuple[str, tuple[int, ...], bytes]] = []
+    forwarded_seeds: list[tuple[str, tuple[int, ...], bytes]] = msgspec.field(
+        default_factory=list, name="shown"
+    )
 
 
-class SplittingStates(msgspec.Struct, frozen=True, tag="Wished"):
+class AdmmStates(msgspec.Struct, frozen=True, tag="Wished"):
     """The sites' journal record of their ADMM states, which warm-starts a later attempt.
 
     Attributes
     ----------
-    own
+    buses
         The buses of the sites.
     values : (active state, reactive state, active price, reactive price; site, interval)
         Float64 bytes, in per-unit and currency per per-unit. As secret as the sites' data.
     """
 
-    own: list[int]
+    buses: list[int] = msgspec.field(name="own")
     values: bytes
 
 
@@ -268,7 +270,7 @@ class AttemptResult(msgspec.Struct, frozen=True, tag=True):
         The digest of each accepted bid, by bus.
     """
 
-    over: DayOver
+    end_notice: EndOfDayNotice = msgspec.field(name="over")
     last_result: bytes
     bid_digests: dict[int, bytes]
 
@@ -281,42 +283,49 @@ class FetchResult(msgspec.Struct, frozen=True, tag=True):
 
 Message = (
     MpcMessage
-    | Notice
-    | Stopped
-    | Again
-    | Rejoined
-    | DayOver
-    | DayKey
+    | TaskOutput
+    | AbortNotice
+    | NewAttemptNotice
+    | RejoinRequest
+    | EndOfDayNotice
+    | KeyAnnouncement
     | LogMessage
     | AttemptResult
     | FetchResult
 )
 
 
-class DayEnded(msgspec.Struct, frozen=True, tag=True):
+class PartyOutcome(msgspec.Struct, frozen=True, tag="DayEnded"):
     """A party's final outcome, with the public outputs of the whole day.
 
     Attributes
     ----------
     round_count
         The number of MPC communication rounds.
-    trip_count
+    message_delay_count
         The number of one-way message delays on the critical path: one per round, plus one to and
         one from the sites for each task in which they send input.
-    over
+    end_notice
         The notice for late participants, with the private outputs of all sites.
-    spare
+    standby
         With four parties, the one that took no part in the successful attempt.
     """
 
     public: dict[str, Any]
     round_count: int
-    trip_count: int
-    over: DayOver
-    spare: str = ""
+    message_delay_count: int = msgspec.field(name="trip_count")
+    end_notice: EndOfDayNotice = msgspec.field(name="over")
+    standby: str = msgspec.field(default="", name="spare")
 
 
-Record = Began | DayKeyKept | BidsCommitted | DayEnded | LogRecord | AttemptResult
+Record = (
+    AttemptRecord
+    | EphemeralKeyRecord
+    | CommittedBidsRecord
+    | PartyOutcome
+    | LogRecord
+    | AttemptResult
+)
 
 
 @dataclass(frozen=True)
@@ -331,7 +340,7 @@ class Agreement:
         The parties, in the agreed order.
     degree
         The number of parties that may collude without learning anything.
-    box_keys
+    encryption_keys
         The parties' public encryption keys, in order.
     site_keys
         Public signature key of each bus's site.
@@ -347,7 +356,7 @@ class Agreement:
     day: bytes
     parties: tuple[NodeId, ...]
     degree: int
-    box_keys: tuple[bytes, ...]
+    encryption_keys: tuple[bytes, ...]
     site_keys: Mapping[int, bytes]
     groups: Mapping[int, NodeId]
     attempt: int = 0

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement, Stopped
+from veilgrid.sealed.messages import AbortNotice, Agreement
 
 _Report = TypeVar("_Report")
 
@@ -25,37 +25,38 @@ def quorum_value(reports: Mapping[NodeId, _Report], agreement: Agreement) -> _Re
     return next((value for value in values if values.count(value) > agreement.degree), None)
 
 
-class AbortNotices:
+class AbortNoticeCollector:
     """Collects the parties' notices that a day was aborted.
 
     Attributes
     ----------
-    last
+    conclusion
         The conclusion from the notices so far; None while there are at most ``degree``.
     """
 
     def __init__(self) -> None:
-        self.last: Stopped | None = None
-        self._notices: dict[NodeId, Stopped] = {}
+        self.conclusion: AbortNotice | None = None
+        self._notices: dict[NodeId, AbortNotice] = {}
 
-    def take(self, sender: NodeId, stopped: Stopped, agreement: Agreement) -> bool:
+    def record(self, sender: NodeId, abort_notice: AbortNotice, agreement: Agreement) -> bool:
         """Record a notice; return whether further notices can no longer change the culprits.
 
         A culprit must be accused by more than ``degree`` parties. One of the first notices may come
         from a corrupt party and accuse anybody, so if they disagree, a later notice decides.
         """
-        if stopped.day != agreement.day or stopped.is_lost:
+        if abort_notice.day != agreement.day or abort_notice.is_retryable:
             return False
-        self._notices[sender] = stopped
+        self._notices[sender] = abort_notice
         notices, degree = list(self._notices.values()), agreement.degree
         if len(notices) <= degree:
             return False
         accused = [name for notice in notices for name in set(notice.culprits)]
         culprits = sorted({name for name in accused if accused.count(name) > degree})
         reason = next(
-            (notice.reason for notice in notices if culprits == notice.culprits), stopped.reason
+            (notice.reason for notice in notices if culprits == notice.culprits),
+            abort_notice.reason,
         )
-        self.last = msgspec.structs.replace(stopped, reason=reason, culprits=culprits)
+        self.conclusion = msgspec.structs.replace(abort_notice, reason=reason, culprits=culprits)
         without_culprit = [notice for notice in notices if not notice.culprits]
         return (
             bool(culprits)

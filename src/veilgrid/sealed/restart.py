@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.sealed.messages import Agreement, Rejoined
-from veilgrid.signature import Signs, verify
+from veilgrid.sealed.messages import Agreement, RejoinRequest
+from veilgrid.signature import SupportsSigning, verify
 
 RESTARTS_MAX: Final = 2
 """The number of new attempts that one site process may cause by restarting."""
@@ -26,12 +26,12 @@ def signing_bus(agreement: Agreement, group: str) -> int | None:
     return min((bus for bus, process in agreement.groups.items() if process == group), default=None)
 
 
-def sign_restart(request: Rejoined, signer: Signs) -> Rejoined:
+def sign_restart(request: RejoinRequest, signer: SupportsSigning) -> RejoinRequest:
     """Sign a request with the key of :func:`signing_bus`."""
     return msgspec.structs.replace(request, signature=signer.sign(_DOMAIN, _payload(request)))
 
 
-def is_signed_restart(request: Rejoined, agreement: Agreement) -> bool:
+def is_signed_restart(request: RejoinRequest, agreement: Agreement) -> bool:
     """Return whether the process that a request names has signed it for this day."""
     bus = signing_bus(agreement, request.group)
     if bus is None or request.day != agreement.day:
@@ -39,5 +39,5 @@ def is_signed_restart(request: Rejoined, agreement: Agreement) -> bool:
     return verify(agreement.site_keys[bus], _DOMAIN, _payload(request), request.signature)
 
 
-def _payload(request: Rejoined) -> bytes:
+def _payload(request: RejoinRequest) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(request, signature=b""))

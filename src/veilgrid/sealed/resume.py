@@ -16,9 +16,9 @@ import msgspec
 from nacl.public import PrivateKey
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
+from veilgrid.sealed.iteration.inputs import BID_LABEL, SETTLEMENT_AGENT_BUS, client_of
 from veilgrid.sealed.keys import Keys, SiteKeys
-from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, Record
+from veilgrid.sealed.messages import AttemptRecord, CommittedBidsRecord, PartyOutcome, Record
 from veilgrid.sealed.party.attempts import ATTEMPTS_MAX
 from veilgrid.sealed.scheme import RunState
 from veilgrid.sealed.site.journal_records import SiteRecord
@@ -29,14 +29,14 @@ from veilgrid.signature import Signer
 _JOURNAL: Final = "own encrypted journal"
 
 
-class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
+class DayStartRecord(msgspec.Struct, frozen=True, tag="Opened"):
     """The first journal record: the scenario's digest, the day's name and all keys. Secret.
 
     Attributes
     ----------
     digest
         The digest of the scenario; a run cannot be resumed with another one.
-    boxes, signers
+    decryption_keys, signers
         The parties' decryption keys, and the seeds of their signing keys.
     sites, salts : by bus
         The seeds of the sites' signing keys, and their salt keys.
@@ -48,7 +48,7 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
 
     digest: bytes
     day: bytes
-    boxes: list[bytes]
+    decryption_keys: list[bytes] = msgspec.field(name="boxes")
     signers: list[bytes]
     sites: dict[int, bytes]
     salts: dict[int, bytes]
@@ -56,20 +56,20 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
     site_processes: int = 0
 
     @classmethod
-    def drawn(
+    def generate(
         cls,
         digest: bytes,
         site_count: int,
         randomness: Randomness,
         party_count: int = 3,
         site_processes: int = 0,
-    ) -> "DayBegun":
+    ) -> "DayStartRecord":
         """Generate the name and the keys of a new day."""
-        keys = Keys.drawn(party_count, site_count, randomness)
+        keys = Keys.generate(party_count, site_count, randomness)
         return cls(
             digest,
-            RunState.name(randomness),
-            [bytes(key) for key in keys.boxes],
+            RunState.generate_day_name(randomness),
+            [bytes(key) for key in keys.decryption_keys],
             [signer.seed.reveal_to(_JOURNAL) for signer in keys.signers],
             {bus: seed.reveal_to(_JOURNAL) for bus, seed in keys.site_seeds.items()},
             {bus: site_keys.salt_key.reveal_to(_JOURNAL) for bus, site_keys in keys.sites.items()},
@@ -81,18 +81,18 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
         """Return the keys of all participants."""
         seeds = {bus: Secret(seed) for bus, seed in self.sites.items()}
         return Keys(
-            tuple(PrivateKey(key) for key in self.boxes),
+            tuple(PrivateKey(key) for key in self.decryption_keys),
             tuple(Signer(Secret(seed)) for seed in self.signers),
             {bus: SiteKeys(Signer(seed), Secret(self.salts[bus])) for bus, seed in seeds.items()},
             seeds,
             Signer(Secret(self.agent)),
         )
 
-    def incarnation(
-        self, records: Mapping[NodeId, Sequence[Any]], keep: Callable[[NodeId, Any], None]
+    def run_state(
+        self, records: Mapping[NodeId, Sequence[Any]], persist: Callable[[NodeId, Any], None]
     ) -> RunState:
         """Return the state with which the day resumes in a single process."""
-        return RunState(self.keys(), self.day, records, keep)
+        return RunState(self.keys(), self.day, records, persist)
 
 
 MachineRecords = Record | SiteRecord | AgentRecord
@@ -106,31 +106,36 @@ class MachineRecord(msgspec.Struct, frozen=True, tag="Told"):
     record: MachineRecords
 
 
-Kept = DayBegun | MachineRecord
+RunRecord = DayStartRecord | MachineRecord
 """All record types in the journal of a run."""
 
 
-def bid_count(record: BidsCommitted) -> int:
+def bid_count(record: CommittedBidsRecord) -> int:
     """Return the number of bids in a party's record, not counting the settlement agent."""
-    return sum(submission.client != client_of(AGENT, BID) for submission in record.submissions)
+    return sum(
+        submission.client != client_of(SETTLEMENT_AGENT_BUS, BID_LABEL)
+        for submission in record.submissions
+    )
 
 
-def committed_bid_count(begun: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
+def committed_bid_count(
+    start_record: DayStartRecord, records: Mapping[NodeId, Sequence[Any]]
+) -> int:
     """Return the number of committed bids that all parties hold; 0 if the day cannot resume.
 
     The result is also 0 if the day has used up its attempts [sealed 4.6].
     """
     committed: dict[NodeId, int] = {}
-    for number in range(1, len(begun.boxes) + 1):
+    for number in range(1, len(start_record.decryption_keys) + 1):
         node = NodeId(f"party-{number}")
         for record in records.get(node, ()):
-            if isinstance(record, BidsCommitted):
+            if isinstance(record, CommittedBidsRecord):
                 committed[node] = bid_count(record)
-            elif isinstance(record, Began) and record.is_from_bids:
+            elif isinstance(record, AttemptRecord) and record.repeats_bidding:
                 committed.pop(node, None)
     all_records = [record for journal in records.values() for record in journal]
-    attempts = [record.attempt for record in all_records if isinstance(record, Began)]
-    if len(committed) < len(begun.boxes):
+    attempts = [record.attempt for record in all_records if isinstance(record, AttemptRecord)]
+    if len(committed) < len(start_record.decryption_keys):
         return 0
-    is_over = any(isinstance(record, DayEnded) for record in all_records)
+    is_over = any(isinstance(record, PartyOutcome) for record in all_records)
     return min(committed.values()) if is_over or max(attempts) + 1 < ATTEMPTS_MAX else 0

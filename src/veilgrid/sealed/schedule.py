@@ -41,34 +41,34 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.anderson import IntervalBalance
-from veilgrid.coordination.coordinator import Balance, ExchangeSettings
+from veilgrid.coordination.anderson import ResidualBalancing
+from veilgrid.coordination.coordinator import BalancingMode, ExchangeSettings
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.public_parameters import POWER_BITS, PublicParameters
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import invariant
 from veilgrid.sealed.anderson import MixingRule, Mixture
 from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changed_intervals
 from veilgrid.sealed.iteration.active_set_check import CheckScope
-from veilgrid.sealed.iteration.inputs import AGENT
-from veilgrid.sealed.iteration.program import Binding, Tolerances
-from veilgrid.sealed.proofs.loss_margins import REPLANS_MAX, narrowed
+from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS
+from veilgrid.sealed.iteration.program import PackedActiveSet, Tolerances
+from veilgrid.sealed.proofs.loss_margins import REPLANS_MAX, tighten_by_losses
 from veilgrid.sealed.stall_watch import (
-    FIRST_PROVABLE,
+    FIRST_PROVABLE_ITERATION,
     JUMP_COUNT_MAX,
     REVIEW_INTERVAL,
     SpotCheck,
-    StallWatch,
+    StallDetector,
 )
 from veilgrid.sealed.task_kinds import (
-    ANSWER,
     BIDS,
     CERTIFICATE,
-    CHALLENGE,
     DONE,
     INFEASIBILITY,
     RAY,
     SITE_GAP,
+    SOLUTION,
+    SPOT_CHECK,
     STATE,
     Task,
 )
@@ -79,21 +79,21 @@ PRICE_STEP_INITIAL: Final = 2.0**-5
 PRICE_STEP_RATIO: Final = 64.0
 """Ratio of the prices' last change to their quantisation step; coarser steps cost iterations."""
 
-FRESH_STEPS: Final = 3
+RECENT_STEP_COUNT: Final = 3
 """Network steps, including this one, for which a change of the active set counts as recent."""
 
 INFEASIBILITY_CHECKS: Final = (4, 8, 16, 32, 64, 128)
 """Iterations from which a dual bound far above the cost triggers a test for infeasibility."""
 
-VOLTAGES_INTERVAL: Final = 4
+VOLTAGE_CHECK_INTERVAL: Final = 4
 RATINGS_INTERVAL: Final = 12
 """Network steps between two checks for violated constraints outside the working set."""
 
-QUIET_AFTER: Final = 8
-QUIET_FACTOR: Final = 4
+STABLE_STEP_COUNT: Final = 8
+STABLE_CHECK_FACTOR: Final = 4
 """After this many steps without a new constraint, such checks become this many times rarer."""
 
-INNER_PU: Final = 5e-6
+SAFETY_MARGIN_PU: Final = 5e-6
 """Safety margin to the limits while solutions still differ from ADMM targets, per-unit.
 
 It starts at the same value every day, because adapting it would reveal the shadow prices.
@@ -102,20 +102,20 @@ It starts at the same value every day, because adapting it would reveal the shad
 MARGIN_SHRINK: Final = 0.125
 """Factor that shrinks the safety margin once it alone prevents convergence."""
 
-INNER_MIN_PU: Final = INNER_PU * MARGIN_SHRINK**2
+SAFETY_MARGIN_MIN_PU: Final = SAFETY_MARGIN_PU * MARGIN_SHRINK**2
 
 SLOW_GAP_FROM: Final = 64
 SLOW_GAP_COUNT: Final = 12
 """The margin also shrinks from this iteration on, once the gap was too wide for so many."""
 
-BALANCED_MOVES: Final = 5
+BALANCING_WINDOW: Final = 5
 """Number of recent iterations whose changes of prices and targets balance the penalties."""
 
 CERTIFICATES_MAX: Final = 3
 """Certificates that may find a plan too far from the optimum before the day is given up."""
 
 CONVERGED: Final = "converged"
-LIMIT: Final = "iteration_limit"
+ITERATION_LIMIT: Final = "iteration_limit"
 INFEASIBLE: Final = "infeasible"
 
 
@@ -142,93 +142,97 @@ class TaskSchedule:
 
     Attributes
     ----------
-    register
+    public_parameters
         The public parameters, with the current safety margin to the limits.
     excluded
         Buses that take their fallback, with the reason.
     absent
         The excluded buses without a valid bid, and the settlement agent if it sent nothing.
-    refused
+    rejected_plans
         Cost, iterations and public outputs of the plans that the AC power flow rejected.
-    bindings, registers, state_tasks, kept
+    active_sets, params_by_iteration, state_tasks, masked_prices
         For each network step: its active set, its public parameters, its task, and its prices,
         masked with one-time pads that no party knows.
-    answer_tasks, site_gap_tasks
+    solution_tasks, site_gap_tasks
         By iteration, the task of that kind if there was one.
     mixtures
         By iteration, how its states follow from the updated states.
-    rebased
+    iterations_with_start_state
         Iterations that do not start at the states of the one before, so that sites share their
         start states as well.
     spot_check
         The proofs that the current or the last spot check requires.
     turnover_min : price units
         The lowest cost to which the optimality gap is relative.
-    hint
+    extended_active_set
         The last active set with newly found violated constraints added, if there are any.
-    unmet
+    infeasible_limits
         The constraint, interval and violation of each limit that cannot be met.
     """
 
-    register: Register
+    public_parameters: PublicParameters
     settings: ExchangeSettings
     turnover_min: float
     flexible: tuple[int, ...]
     task: Task = field(default_factory=lambda: Task(0, BIDS, 0))
     excluded: dict[int, str] = field(default_factory=dict)
-    bindings: dict[int, Binding] = field(default_factory=dict)
-    registers: dict[int, Register] = field(default_factory=dict)
+    active_sets: dict[int, PackedActiveSet] = field(default_factory=dict)
+    params_by_iteration: dict[int, PublicParameters] = field(default_factory=dict)
     state_tasks: dict[int, int] = field(default_factory=dict)
-    kept: dict[int, bytes] = field(default_factory=dict)
+    masked_prices: dict[int, bytes] = field(default_factory=dict)
     history: list[IterationOutput] = field(default_factory=list)
     mixtures: dict[int, Mixture] = field(default_factory=dict)
-    rebased: set[int] = field(default_factory=set)
+    iterations_with_start_state: set[int] = field(default_factory=set)
     spot_check: SpotCheck = field(default_factory=SpotCheck)
     status: str = ""
     certificate: dict[str, Any] = field(default_factory=dict)
     bid_task: int = 0
-    answer_tasks: dict[int, int] = field(default_factory=dict)
+    solution_tasks: dict[int, int] = field(default_factory=dict)
     site_gap_tasks: dict[int, int] = field(default_factory=dict)
     absent: set[int] = field(default_factory=set)
-    hint: Binding | None = None
-    unmet: list[list[float]] = field(default_factory=list)
-    refused: list[dict[str, Any]] = field(default_factory=list)
+    extended_active_set: PackedActiveSet | None = None
+    infeasible_limits: list[list[float]] = field(default_factory=list)
+    rejected_plans: list[dict[str, Any]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
-        self.register = self._initial_params = self.register.tightened(INNER_PU)
+        self.mixing_rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
+        self.public_parameters = self._initial_params = (
+            self.public_parameters.with_tightening_margin(SAFETY_MARGIN_PU)
+        )
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
-        self._suspected = 0
-        self._reported = (0.0, 0.0)
-        self._watch = StallWatch(self.register.interval_count)
+        self._infeasibility_check_count = 0
+        self._reported_cost_and_gap = (0.0, 0.0)
+        self._stall_detector = StallDetector(self.public_parameters.interval_count)
         self._coin: int | None = None
-        self._moves: list[int] = []
+        self._balancing_candidates: list[int] = []
         self._certificate_count = 0
-        self.balance = IntervalBalance(self.register.interval_count)
+        self.balance = ResidualBalancing(self.public_parameters.interval_count)
 
     @classmethod
     def of(cls, public: PublicDay) -> "TaskSchedule":
         """Return the schedule of a day at its beginning."""
-        return cls(public.register, public.settings, public.turnover_min, public.flexible)
+        return cls(
+            public.public_parameters, public.settings, public.reference_cost_min, public.flexible
+        )
 
     @property
-    def members(self) -> tuple[int, ...]:
+    def participating_buses(self) -> tuple[int, ...]:
         """Buses whose sites take part in the coordination."""
         return tuple(bus for bus in self.flexible if bus not in self.excluded)
 
     @property
-    def fixed_sites(self) -> tuple[int, ...]:
+    def fallback_buses(self) -> tuple[int, ...]:
         """Buses that take their committed fallback."""
-        members = set(self.members)
-        return tuple(bus for bus in range(self.register.bus_count) if bus not in members)
+        members = set(self.participating_buses)
+        return tuple(bus for bus in range(self.public_parameters.bus_count) if bus not in members)
 
     @property
-    def binding(self) -> Binding:
+    def initial_active_set(self) -> PackedActiveSet:
         """The active set to start the next network step from."""
-        if not self.bindings:
-            return Binding.of(ActiveSet.start(self.register))
-        return self.hint or self.bindings[max(self.bindings)]
+        if not self.active_sets:
+            return PackedActiveSet.of(ActiveSet.initial(self.public_parameters))
+        return self.extended_active_set or self.active_sets[max(self.active_sets)]
 
     @property
     def check_scope(self) -> CheckScope:
@@ -237,11 +241,13 @@ class TaskSchedule:
         New constraints usually enter early. A plan is checked against all before it is accepted.
         """
         iteration = self.task.iteration
-        last, earlier = (self.bindings.get(iteration - 1 - back) for back in (0, QUIET_AFTER))
+        last, earlier = (
+            self.active_sets.get(iteration - 1 - back) for back in (0, STABLE_STEP_COUNT)
+        )
         is_stable = last is not None and earlier is not None and len(last.rows) == len(earlier.rows)
-        factor = QUIET_FACTOR if is_stable else 1
+        factor = STABLE_CHECK_FACTOR if is_stable else 1
         return CheckScope(
-            voltages=iteration <= 2 or iteration % (factor * VOLTAGES_INTERVAL) == 1,
+            voltages=iteration <= 2 or iteration % (factor * VOLTAGE_CHECK_INTERVAL) == 1,
             ratings=iteration % (factor * RATINGS_INTERVAL) == 1,
         )
 
@@ -254,66 +260,73 @@ class TaskSchedule:
         last = min(SLOW_GAP_FROM, self.settings.iteration_count_max)
         return 1 < self.task.iteration < last
 
-    def fresh(self, step: int) -> frozenset[int]:
+    def recently_changed_intervals(self, step: int) -> frozenset[int]:
         """Return the intervals whose active set changed in the last few network steps."""
         return frozenset(
-            t for t, changed_at in self._changed_at.items() if changed_at > step - FRESH_STEPS
+            t for t, changed_at in self._changed_at.items() if changed_at > step - RECENT_STEP_COUNT
         )
 
     @property
     def may_replan(self) -> bool:
         """True if the day is planned again when the AC power flow rejects a plan."""
-        return len(self.refused) < REPLANS_MAX
+        return len(self.rejected_plans) < REPLANS_MAX
 
     @property
     def pricing_step(self) -> int:
         """The network step at whose prices the sites' current solutions are paid."""
         return max(self.task.iteration - 1, 1)
 
-    def params_of(self, iteration: int) -> Register:
+    def params_of(self, iteration: int) -> PublicParameters:
         """Return the public parameters with the penalties of an iteration up to the present."""
-        return self.registers.get(iteration, self.register)
+        return self.params_by_iteration.get(iteration, self.public_parameters)
 
     @property
     def is_safeguard_due(self) -> bool:
         """True if the residual of the current states decides whether the last mixing is undone."""
-        return self.rule.is_safeguard_due and self.task.iteration not in self.answer_tasks
+        return self.mixing_rule.is_safeguard_due and self.task.iteration not in self.solution_tasks
 
     @property
     def is_review_due(self) -> bool:
         """True if the progress is reviewed after the present solutions [sealed 6.4]."""
         iteration = self.task.iteration
-        return self._watch.is_review_due(iteration) or self._is_last(iteration)
+        return self._stall_detector.is_review_due(iteration) or self._is_last(iteration)
 
     def _is_last(self, iteration: int) -> bool:
         return iteration >= self.settings.iteration_count_max
 
     @property
-    def balanced_moves(self) -> tuple[int, ...]:
+    def balancing_iterations(self) -> tuple[int, ...]:
         """The iterations whose changes the present task uses to balance the penalties, if any."""
-        is_due = self.task.kind == STATE and self.task.iteration in IntervalBalance.JUDGED
-        if not is_due or self.settings.balance != Balance.BY_INTERVAL:
+        is_due = (
+            self.task.kind == STATE and self.task.iteration in ResidualBalancing.UPDATE_ITERATIONS
+        )
+        if not is_due or self.settings.balance != BalancingMode.BY_INTERVAL:
             return ()
-        return tuple(k for k in self._moves if k >= self.task.iteration - BALANCED_MOVES)
+        return tuple(
+            k for k in self._balancing_candidates if k >= self.task.iteration - BALANCING_WINDOW
+        )
 
-    def lengths(self, shapes: Sequence[Shape]) -> dict[int, int]:
+    def input_lengths(self, shapes: Sequence[ProblemShape]) -> dict[int, int]:
         """Return how many numbers each bus's site sends for the present task."""
-        interval_count = self.register.interval_count
+        interval_count = self.public_parameters.interval_count
         match self.task.kind:
             case "bids":
                 return {bus: sum(shape.bid_parts.values()) for bus, shape in enumerate(shapes)}
             case "state":
-                count = 2 if self.task.iteration in self.rebased else 1
-                return dict.fromkeys(self.members, 2 * interval_count * count)
+                count = 2 if self.task.iteration in self.iterations_with_start_state else 1
+                return dict.fromkeys(self.participating_buses, 2 * interval_count * count)
             case "answer":
-                return dict.fromkeys(self.members, 4 * interval_count + 1)
+                return dict.fromkeys(self.participating_buses, 4 * interval_count + 1)
             case "site_gap":
-                return dict.fromkeys(self.members, 1)
+                return dict.fromkeys(self.participating_buses, 1)
             case "ray":
                 return {}
             case _:
-                count = self.spot_check.proof_count if self.task.kind == CHALLENGE else 1
-                return {bus: count * sum(shapes[bus].proof_parts.values()) for bus in self.members}
+                count = self.spot_check.proof_count if self.task.kind == SPOT_CHECK else 1
+                return {
+                    bus: count * sum(shapes[bus].proof_parts.values())
+                    for bus in self.participating_buses
+                }
 
     @property
     def oldest_needed(self) -> int:
@@ -326,7 +339,7 @@ class TaskSchedule:
         """Tasks whose messages later tasks read."""
         return {self.task.number, self.bid_task} | {
             number
-            for tasks in (self.state_tasks, self.answer_tasks, self.site_gap_tasks)
+            for tasks in (self.state_tasks, self.solution_tasks, self.site_gap_tasks)
             for iteration, number in tasks.items()
             if iteration >= self.oldest_needed
         }
@@ -342,9 +355,9 @@ class TaskSchedule:
             ],
             "excluded": {str(bus): reason for bus, reason in self.excluded.items()},
             "certificate": self.certificate,
-            "refused": self.refused,
-            "unmet": self.unmet if self.status == INFEASIBLE else [],
-            "inner": self.register.inner,
+            "refused": self.rejected_plans,
+            "unmet": self.infeasible_limits if self.status == INFEASIBLE else [],
+            "inner": self.public_parameters.tightening_margin,
         }
 
     def advance(self, result: dict[str, Any]) -> None:
@@ -360,7 +373,7 @@ class TaskSchedule:
             case "state":
                 self._on_state(result, iteration)
             case "answer":
-                self._on_answer(result, iteration)
+                self._on_solution(result, iteration)
             case "site_gap":
                 self._on_site_gap(result, iteration)
             case "ray":
@@ -368,42 +381,48 @@ class TaskSchedule:
             case "infeasibility":
                 self._on_infeasibility(result, iteration)
             case "challenge":
-                self._on_challenge(result, iteration)
+                self._on_spot_check(result, iteration)
             case _:
                 invariant(kind == CERTIFICATE, "no task follows the end of a day")
                 self._on_certificate(result)
 
     def _set_next_task(self, kind: str, iteration: int) -> None:
         self.task = Task(self.task.number + 1, kind, iteration)
-        if kind == ANSWER:
-            self.answer_tasks[iteration] = self.task.number
+        if kind == SOLUTION:
+            self.solution_tasks[iteration] = self.task.number
         elif kind == SITE_GAP:
             self.site_gap_tasks[iteration] = self.task.number
         elif kind == STATE:
             self.state_tasks[iteration] = self.task.number
-            self.register = self.register.with_grain(self._hidden_price_bits)
+            self.public_parameters = self.public_parameters.with_hidden_price_bits(
+                self._hidden_price_bits
+            )
 
     @property
     def _hidden_price_bits(self) -> int:
         """The number of hidden low bits of prices, which follows how much they still change."""
-        step = self._residual / math.sqrt(self.register.reach or 1.0) / PRICE_STEP_RATIO
+        step = (
+            self._residual
+            / math.sqrt(self.public_parameters.total_price_response or 1.0)
+            / PRICE_STEP_RATIO
+        )
         step = min(step, PRICE_STEP_INITIAL)
         return max(math.frexp(step)[1] - 1 + POWER_BITS, 0) if step > 0.0 else 0
 
     def _tighten_and_replan(self, result: dict[str, Any]) -> None:
         """Plan again, with limits tightened by the public outputs of a rejected plan."""
-        violations, params = result["electrical"]["shown"], self.register
-        self.refused.append(
+        violations, params = result["electrical"]["shown"], self.public_parameters
+        self.rejected_plans.append(
             {"cost": result["cost"], "iterations": len(self.history), "shown": violations}
         )
         voltage_limits = params.voltage_limits
-        limits = narrowed(params.limits, voltage_limits, params.interval_count, violations)
-        self.register = replace(params, limits=limits)
-        self._suspected = 0
+        limits = tighten_by_losses(params.limits, voltage_limits, params.interval_count, violations)
+        self.public_parameters = replace(params, limits=limits)
+        self._infeasibility_check_count = 0
         self.history.clear()
-        self._restart()
+        self._restart_admm()
 
-    def begin_again(self) -> None:
+    def restart_from_bids(self) -> None:
         """Restart ADMM from the committed bids after a failure.
 
         Sites that were excluded after gate closure take part again, and are excluded again if they
@@ -411,111 +430,121 @@ class TaskSchedule:
         """
         for bus in [bus for bus in self.excluded if bus not in self.absent]:
             del self.excluded[bus]
-        self.register = self._initial_params
+        self.public_parameters = self._initial_params
         for bus in self.absent:
             if bus in self.flexible:
-                self.register = self.register.without(bus)
+                self.public_parameters = self.public_parameters.without_site(bus)
         self.history.clear()
-        self.refused.clear()
-        self._suspected = 0
+        self.rejected_plans.clear()
+        self._infeasibility_check_count = 0
         self.task = Task(0, BIDS, 0)
-        self._restart()
+        self._restart_admm()
 
     def _exclude(self, missing: list[list[Any]]) -> None:
         """Exclude sites, which take their fallback, and restart ADMM."""
         for bus, reason in missing:
             if self.task.kind == BIDS:
                 self.absent.add(int(bus))
-            if int(bus) == AGENT:
+            if int(bus) == SETTLEMENT_AGENT_BUS:
                 continue  # Payments are then revealed only to the sites.
             self.excluded[int(bus)] = str(reason)
             if int(bus) in self.flexible:
-                self.register = self.register.without(int(bus))
-        self._restart()
+                self.public_parameters = self.public_parameters.without_site(int(bus))
+        self._restart_admm()
 
-    def _restart(self) -> None:
-        self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
-        self._residual, self._watch, self._moves = (
+    def _restart_admm(self) -> None:
+        self.mixing_rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
+        self._residual, self._stall_detector, self._balancing_candidates = (
             math.inf,
-            StallWatch(self.register.interval_count),
+            StallDetector(self.public_parameters.interval_count),
             [],
         )
         self.status, self._certificate_count = "", 0
-        self.bindings.clear()
+        self.active_sets.clear()
         self._changed_at.clear()
-        self.registers.clear()
+        self.params_by_iteration.clear()
         self.state_tasks.clear()
-        self.kept.clear()
-        self.answer_tasks.clear()
+        self.masked_prices.clear()
+        self.solution_tasks.clear()
         self.site_gap_tasks.clear()
         self.mixtures.clear()
-        self.rebased.clear()
-        self.balance = IntervalBalance(self.register.interval_count)
-        self.register = self.register.with_penalty_scaling(None)
+        self.iterations_with_start_state.clear()
+        self.balance = ResidualBalancing(self.public_parameters.interval_count)
+        self.public_parameters = self.public_parameters.with_penalty_scaling(None)
         self._set_next_task(STATE, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
-        previous, active_set = self.binding, msgspec.convert(result["binding"], Binding)
-        changed = changed_intervals(previous.active(), active_set.active())
+        previous, active_set = (
+            self.initial_active_set,
+            msgspec.convert(result["binding"], PackedActiveSet),
+        )
+        changed = changed_intervals(previous.unpack(), active_set.unpack())
         self._changed_at |= dict.fromkeys(changed, iteration)
-        self.bindings[iteration] = active_set
-        self.hint = None
-        self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
+        self.active_sets[iteration] = active_set
+        self.extended_active_set = None
+        self.params_by_iteration[iteration], self.masked_prices[iteration] = (
+            self.public_parameters,
+            result["kept"],
+        )
         self._passes = int(result["passes"])
         if iteration > 1 and (
-            not self.rule.is_striding or iteration > IntervalBalance.STRIDES_FROM
+            not self.mixing_rule.is_extrapolating
+            or iteration > ResidualBalancing.COUNT_EXTRAPOLATED_AFTER
         ):
-            self._moves.append(iteration)
+            self._balancing_candidates.append(iteration)
         if "square" in result:
-            self.rule.apply_safeguard(float(result["square"]))
+            self.mixing_rule.apply_safeguard(float(result["square"]))
         if "stiffer" in result:
             self._rebalance(result["stiffer"], result["softer"])
         if self.history and self.history[-1].iteration == iteration:
             self._shrink_margin(self.history[-1])
         if iteration == 1:
-            self._set_next_task(ANSWER, 1)
+            self._set_next_task(SOLUTION, 1)
             return
         if self.history[-1].iteration < iteration:
             # Only the prices changed, so the last public outputs still apply.
             self.history.append(replace(self.history[-1], iteration=iteration))
-        self._begin(iteration + 1)
+        self._begin_iteration(iteration + 1)
 
-    def _rebalance(self, stiffer: list[int], softer: list[int]) -> None:
+    def _rebalance(self, raised: list[int], lowered: list[int]) -> None:
         """Change the penalties of some intervals, which invalidates the Anderson history."""
-        flags = np.zeros((2, self.register.interval_count), bool)
-        flags[0, stiffer], flags[1, softer] = True, True
-        if self.balance.change(*flags):
-            self.register = self.register.with_penalty_scaling(self.balance.stiffness)
-            self._watch.note_new_penalties()
-            self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
+        flags = np.zeros((2, self.public_parameters.interval_count), bool)
+        flags[0, raised], flags[1, lowered] = True, True
+        if self.balance.update(*flags):
+            self.public_parameters = self.public_parameters.with_penalty_scaling(
+                self.balance.penalty_scale
+            )
+            self._stall_detector.record_penalty_change()
+            self.mixing_rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 
-    def _on_challenge(self, result: dict[str, Any], iteration: int) -> None:
+    def _on_spot_check(self, result: dict[str, Any], iteration: int) -> None:
         if result["strange"]:
             reason = "its states or reports do not follow from its bid"
             self._exclude([[bus, reason] for bus in result["strange"]])
         else:
             self._continue(iteration)
 
-    def _begin(self, iteration: int) -> None:
+    def _begin_iteration(self, iteration: int) -> None:
         """Begin an iteration with a solution task if one is due, else with a state task."""
         # After a warm start or a change of penalties the sites do not start at their shared states.
         has_same_penalties = np.array_equal(
-            self.registers[iteration - 1].softness, self.register.softness
+            self.params_by_iteration[iteration - 1].inverse_penalty_scale,
+            self.public_parameters.inverse_penalty_scale,
         )
-        needs_start_state = iteration < FIRST_PROVABLE or not has_same_penalties
-        has_solution_task = self.rule.is_next_due or self._is_last(iteration)
+        needs_start_state = iteration < FIRST_PROVABLE_ITERATION or not has_same_penalties
+        has_solution_task = self.mixing_rule.is_next_mixed or self._is_last(iteration)
         has_residual = not (needs_start_state and has_solution_task)
-        self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=has_residual)
+        self.mixtures[iteration] = self.mixing_rule.begin(iteration, has_residual=has_residual)
         if needs_start_state and has_residual:
-            self.rebased.add(iteration)
-        self._set_next_task(ANSWER if has_solution_task else STATE, iteration)
+            self.iterations_with_start_state.add(iteration)
+        self._set_next_task(SOLUTION if has_solution_task else STATE, iteration)
 
     def _record_products(self, result: dict[str, Any], iteration: int) -> None:
         """Record the residuals since the last solution task, and decide how to mix."""
-        products, rule = result["products"], self.rule
-        for pending, row in zip(rule.unmeasured, products, strict=True):
-            self._watch.note_step(pending, row[-1])
-        rule.learn(products, result["hop_products"])
+        products, rule = result["products"], self.mixing_rule
+        for pending, row in zip(rule.pending_iterations, products, strict=True):
+            self._stall_detector.record_residual(pending, row[-1])
+        rule.record_products(products, result["hop_products"])
         squared_residual = products[-1][-1]
         # A state out of range can make the square negative, which must not lead to exact prices.
         if squared_residual >= 0.0:
@@ -524,15 +553,15 @@ class TaskSchedule:
             rule.apply_safeguard(squared_residual)
         self.mixtures[iteration] = rule.mix(iteration)
 
-    def _on_answer(self, result: dict[str, Any], iteration: int) -> None:
+    def _on_solution(self, result: dict[str, Any], iteration: int) -> None:
         if "products" in result:
             self._record_products(result, iteration)
-        elif not self.members:
+        elif not self.participating_buses:
             self._residual = 0.0
         cost, gap = float(result["cost"]), float(result["gap"])
         self.history.append(IterationOutput(iteration, cost, gap, self._residual, self._passes))
         self._coin = result.get("coin")
-        self._reported = (cost, gap)
+        self._reported_cost_and_gap = (cost, gap)
         if result.get("exceeded"):
             self._extend_working_set(result["exceeded"])
         if self._may_be_infeasible(iteration, cost, gap):
@@ -540,7 +569,7 @@ class TaskSchedule:
         elif result["fits"]:
             self._set_next_task(SITE_GAP, iteration)
         else:
-            self._resume(iteration)
+            self._check_or_continue(iteration)
 
     def _shrink_margin(self, latest: IterationOutput) -> None:
         """Shrink the safety margin if its cost accounts for the remaining gap.
@@ -548,40 +577,48 @@ class TaskSchedule:
         That is certain if the iterates no longer move. It is likely if the gap persists: if the
         margin can barely be met, prices keep rising for hundreds of iterations.
         """
-        is_stalled = latest.residual < INNER_PU and latest.gap > self._allowed_gap
+        is_stalled = latest.residual < SAFETY_MARGIN_PU and latest.gap > self._allowed_gap
         is_slow = (
             latest.iteration >= SLOW_GAP_FROM
-            and self.register.inner == INNER_PU
+            and self.public_parameters.tightening_margin == SAFETY_MARGIN_PU
             and all(output.gap > self._allowed_gap for output in self.history[-SLOW_GAP_COUNT:])
         )
-        if (is_stalled or is_slow) and self.register.inner > INNER_MIN_PU:
-            self.register = self.register.tightened(MARGIN_SHRINK * self.register.inner)
-            self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
+        if (
+            is_stalled or is_slow
+        ) and self.public_parameters.tightening_margin > SAFETY_MARGIN_MIN_PU:
+            self.public_parameters = self.public_parameters.with_tightening_margin(
+                MARGIN_SHRINK * self.public_parameters.tightening_margin
+            )
+            self.mixing_rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 
     @property
     def _allowed_gap(self) -> float:
         """The allowed optimality gap of the reported plan, in price units."""
-        return self._tolerances.allowed(self._reported[0])
+        return self._tolerances.allowed_gap(self._reported_cost_and_gap[0])
 
     @property
     def _tolerances(self) -> Tolerances:
-        return Tolerances(self.settings.gap_max, self.settings.excess_max, self.turnover_min)
+        return Tolerances(self.settings.gap_max, self.settings.violation_max, self.turnover_min)
 
     def _extend_working_set(self, exceeded: list[list[int]]) -> None:
         """Add newly found violated constraints to the working set of the next steps."""
-        latest = max(self.bindings)
-        active = self.bindings[latest].active()
+        latest = max(self.active_sets)
+        active = self.active_sets[latest].unpack()
         for row, interval in exceeded:
             active.rows[interval].setdefault(row, AT_LOW)
-        self.hint = Binding.of(active)
+        self.extended_active_set = PackedActiveSet.of(active)
 
     def _may_be_infeasible(self, iteration: int, cost: float, gap: float) -> bool:
         """Return whether prices are rising as they do when the limits cannot be met."""
         due = [number for number in INFEASIBILITY_CHECKS if number <= iteration]
-        is_far = self._tolerances.is_suspicious(cost, gap)
-        if not is_far or len(due) <= self._suspected or not self.binding.active().binding():
+        is_far = self._tolerances.suggests_infeasibility(cost, gap)
+        if (
+            not is_far
+            or len(due) <= self._infeasibility_check_count
+            or not self.initial_active_set.unpack().binding_rows()
+        ):
             return False
-        self._suspected = len(due)
+        self._infeasibility_check_count = len(due)
         return True
 
     def _on_infeasibility(self, result: dict[str, Any], iteration: int) -> None:
@@ -589,40 +626,40 @@ class TaskSchedule:
             reason = "it relieves the limits less than its bid lets it"
             self._exclude([[bus, reason] for bus in result["unproved"]])
         elif result["is_unmet"]:
-            self.unmet = result["unmet"]
+            self.infeasible_limits = result["unmet"]
             self.status = INFEASIBLE
             self._set_next_task(DONE, iteration)
         else:
-            self._resume(iteration)
+            self._check_or_continue(iteration)
 
     def _on_site_gap(self, result: dict[str, Any], iteration: int) -> None:
-        _, gap = self._reported
+        _, gap = self._reported_cost_and_gap
         site_gap = float(result["site_gap"])
         if gap + site_gap <= self._allowed_gap:
             self._set_next_task(CERTIFICATE, iteration)
         else:
-            self._watch.note_site_gap(iteration)
-            self._resume(iteration)
+            self._stall_detector.record_site_gap(iteration)
+            self._check_or_continue(iteration)
 
-    def _resume(self, iteration: int) -> None:
+    def _check_or_continue(self, iteration: int) -> None:
         """Continue after solutions that did not end the day, with a spot check if one is due."""
-        solution_iterations = sorted(self.answer_tasks)
-        check = self._watch.select(
+        solution_iterations = sorted(self.solution_tasks)
+        check = self._stall_detector.select(
             solution_iterations, self._coin, is_last=self._is_last(iteration)
         )
         if check is None:
             self._continue(iteration)
         else:
             self.spot_check = check
-            self._set_next_task(CHALLENGE, iteration)
+            self._set_next_task(SPOT_CHECK, iteration)
 
     def _continue(self, iteration: int) -> None:
         """Ask for the next states, or give up: every site then takes its fallback [sealed 4.11]."""
         if self._is_last(iteration) or self._certificate_count >= CERTIFICATES_MAX:
-            self.status = LIMIT
+            self.status = ITERATION_LIMIT
             self._set_next_task(DONE, iteration)
         elif iteration == 1:
-            self._begin(2)
+            self._begin_iteration(2)
         else:
             self._set_next_task(STATE, iteration)
 
@@ -638,7 +675,7 @@ class TaskSchedule:
             return
         if not result["is_close"]:
             self._certificate_count += 1
-            self._resume(self.task.iteration)
+            self._check_or_continue(self.task.iteration)
             return
         if "shown" in result["electrical"]:
             self._tighten_and_replan(result)

@@ -21,34 +21,34 @@ import numpy as np
 
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     Interrupted,
     Progress,
-    ProgressSink,
-    RefusedPlan,
+    ProgressCallback,
+    RejectedPlan,
     RunStatus,
 )
 from veilgrid.coordination.public.float_bytes import decode_doubles
-from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, standalone_plans
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.machine import Machine, NodeId
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
-from veilgrid.sealed.messages import SplittingStates, Stopped
+from veilgrid.sealed.messages import AbortNotice, AdmmStates
 from veilgrid.sealed.party.factory import party_class
 from veilgrid.sealed.party.task_runner import TaskRunner
-from veilgrid.sealed.proofs.loss_margins import narrowed
+from veilgrid.sealed.proofs.loss_margins import tighten_by_losses
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.sealed.site.settlement_agent import SettlementAgent
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import DONE
-from veilgrid.sealed.warm_start import Start
+from veilgrid.sealed.warm_start import WarmStart
 from veilgrid.secret import Randomness, Secret
 
 
@@ -62,19 +62,19 @@ class RunState:
         All keys and the day's name, which are those of the earlier run if there was one.
     records
         The records that each state machine persisted in the earlier run, by name.
-    keep
+    persist
         Called with each new record, which must be durable when the call returns.
     """
 
     keys: Keys
     day: bytes
     records: Mapping[NodeId, Sequence[Any]]
-    keep: Callable[[NodeId, Any], None]
+    persist: Callable[[NodeId, Any], None]
 
     @staticmethod
-    def name(randomness: Randomness) -> bytes:
+    def generate_day_name(randomness: Randomness) -> bytes:
         """Generate a random name for a day."""
-        return b"day " + randomness.octets(16).hex().encode()
+        return b"day " + randomness.random_bytes(16).hex().encode()
 
 
 @dataclass(frozen=True)
@@ -86,28 +86,30 @@ class DayMachines:
     pool: ThreadPoolExecutor
 
 
-def cast_of(
-    public: PublicDay,
+def build_machines(
+    public_day: PublicDay,
     sites: Mapping[int, Site],
-    plans_alone: Mapping[int, Floats],
+    standalone_plans: Mapping[int, Floats],
     randomness: Randomness,
     *,
     party_count: int = 3,
     degree: int = 1,
-    start: SplittingStates | None = None,
-    incarnation: RunState | None = None,
+    start: AdmmStates | None = None,
+    run_state: RunState | None = None,
 ) -> DayMachines:
     """Create all parties, one group with all sites, and the settlement agent.
 
-    The keys are fresh unless ``incarnation`` provides them.
+    The keys are fresh unless ``run_state`` provides them.
     """
     keys = (
-        incarnation.keys if incarnation else Keys.drawn(party_count, len(public.shapes), randomness)
+        run_state.keys
+        if run_state
+        else Keys.generate(party_count, len(public_day.shapes), randomness)
     )
     agreement = keys.agreement(
-        incarnation.day if incarnation else RunState.name(randomness), degree
+        run_state.day if run_state else RunState.generate_day_name(randomness), degree
     )
-    records = incarnation.records if incarnation else {}
+    records = run_state.records if run_state else {}
     verify_keys = {
         name: signer.verify_key
         for name, signer in zip(agreement.parties, keys.signers, strict=True)
@@ -116,26 +118,26 @@ def cast_of(
         name: party_class(agreement)(
             name,
             agreement,
-            TaskSchedule.of(public),
-            public.shapes,
-            Tolerances.of(public),
-            box_key=Secret(bytes(decryption_key)),
+            TaskSchedule.of(public_day),
+            public_day.shapes,
+            Tolerances.of(public_day),
+            decryption_key=Secret(bytes(decryption_key)),
             signer=signer,
             verify_keys=verify_keys,
             randomness=randomness,
             records=records.get(name, ()),
         )
         for name, decryption_key, signer in zip(
-            agreement.parties, keys.boxes, keys.signers, strict=True
+            agreement.parties, keys.decryption_keys, keys.signers, strict=True
         )
     }
     pool = ThreadPoolExecutor()
     group = SiteGroup(
         SITES,
         agreement,
-        TaskSchedule.of(public),
+        TaskSchedule.of(public_day),
         sites,
-        plans_alone,
+        standalone_plans,
         keys=keys.sites,
         randomness=randomness,
         executor=pool,
@@ -146,7 +148,7 @@ def cast_of(
     machines[AGENT_NODE] = SettlementAgent(
         AGENT_NODE,
         agreement,
-        public.register.unit,
+        public_day.public_parameters.price_unit,
         signer=keys.agent,
         randomness=randomness,
         records=records.get(AGENT_NODE, ()),
@@ -155,7 +157,7 @@ def cast_of(
 
 
 @dataclass
-class Driven:
+class MachineRun:
     """The outcomes of a run of state machines in order, and its message and byte counts."""
 
     outcomes: Mapping[NodeId, list[Any]]
@@ -163,21 +165,21 @@ class Driven:
     byte_count: int
 
 
-def step_in_memory(
+def run_in_memory(
     machines: Mapping[NodeId, Machine],
-    watch: Callable[[], None] | None = None,
+    on_step: Callable[[], None] | None = None,
     *,
     until: NodeId | None = None,
-    keep: Callable[[NodeId, Any], None] | None = None,
-) -> Driven:
+    persist: Callable[[NodeId, Any], None] | None = None,
+) -> MachineRun:
     """Run state machines in this process until none has anything left to do.
 
-    Timers fire only if ``until`` names a machine that must finish. ``watch`` is called after each
-    step, and ``keep`` with each journal record.
+    Timers fire only if ``until`` names a machine that must finish. ``on_step`` is called after each
+    step, and ``persist`` with each journal record.
     """
-    driver = InMemory(machines, watch=watch, keep=keep)
+    driver = InMemoryRunner(machines, after_step=on_step, on_persist=persist)
     driver.run(lambda: until is not None and not driver.outcomes[until])
-    return Driven(driver.outcomes, sum(driver.frames.values()), sum(driver.sent.values()))
+    return MachineRun(driver.outcomes, sum(driver.frames.values()), sum(driver.sent.values()))
 
 
 def plan_sealed(
@@ -188,12 +190,12 @@ def plan_sealed(
     settings: ExchangeSettings = SETTINGS,
     party_count: int = 3,
     degree: int = 1,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
     is_recorded: bool = False,
     start: object = None,
-    incarnation: RunState | None = None,
+    run_state: RunState | None = None,
     alone: Mapping[int, Floats] | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     """Plan a day under `sealed`, with all parties and sites as state machines in this process.
 
     Parameters
@@ -214,7 +216,7 @@ def plan_sealed(
     start
         The warm start in the previous day's outcome, used from the second iteration on. It is
         ignored if it does not fit (:meth:`.warm_start.WarmStart.mismatch`) or has another type.
-    incarnation
+    run_state
         The records of an earlier run of the same day, and the store for new records.
     alone
         Each bus's stand-alone plan, against which gains are measured; ``None`` for the cheapest
@@ -226,27 +228,31 @@ def plan_sealed(
         The parties ended without a result; names the culprit where one is known.
     """
     public_day = PublicDay.of(day, limits, settings)
-    participants = cast_of(
+    participants = build_machines(
         public_day,
         dict(enumerate(day.sites)),
-        alone or plans_alone(day),
+        alone or standalone_plans(day),
         randomness,
         party_count=party_count,
         degree=degree,
-        start=Start.fitted(start, day),
-        incarnation=incarnation,
+        start=WarmStart.usable_states(start, day),
+        run_state=run_state,
     )
-    reporter = IterationWatch(participants.group.schedule, public_day.register.unit, progress)
+    reporter = ProgressReporter(
+        participants.group.schedule, public_day.public_parameters.price_unit, progress
+    )
     with participants.pool:
         try:
-            run = step_in_memory(
-                participants.machines, reporter, keep=incarnation.keep if incarnation else None
+            run = run_in_memory(
+                participants.machines, reporter, persist=run_state.persist if run_state else None
             )
         except Interrupted:
-            return blank(day, RunStatus.ABORTED, reporter.history)
-    coordination = coordination_of(day, run, SITES, public_day.register.unit, limits)
+            return empty_result(day, RunStatus.ABORTED, reporter.history)
+    coordination = assemble_result(day, run, SITES, public_day.public_parameters.price_unit, limits)
     if coordination.status is RunStatus.CONVERGED and participants.group.schedule.task.kind == DONE:
-        coordination = replace(coordination, warm=Start.of(day, participants.group.stand()))
+        coordination = replace(
+            coordination, warm=WarmStart.of(day, participants.group.current_states())
+        )
     if not is_recorded or coordination.status is not RunStatus.CONVERGED:
         return coordination
     party = next(
@@ -259,11 +265,11 @@ def plan_sealed(
 
 def record_on_ledger(
     day: Day,
-    coordination: Coordination,
+    coordination: CoordinationResult,
     digests: Mapping[int, bytes],
     salts: Mapping[int, bytes],
     randomness: Randomness,
-) -> Coordination:
+) -> CoordinationResult:
     """Record a planned day on a ledger, which stays open until the day is settled.
 
     By bus, ``digests`` identify the committed bids and ``salts`` belong to the payment commitments.
@@ -277,30 +283,32 @@ def record_on_ledger(
     ]
     site_salts = {names[bus]: salt for bus, salt in salts.items()}
     record = record_day(day.name, bids, site_salts, excluded, coordination.opened, randomness)
-    return replace(coordination, record=record)
+    return replace(coordination, ledger=record)
 
 
 def _with_rejected_plans(
-    day: Day, outcome: Coordination, limits: Limits, refused: list[dict[str, Any]]
-) -> Coordination:
+    day: Day, outcome: CoordinationResult, limits: Limits, rejected_plans: list[dict[str, Any]]
+) -> CoordinationResult:
     """Add the plans that the AC power flow rejected, and the limits of the last one."""
-    voltage_limits, plans = PublicDay.of(day, limits).register.voltage_limits, []
-    for plan in refused:
+    voltage_limits, plans = PublicDay.of(day, limits).public_parameters.voltage_limits, []
+    for plan in rejected_plans:
         violations = {
             name: tuple(
                 (int(bus), int(t), difference) for bus, t, difference in plan["shown"][name]
             )
             for name in ("low", "high", "over")
         }
-        plans.append(RefusedPlan(float(plan["cost"]), int(plan["iterations"]), limits, violations))
-        limits = narrowed(limits, voltage_limits, day.interval_count, plan["shown"])
-    return replace(outcome, refused=tuple(plans), limits=limits)
+        plans.append(RejectedPlan(float(plan["cost"]), int(plan["iterations"]), limits, violations))
+        limits = tighten_by_losses(limits, voltage_limits, day.interval_count, plan["shown"])
+    return replace(outcome, rejected_plans=tuple(plans), limits=limits)
 
 
-class IterationWatch:
+class ProgressReporter:
     """Reports each iteration to a progress callback as soon as its outputs are public."""
 
-    def __init__(self, schedule: TaskSchedule, unit: float, progress: ProgressSink | None) -> None:
+    def __init__(
+        self, schedule: TaskSchedule, unit: float, progress: ProgressCallback | None
+    ) -> None:
         self._schedule, self._unit, self._progress = schedule, unit, progress
         self.history: list[Progress] = []
         self._reported_count = 0
@@ -321,17 +329,17 @@ class IterationWatch:
                 self._progress(self.history[-1])
 
 
-def blank(day: Day, status: RunStatus, history: Sequence[Progress]) -> Coordination:
+def empty_result(day: Day, status: RunStatus, history: Sequence[Progress]) -> CoordinationResult:
     """Return the result of a day that was stopped before it had a plan."""
     prices = np.zeros((len(day.sites), day.interval_count))
-    return Coordination(
+    return CoordinationResult(
         status=status, setpoints=[], price_p=prices, price_q=prices, history=tuple(history)
     )
 
 
-def coordination_of(
-    day: Day, run: Driven, group: NodeId, unit: float, limits: Limits | None = None
-) -> Coordination:
+def assemble_result(
+    day: Day, run: MachineRun, group: NodeId, unit: float, limits: Limits | None = None
+) -> CoordinationResult:
     """Assemble the result of a run from each site's private outputs.
 
     ``limits`` are the day's initial limits; ``None`` means those of its network.
@@ -343,7 +351,7 @@ def coordination_of(
         machine_outcome
         for machine_outcomes in all_outcomes
         for machine_outcome in machine_outcomes
-        if isinstance(machine_outcome, Stopped)
+        if isinstance(machine_outcome, AbortNotice)
     ]
     if abort_notices or not outcomes or not isinstance(outcomes[0], SiteOutcome):
         reason = abort_notices[0].reason if abort_notices else "the sites received no result"
@@ -364,7 +372,7 @@ def coordination_of(
     public_outputs = {**certificate, "excluded": public["excluded"]}
     if status is RunStatus.ITERATION_LIMIT:  # The set-points are the fallbacks [sealed 4.11].
         price_p[:], public_outputs["fallback"] = day.buy, True
-    outcome = Coordination(
+    outcome = CoordinationResult(
         status=status,
         setpoints=setpoints,
         price_p=price_p,

@@ -6,7 +6,7 @@ ADMM under MPC. The *certificate* is the final check that the plan is feasible a
 
 from typing import Final
 
-from veilgrid.coordination.integer_choices import must_choose_before_bidding
+from veilgrid.coordination.integer_decisions import needs_fixed_decisions
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
@@ -25,12 +25,12 @@ def check_size(day: Day | Scenario) -> None:
         raise InputError([Finding(day.name, f"{problem} over {intervals} intervals", advice)])
 
 
-def shortcomings(day: Day) -> list[str]:
+def suboptimality_reasons(day: Day) -> list[str]:
     """Return the reasons why this day's plan may cost more than under other schemes."""
     reasons = []
     if len(Limits.of(day.network).rated):
         reasons.append(f"sealed can use only {100 * INNER_RADIUS:.1f} to 100 % of each rating")
-    if any(must_choose_before_bidding(site, day.sell) for site in day.sites):
+    if any(needs_fixed_decisions(site, day.sell) for site in day.sites):
         reasons.append(
             "under sealed, each site fixes its on/off and charge/discharge decisions before it "
             "bids; the certificate bounds the extra cost"

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from veilgrid.coordination.anderson import GROWTH_MAX
+from veilgrid.coordination.anderson import RESIDUAL_GROWTH_MAX
 
-FIRST_PROVABLE: Final = 3
+FIRST_PROVABLE_ITERATION: Final = 3
 """The second iteration may begin from a warm start, which the parties do not know."""
 
 REVIEW_INTERVAL: Final = 12
@@ -30,7 +30,7 @@ SLOW_FROM_MAX: Final = 60
 Honest days with many intervals have long plateaus, and their proofs are expensive.
 """
 
-SETTLED_RESIDUAL: Final = 2.0**-15
+CONVERGED_RESIDUAL: Final = 2.0**-15
 """A residual so small that the day should have ended; growth below it is rounding."""
 
 SAMPLED_COUNT: Final = 3
@@ -39,7 +39,7 @@ SAMPLED_COUNT: Final = 3
 JUMP_COUNT_MAX: Final = 5
 """Iterations that are proved at most after a jump of the residual."""
 
-RESCALING: Final = 4.0
+PENALTY_CHANGE_FACTOR: Final = 4.0
 """Factor by which a change of the penalties can increase an honest residual."""
 
 
@@ -51,20 +51,20 @@ class SpotCheck:
     ----------
     iterations
         In each of them, the site proves its start state, its ADMM update and its reports.
-    site_gap_at
+    site_gap_iteration
         One of these iterations, whose reported site gap is proved as well.
     """
 
     iterations: tuple[int, ...] = ()
-    site_gap_at: int | None = None
+    site_gap_iteration: int | None = None
 
     @property
     def proof_count(self) -> int:
         """Number of plans with multipliers that a site sends."""
-        return len(self.iterations) + (self.site_gap_at is not None)
+        return len(self.iterations) + (self.site_gap_iteration is not None)
 
 
-class StallWatch:
+class StallDetector:
     """Monitor one ADMM run for jumps of the residual and for lack of progress.
 
     Without acceleration the ADMM residual never grows, and a mixing that doubles it is undone. A
@@ -74,29 +74,31 @@ class StallWatch:
 
     def __init__(self, interval_count: int) -> None:
         self._slow_from = min(interval_count, SLOW_FROM_MAX)
-        self._iteration, self._residual = FIRST_PROVABLE, math.inf
-        self._reviewed_at, self._reviewed_residual = FIRST_PROVABLE - 1, math.inf
-        self._jump: tuple[int, ...] = ()
+        self._iteration, self._residual = FIRST_PROVABLE_ITERATION, math.inf
+        self._reviewed_at, self._reviewed_residual = FIRST_PROVABLE_ITERATION - 1, math.inf
+        self._jump_iterations: tuple[int, ...] = ()
         self._site_gap_at: int | None = None
 
-    def note_step(self, iteration: int, square: float) -> None:
+    def record_residual(self, iteration: int, squared_residual: float) -> None:
         """Record a squared residual; only numbers out of range make it negative."""
-        residual = math.sqrt(square) if square >= 0.0 else math.inf
-        is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED_RESIDUAL)
-        if is_jump and not self._jump:
-            first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX, FIRST_PROVABLE)
-            self._jump = tuple(range(first, iteration + 1))
+        residual = math.sqrt(squared_residual) if squared_residual >= 0.0 else math.inf
+        is_jump = squared_residual < 0.0 or residual > max(
+            RESIDUAL_GROWTH_MAX * self._residual, CONVERGED_RESIDUAL
+        )
+        if is_jump and not self._jump_iterations:
+            first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX, FIRST_PROVABLE_ITERATION)
+            self._jump_iterations = tuple(range(first, iteration + 1))
         if math.isinf(self._reviewed_residual):
             self._reviewed_residual = residual
         self._iteration, self._residual = iteration, residual
 
-    def note_new_penalties(self) -> None:
+    def record_penalty_change(self) -> None:
         """Allow for the change of the metric in which residuals are measured."""
-        self._residual *= RESCALING
+        self._residual *= PENALTY_CHANGE_FACTOR
 
-    def note_site_gap(self, iteration: int) -> None:
+    def record_site_gap(self, iteration: int) -> None:
         """Remember that the reported site gaps alone kept the day from ending."""
-        if iteration >= FIRST_PROVABLE:
+        if iteration >= FIRST_PROVABLE_ITERATION:
             self._site_gap_at = iteration
 
     def is_review_due(self, iteration: int) -> bool:
@@ -104,33 +106,35 @@ class StallWatch:
         return iteration >= self._reviewed_at + REVIEW_INTERVAL
 
     def select(
-        self, answered: Sequence[int], coin: int | None, *, is_last: bool
+        self, solution_iterations: Sequence[int], coin: int | None, *, is_last: bool
     ) -> SpotCheck | None:
         """Return the proofs that are due after the solutions of an iteration, if any.
 
         Parameters
         ----------
-        answered
+        solution_iterations
             The iterations in which sites sent solutions, the present one last.
         coin
             A public random number that was drawn after the solutions; ``None`` if no review is due.
         is_last
             Whether the iteration limit is reached, so that no progress is good enough.
         """
-        iteration = answered[-1]
-        chosen, self._jump, site_gap_iteration = set(self._jump), (), None
+        iteration = solution_iterations[-1]
+        chosen, self._jump_iterations, site_gap_iteration = set(self._jump_iterations), (), None
         if coin is not None:
             is_slow = PROGRESS_MIN * self._residual > self._reviewed_residual
             if (
                 (is_slow and iteration >= self._slow_from)
                 or is_last
-                or self._residual < SETTLED_RESIDUAL
+                or self._residual < CONVERGED_RESIDUAL
             ):
-                first = max(iteration - REVIEW_INTERVAL + 1, FIRST_PROVABLE)
-                cycle_ends = [number for number in answered if number >= first]
+                first = max(iteration - REVIEW_INTERVAL + 1, FIRST_PROVABLE_ITERATION)
+                cycle_ends = [number for number in solution_iterations if number >= first]
                 if cycle_ends:
                     end = cycle_ends[coin % len(cycle_ends)]
-                    chosen |= set(range(max(end + 1 - SAMPLED_COUNT, FIRST_PROVABLE), end + 1))
+                    chosen |= set(
+                        range(max(end + 1 - SAMPLED_COUNT, FIRST_PROVABLE_ITERATION), end + 1)
+                    )
                 if self._site_gap_at is not None and self._site_gap_at >= first:
                     site_gap_iteration = self._site_gap_at
                     chosen.add(site_gap_iteration)

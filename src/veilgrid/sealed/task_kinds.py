@@ -13,7 +13,7 @@ BIDS: Final = "bids"
 STATE: Final = "state"
 """Sites share their ADMM iterates, and the parties compute the prices."""
 
-ANSWER: Final = "answer"
+SOLUTION: Final = "answer"
 """Sites share the solutions of their subproblems, and the parties reveal cost and gap."""
 
 SITE_GAP: Final = "site_gap"
@@ -25,7 +25,7 @@ RAY: Final = "ray"
 INFEASIBILITY: Final = "infeasibility"
 """Sites prove how far they can relieve the limits along that ray."""
 
-CHALLENGE: Final = "challenge"
+SPOT_CHECK: Final = "challenge"
 """Sites prove that their inputs to some past iterations follow from their bids."""
 
 CERTIFICATE: Final = "certificate"

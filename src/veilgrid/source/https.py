@@ -11,16 +11,16 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from veilgrid.errors import HandshakeFailed, Unreachable
-from veilgrid.pki import identity_of, trusting
-from veilgrid.source.messages import Answer
+from veilgrid.pki import anonymous_client_context, identity_of
+from veilgrid.source.messages import CoordinatorResponse
 
-REQUEST_S: Final = 60.0
+REQUEST_TIMEOUT_S: Final = 60.0
 T = TypeVar("T")
 
 _Selector = getattr(
     selectors, "PollSelector", selectors.SelectSelector
 )  # These need no descriptor.
-_context_for = cache(trusting)  # All sources of a gateway share one TLS context.
+_context_for = cache(anonymous_client_context)  # All sources of a gateway share one TLS context.
 
 
 class CoordinatorConnection:
@@ -39,9 +39,9 @@ class CoordinatorConnection:
         self._context = _context_for(authority)
         self._connection: http.client.HTTPSConnection | None = None
 
-    def ask(
-        self, method: str, path: str, message: Any, kind: type[T], wait_s: float = REQUEST_S
-    ) -> T | Answer | None:
+    def request(
+        self, method: str, path: str, message: Any, kind: type[T], wait_s: float = REQUEST_TIMEOUT_S
+    ) -> T | CoordinatorResponse | None:
         """Send a request and return the decoded response, or None for HTTP 204.
 
         Raises
@@ -57,7 +57,7 @@ class CoordinatorConnection:
             connection = self._connection
             if connection is None or _is_closed(connection):
                 self.close()
-                connection = self._connect(min(wait_s, REQUEST_S))
+                connection = self._connect(min(wait_s, REQUEST_TIMEOUT_S))
             connection.sock.settimeout(wait_s)
             connection.request(method, path, body, {"Content-Type": "application/json"})
             response = connection.getresponse()
@@ -70,7 +70,7 @@ class CoordinatorConnection:
         try:
             if response.status == http.client.OK:
                 return msgspec.json.decode(content, type=kind)
-            return msgspec.json.decode(content, type=Answer)
+            return msgspec.json.decode(content, type=CoordinatorResponse)
         except (msgspec.DecodeError, UnicodeDecodeError):
             problem = f"{where} does not respond like a committee (HTTP {response.status})"
             raise Unreachable(problem) from None

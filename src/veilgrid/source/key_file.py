@@ -33,21 +33,21 @@ class RegisteredKeys(msgspec.Struct, frozen=True, tag="Registered"):
     """Journal record of the seeds and MAC keys registered with one set of parties."""
 
     scope: bytes
-    masters: tuple[tuple[tuple[int, ...], bytes], ...]
-    codes: tuple[bytes, ...]
+    master_seeds: tuple[tuple[tuple[int, ...], bytes], ...] = msgspec.field(name="masters")
+    mac_keys: tuple[bytes, ...] = msgspec.field(name="codes")
 
 
 class RoundUsed(msgspec.Struct, frozen=True, tag="Sent"):
     """Journal record that a round is used. Two messages in it would leak their difference."""
 
     number: int
-    question: str = ""
+    query: str = msgspec.field(default="", name="question")
 
 
 KeyRecord = SigningSeed | RegisteredKeys | RoundUsed
 
 
-class OwnKeys:
+class KeyFile:
     """An open key file, which several threads may share, one for each query.
 
     Attributes
@@ -65,7 +65,7 @@ class OwnKeys:
         self._journal = Journal.open(path, Codec(KeyRecord))
         self._lock = threading.Lock()
         self._registered: dict[bytes, RegisteredKeys] = {}
-        self._last: dict[str, int] = {}
+        self._last_rounds: dict[str, int] = {}
         seed = b""
         for record in self._journal.records:
             match record:
@@ -74,12 +74,12 @@ class OwnKeys:
                 case RegisteredKeys(scope):
                     self._registered[scope] = record
                 case RoundUsed(number, query):
-                    self._last[query] = max(self.last(query), number)
+                    self._last_rounds[query] = max(self.last_round(query), number)
         if not seed:
             seed = secrets.token_bytes(KEY_LENGTH)
             self._persist(SigningSeed(seed))
         elif len(self._journal.records) > _RECORDS_MAX:
-            used_rounds = [RoundUsed(number, query) for query, number in self._last.items()]
+            used_rounds = [RoundUsed(number, query) for query, number in self._last_rounds.items()]
             self._journal.compact([SigningSeed(seed), *self._registered.values(), *used_rounds])
         self.signer = Signer(Secret(seed))
 
@@ -87,11 +87,11 @@ class OwnKeys:
         """Release the file for other processes."""
         self._journal.close()
 
-    def last(self, question: str) -> int:
+    def last_round(self, query: str) -> int:
         """Return the last round of a query in which something may have been sent."""
-        return self._last.get(question, 0)
+        return self._last_rounds.get(query, 0)
 
-    def draws(self, scope: bytes) -> Callable[[int], bytes]:
+    def key_generator(self, scope: bytes) -> Callable[[int], bytes]:
         """Return a deterministic generator of the keys for one registration scope.
 
         If two registrations differed, the coordinator could give one party the older of them.
@@ -117,10 +117,10 @@ class OwnKeys:
         """Drop a registration, so that it is submitted again in the next round."""
         self._registered.pop(scope, None)
 
-    def sending(self, question: str, number: int) -> None:
+    def mark_round_used(self, query: str, number: int) -> None:
         """Durably record that a message is about to be sent in this round."""
-        self._last[question] = number
-        self._persist(RoundUsed(number, question))
+        self._last_rounds[query] = number
+        self._persist(RoundUsed(number, query))
 
     def _persist(self, record: KeyRecord) -> None:
         with self._lock:

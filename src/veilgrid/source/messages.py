@@ -14,26 +14,26 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
-ENROLMENT: Final = "committee/1/enrolment"
-RECEIPT: Final = "committee/1/receipt"
-ROUND: Final = "committee/1/round"
-READING: Final = "committee/1/reading"
-FIGURE: Final = "committee/1/figure"
-ASKING: Final = "committee/1/asking"
-LEAVING: Final = "committee/1/leaving"
-LISTING: Final = "committee/1/listing"
+ENROLMENT_DOMAIN: Final = "committee/1/enrolment"
+RECEIPT_DOMAIN: Final = "committee/1/receipt"
+ROUND_DOMAIN: Final = "committee/1/round"
+READING_DOMAIN: Final = "committee/1/reading"
+RESULT_DOMAIN: Final = "committee/1/figure"
+RESULT_REQUEST_DOMAIN: Final = "committee/1/asking"
+LEAVE_DOMAIN: Final = "committee/1/leaving"
+SOURCE_LIST_DOMAIN: Final = "committee/1/listing"
 
 
-class ReadingForm(msgspec.Struct, frozen=True):
-    """How a reading is encoded as field elements that can be validated on shares [figures 1.1].
+class ReadingEncoding(msgspec.Struct, frozen=True):
+    """How a reading is encoded as field elements that can be validated on shares [analytics 1.1].
 
     Attributes
     ----------
     scale
         Fixed-point units per unit of the reading.
-    usual
+    baseline
         The source's typical value, by which the reading is first divided; 1 if there is none.
     lower
         The lower bound, in fixed-point units.
@@ -46,15 +46,15 @@ class ReadingForm(msgspec.Struct, frozen=True):
     """
 
     scale: float
-    usual: float
+    baseline: float = msgspec.field(name="usual")
     lower: int
     weights: tuple[int, ...]
     edges: tuple[int, ...] = ()
     offsets: tuple[int, ...] = ()
 
 
-class OrderForm(msgspec.Struct, frozen=True):
-    """How a source's buy and sell orders are encoded as field elements [figures 6.1].
+class OrderEncoding(msgspec.Struct, frozen=True):
+    """How a source's buy and sell orders are encoded as field elements [analytics 6.1].
 
     Attributes
     ----------
@@ -79,7 +79,7 @@ class OrderForm(msgspec.Struct, frozen=True):
     digits: int
 
 
-class Opening(msgspec.Struct, frozen=True):
+class RoundAnnouncement(msgspec.Struct, frozen=True):
     """The announcement that a round accepts readings.
 
     Attributes
@@ -115,17 +115,17 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
         The encoding of a reading or of a market order; exactly one is set.
     hold_s
         How long a reading stays valid unless it is replaced; 0 means one round.
-    ask_s
+    poll_interval_s
         The interval at which a source may poll whether its reading is still held.
     """
 
-    opening: Opening
+    announcement: RoundAnnouncement = msgspec.field(name="opening")
     closes_in_s: float
     every_s: int
-    form: ReadingForm | None = None
-    order: OrderForm | None = None
+    form: ReadingEncoding | None = None
+    order: OrderEncoding | None = None
     hold_s: int = 0
-    ask_s: int = 0
+    poll_interval_s: int = msgspec.field(default=0, name="ask_s")
 
 
 class Enrolment(msgspec.Struct, frozen=True):
@@ -141,7 +141,7 @@ class SourceRegistration(msgspec.Struct, frozen=True, tag="Registration"):
 
     scope: bytes
     client: str
-    boxes: list[bytes]
+    ciphertexts: list[bytes] = msgspec.field(name="boxes")
     signature: bytes
 
 
@@ -153,11 +153,11 @@ class SourceSubmission(msgspec.Struct, frozen=True, tag="Submission"):
     form: str
     correction: bytes
     commitments: list[bytes]
-    boxes: list[bytes]
+    party_payloads: list[bytes] = msgspec.field(name="boxes")
     signature: bytes
 
 
-class Joining(msgspec.Struct, frozen=True):
+class JoinRequest(msgspec.Struct, frozen=True):
     """The request with which a source registers, once for each set of parties."""
 
     members: tuple[int, ...]
@@ -173,7 +173,7 @@ class Reading(msgspec.Struct, frozen=True):
     signature: bytes
 
 
-class Asking(msgspec.Struct, frozen=True):
+class SignedRequest(msgspec.Struct, frozen=True):
     """A member's request for a result or for the list of sources, or a source's request to leave.
 
     Attributes
@@ -189,7 +189,7 @@ class Asking(msgspec.Struct, frozen=True):
     signature: bytes
 
 
-class Answer(msgspec.Struct, frozen=True):
+class CoordinatorResponse(msgspec.Struct, frozen=True):
     """The coordinator's response to a source.
 
     Attributes
@@ -200,8 +200,8 @@ class Answer(msgspec.Struct, frozen=True):
         cause of a rejection.
     detail
         A human-readable explanation.
-    figure
-        An encoded :class:`SignedFigure`, or empty.
+    signed_result
+        An encoded :class:`SignedResult`, or empty.
     receipts
         With ``registered``: each member's signed acknowledgement of the keys, in order.
     summary, pages
@@ -210,119 +210,135 @@ class Answer(msgspec.Struct, frozen=True):
 
     reason: str
     detail: str = ""
-    figure: str = ""
+    signed_result: str = msgspec.field(default="", name="figure")
     receipts: tuple[bytes, ...] = ()
     summary: str = ""
     pages: tuple[str, ...] = ()
 
 
-class SignedFigure(msgspec.Struct, frozen=True):
+class SignedResult(msgspec.Struct, frozen=True):
     """One line of a results log.
 
     Attributes
     ----------
-    figure
+    result
         The exact bytes that the parties signed.
     signatures
         Each party's signature in hexadecimal, by name.
     """
 
-    figure: msgspec.Raw
+    result: msgspec.Raw = msgspec.field(name="figure")
     signatures: dict[str, str]
 
 
-def scoped(committee: str, question: str) -> str:
+def signing_name(committee: str, query: str) -> str:
     """Return the name under which statements about one query of a committee are signed."""
-    return f"{committee}/{question}" if question else committee
+    return f"{committee}/{query}" if query else committee
 
 
 def scope_of(
-    committee: str, members: tuple[int, ...], degree: int, form: ReadingForm | OrderForm | None
+    committee: str,
+    members: tuple[int, ...],
+    degree: int,
+    encoding: ReadingEncoding | OrderEncoding | None,
 ) -> bytes:
     """Return the scope to which a registration is bound.
 
     The scope includes the input encoding. A source that was given a different encoding than the
     parties use is therefore rejected, and nobody can make its reading decode to another value.
     """
-    return msgspec.msgpack.encode(("committee 1", committee, members, degree, form))
+    return msgspec.msgpack.encode(("committee 1", committee, members, degree, encoding))
 
 
-def statement(committee: str, *about: Any) -> bytes:
+def statement(committee: str, *fields: Any) -> bytes:
     """Encode a statement for signing, bound to one committee."""
-    return msgspec.msgpack.encode((committee, *about))
+    return msgspec.msgpack.encode((committee, *fields))
 
 
-def sign_request(committee: str, domain: str, signer: Signs, sender: str, time_s: int) -> Asking:
+def sign_request(
+    committee: str, domain: str, signer: SupportsSigning, sender: str, time_s: int
+) -> SignedRequest:
     """Return a signed request; the signature's domain determines what is requested."""
-    return Asking(sender, time_s, sign_statement(committee, domain, signer, sender, time_s))
+    return SignedRequest(sender, time_s, sign_statement(committee, domain, signer, sender, time_s))
 
 
-def is_signed_request(committee: str, domain: str, key: bytes, request: Asking) -> bool:
+def is_signed_request(committee: str, domain: str, key: bytes, request: SignedRequest) -> bool:
     """Return whether a request is signed with a key."""
     signed = statement(committee, request.node, request.time_s)
     return verify(key, domain, signed, request.signature)
 
 
-def about_opening(opening: Opening) -> tuple[Any, ...]:
+def announcement_fields(announcement: RoundAnnouncement) -> tuple[Any, ...]:
     """Return the fields that a party signs when it joins a round."""
-    return opening.number, opening.session, opening.members, opening.degree
+    return announcement.number, announcement.session, announcement.members, announcement.degree
 
 
-def about_reading(submission: SourceSubmission | Any) -> tuple[Any, ...]:
+def reading_fields(submission: SourceSubmission | Any) -> tuple[Any, ...]:
     """Return the fields that a source signs for the coordinator, which has no MAC key."""
-    return (submission.session, submission.client, submission.correction, *submission.boxes)
+    return (
+        submission.session,
+        submission.client,
+        submission.correction,
+        *submission.party_payloads,
+    )
 
 
-def about_keys(enrolment: Enrolment, registration: SourceRegistration | Any) -> tuple[Any, ...]:
+def registration_fields(
+    enrolment: Enrolment, registration: SourceRegistration | Any
+) -> tuple[Any, ...]:
     """Return the fields that a party signs to acknowledge a source's keys."""
     return enrolment.source, enrolment.verify_key, registration.signature
 
 
-def is_received(
-    committee: str, joining: Joining, receipts: tuple[bytes, ...], keys: tuple[bytes, ...]
+def is_acknowledged(
+    committee: str, request: JoinRequest, receipts: tuple[bytes, ...], keys: tuple[bytes, ...]
 ) -> bool:
     """Return whether every member has acknowledged exactly these keys.
 
     A member with different keys could not read its seeds and would have them disclosed [mpc 7.5].
     """
-    encoded = statement(committee, *about_keys(joining.enrolment, joining.registration))
-    return len(receipts) == len(joining.members) and all(
-        verify(keys[party_index - 1], RECEIPT, encoded, receipt)
-        for party_index, receipt in zip(joining.members, receipts, strict=True)
+    encoded = statement(committee, *registration_fields(request.enrolment, request.registration))
+    return len(receipts) == len(request.members) and all(
+        verify(keys[party_index - 1], RECEIPT_DOMAIN, encoded, receipt)
+        for party_index, receipt in zip(request.members, receipts, strict=True)
     )
 
 
-def mark_of(correction: bytes) -> str:
+def message_hash(correction: bytes) -> str:
     """Return the short hash that identifies a message in a result without naming its source."""
     return hashlib.sha256(correction).hexdigest()[:16]
 
 
-def is_vouched(committee: str, opening: Opening, keys: tuple[bytes, ...], degree: int) -> bool:
+def has_quorum(
+    committee: str, announcement: RoundAnnouncement, keys: tuple[bytes, ...], degree: int
+) -> bool:
     """Return whether more parties than may be corrupt have signed a round's announcement.
 
     At least one of them is then honest, and has verified why any party is excluded [mpc 11.2].
     """
-    encoded = statement(committee, *about_opening(opening))
+    encoded = statement(committee, *announcement_fields(announcement))
     indices = {
         party_index
-        for party_index, signature in opening.signatures
-        if party_index in opening.members
+        for party_index, signature in announcement.signatures
+        if party_index in announcement.members
         and 1 <= party_index <= len(keys)
-        and verify(keys[party_index - 1], ROUND, encoded, signature)
+        and verify(keys[party_index - 1], ROUND_DOMAIN, encoded, signature)
     }
     return len(indices) > degree
 
 
-def sign_statement(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
+def sign_statement(committee: str, domain: str, signer: SupportsSigning, *fields: Any) -> bytes:
     """Return the signature of a statement."""
-    return signer.sign(domain, statement(committee, *about))
+    return signer.sign(domain, statement(committee, *fields))
 
 
-def signers_of(line: SignedFigure, keys: Mapping[str, bytes], domain: str = FIGURE) -> list[str]:
+def signers_of(
+    signed: SignedResult, keys: Mapping[str, bytes], domain: str = RESULT_DOMAIN
+) -> list[str]:
     """Return which of these parties have signed a result."""
-    content = bytes(line.figure)
+    content = bytes(signed.result)
     signers = []
-    for party, text in line.signatures.items():
+    for party, text in signed.signatures.items():
         try:
             signature = bytes.fromhex(text)
         except ValueError:

@@ -17,11 +17,11 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-SUMMARY: Final = "committee/1/summary"
+SUMMARY_DOMAIN: Final = "committee/1/summary"
 ENTRIES_MAX: Final = 128
 """A result with at most this many per-source entries is sent in full."""
 
-_LISTED: Final = ("rejected", "renewed", "awards", "standings")
+_PER_SOURCE_KEYS: Final = ("rejected", "renewed", "awards", "standings")
 
 
 def page_of(key: str, count: int) -> int:
@@ -30,10 +30,10 @@ def page_of(key: str, count: int) -> int:
 
 
 @lru_cache(maxsize=4)
-def paginate(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
+def paginate(result: bytes) -> tuple[bytes, tuple[str, ...]]:
     """Return the summary and pages of a result; both are empty if it is short."""
-    fields = json.loads(figure)
-    per_source = {name: fields.pop(name) for name in _LISTED if name in fields}
+    fields = json.loads(result)
+    per_source = {name: fields.pop(name) for name in _PER_SOURCE_KEYS if name in fields}
     total = sum(map(len, per_source.values()))
     if total <= ENTRIES_MAX:
         return b"", ()
@@ -53,16 +53,16 @@ def _by_key(name: str, entries: Any) -> Mapping[str, Any]:
     return dict.fromkeys(entries, True) if name == "renewed" else dict(entries)
 
 
-def pages_for(pages: Sequence[str], source: str, mark: str) -> tuple[str, ...]:
+def pages_for(pages: Sequence[str], source: str, message_hash: str) -> tuple[str, ...]:
     """Select the pages, or page digests, for a source's name and its message hash."""
-    return tuple(pages[page_of(key, len(pages))] for key in (source, mark))
+    return tuple(pages[page_of(key, len(pages))] for key in (source, message_hash))
 
 
 def excerpt_of(
-    summary: Mapping[str, Any], pages: Sequence[str], source: str, mark: str
+    summary: Mapping[str, Any], pages: Sequence[str], source: str, message_hash: str
 ) -> dict[str, Any] | None:
     """Return the result with only one source's entries; None if the pages do not match."""
-    if tuple(map(_digest, pages)) != pages_for(summary["pages"], source, mark):
+    if tuple(map(_digest, pages)) != pages_for(summary["pages"], source, message_hash):
         return None
     result = {name: value for name, value in summary.items() if name != "pages"}
     by_source, by_hash = map(json.loads, pages)
@@ -71,7 +71,7 @@ def excerpt_of(
         if name == "rejected":
             result[name] = [{"source": source, "reason": reason} for reason in own_entries.values()]
         elif name == "renewed":
-            result[name] = [mark] if mark in by_hash[name] else []
+            result[name] = [message_hash] if message_hash in by_hash[name] else []
         else:
             result[name] = own_entries
     return {**result, "excerpt": True}

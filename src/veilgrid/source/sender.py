@@ -24,20 +24,20 @@ from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, U
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 from veilgrid.source import messages as wire
-from veilgrid.source.https import REQUEST_S, CoordinatorConnection
-from veilgrid.source.key_file import OwnKeys, RegisteredKeys
-from veilgrid.source.result_page import SUMMARY, excerpt_of
+from veilgrid.source.https import REQUEST_TIMEOUT_S, CoordinatorConnection
+from veilgrid.source.key_file import KeyFile, RegisteredKeys
+from veilgrid.source.result_page import SUMMARY_DOMAIN, excerpt_of
 from veilgrid.source.sharing import (
-    award_of,
-    elements_of,
-    elements_of_order,
+    decode_award,
+    encode_order,
+    encode_reading,
     register,
     submission_of,
 )
 
-FORMAT: Final = 1
-_AGAIN_S: Final = 2.0
-_LOOK_S: Final = 5.0
+INVITATION_FORMAT: Final = 1
+_RETRY_DELAY_S: Final = 2.0
+_CHECK_INTERVAL_MAX_S: Final = 5.0
 _ATTEMPTS: Final = 5
 
 
@@ -104,8 +104,8 @@ def read_invitation(path: Path) -> wire.Invitation:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         advice = "`veilgrid committee init` writes one for each source"
         raise ConfigError([Finding(str(path), "is not an invitation", advice)]) from None
-    if invitation.format != FORMAT:
-        problem = f"has format {invitation.format}, this version reads {FORMAT}"
+    if invitation.format != INVITATION_FORMAT:
+        problem = f"has format {invitation.format}, this version reads {INVITATION_FORMAT}"
         raise ConfigError([Finding(str(path), problem, "ask for a new one")])
     return invitation
 
@@ -122,11 +122,11 @@ def leave_committee(invitation: wire.Invitation) -> None:
     """
     signer, source = Signer(Secret(bytes.fromhex(invitation.key))), invitation.source
     request = wire.sign_request(
-        invitation.committee, wire.LEAVING, signer, source, int(time.time())
+        invitation.committee, wire.LEAVE_DOMAIN, signer, source, int(time.time())
     )
     address = invitation.host, invitation.port, invitation.coordinator
     with contextlib.closing(CoordinatorConnection(*address, invitation.authority)) as connection:
-        response = connection.ask("POST", "/leave", request, wire.Answer)
+        response = connection.request("POST", "/leave", request, wire.CoordinatorResponse)
     if response is None or response.reason != "left":
         raise ConfigError([Finding(source, response.detail if response else "no response")])
 
@@ -142,7 +142,7 @@ class Sender:
         The source's key file, created on first use. Only one process may use it at a time.
     notify
         Receives a status message whenever the client waits or retries.
-    question
+    query
         The name of the query; empty if the committee has only one.
 
     Attributes
@@ -159,18 +159,18 @@ class Sender:
     def __init__(
         self,
         invitation: wire.Invitation,
-        key_file: Path | OwnKeys,
+        key_file: Path | KeyFile,
         notify: Callable[[str], None],
-        question: str = "",
+        query: str = "",
     ) -> None:
-        self.invitation, self.question, self._notify = invitation, question, notify
-        self._own = OwnKeys(key_file) if isinstance(key_file, Path) else key_file
-        self._closes = isinstance(key_file, Path)
-        self.last = self._own.last(question)
-        self._committee = wire.scoped(invitation.committee, question)
+        self.invitation, self.query, self._notify = invitation, query, notify
+        self._keys = KeyFile(key_file) if isinstance(key_file, Path) else key_file
+        self._owns_key_file = isinstance(key_file, Path)
+        self.last_round = self._keys.last_round(query)
+        self._committee = wire.signing_name(invitation.committee, query)
         self._parties = tuple(bytes.fromhex(party.verify_key) for party in invitation.parties)
         address = invitation.host, invitation.port, invitation.coordinator
-        self._line = CoordinatorConnection(*address, invitation.authority)
+        self._connection = CoordinatorConnection(*address, invitation.authority)
         self._closed = threading.Event()
         self.is_held = False
 
@@ -179,11 +179,11 @@ class Sender:
 
     def __exit__(self, *_: object) -> None:
         self._closed.set()
-        self._line.close()
-        if self._closes:
-            self._own.close()
+        self._connection.close()
+        if self._owns_key_file:
+            self._keys.close()
 
-    def questions(self, wait_s: float) -> dict[str, str]:
+    def list_queries(self, wait_s: float) -> dict[str, str]:
         """Return the queries in which this source takes part, each with the function it computes.
 
         Raises
@@ -196,24 +196,26 @@ class Sender:
         deadline = time.monotonic() + wait_s
         while True:
             try:
-                response = self._line.ask("GET", self._path("/questions"), None, dict[str, str])
+                response = self._connection.request(
+                    "GET", self._path("/questions"), None, dict[str, str]
+                )
             except (Unreachable, HandshakeFailed) as error:
-                if time.monotonic() + _AGAIN_S >= deadline:
+                if time.monotonic() + _RETRY_DELAY_S >= deadline:
                     raise Unreachable(f"{error} within {wait_s:g} s") from None
                 self._notify(f"{error}; trying again")
-                time.sleep(_AGAIN_S)
+                time.sleep(_RETRY_DELAY_S)
                 continue
-            if isinstance(response, wire.Answer):
+            if isinstance(response, wire.CoordinatorResponse):
                 raise ConfigError([Finding(self.invitation.source, response.detail)])
             return response or {}
 
-    def about(self, question: str) -> "Sender":
+    def for_query(self, query: str) -> "Sender":
         """Return a client for another query of the same source, sharing the keys."""
-        return Sender(self.invitation, self._own, self._notify, question)
+        return Sender(self.invitation, self._keys, self._notify, query)
 
     # -- one reading ------------------------------------------------------------------------------
 
-    def offer(self, wait_s: float) -> wire.RoundOffer:
+    def wait_for_round(self, wait_s: float) -> wire.RoundOffer:
         """Wait for a round that accepts readings and in which this source has sent nothing.
 
         Raises
@@ -222,32 +224,36 @@ class Sender:
             The coordinator did not answer, or no round has begun, for ``wait_s``.
         """
         deadline = time.monotonic() + wait_s
-        path = self._path("/round", after=self.last)
+        path = self._path("/round", after=self.last_round)
         reason = "no round has begun"
         while time.monotonic() < deadline:
             try:
-                response = self._line.ask("GET", path, None, wire.RoundOffer)
+                response = self._connection.request("GET", path, None, wire.RoundOffer)
             except (Unreachable, HandshakeFailed) as error:
                 reason = str(error)
                 self._notify(f"{reason}; trying again")
-                time.sleep(min(_AGAIN_S, max(deadline - time.monotonic(), 0.0)))
+                time.sleep(min(_RETRY_DELAY_S, max(deadline - time.monotonic(), 0.0)))
                 continue
-            if isinstance(response, wire.Answer):
+            if isinstance(response, wire.CoordinatorResponse):
                 raise ConfigError([Finding(self.invitation.source, response.detail)])
             if response is None:
                 reason = "no round has begun"
                 self._notify("waiting for the next round")
                 continue
             degree = self.invitation.degree
-            if response.opening.number <= self.last:  # Two messages would leak their difference.
-                reason = f"round {response.opening.number} is offered after round {self.last}"
-            elif wire.is_vouched(self._committee, response.opening, self._parties, degree):
+            if (
+                response.announcement.number <= self.last_round
+            ):  # Two messages would leak their difference.
+                reason = (
+                    f"round {response.announcement.number} is offered after round {self.last_round}"
+                )
+            elif wire.has_quorum(self._committee, response.announcement, self._parties, degree):
                 return response
             else:
-                number = response.opening.number
+                number = response.announcement.number
                 reason = f"round {number} is not signed by more than {degree} parties"
             self._notify(f"{reason}; nothing is sent")
-            time.sleep(min(_AGAIN_S, max(deadline - time.monotonic(), 0.0)))
+            time.sleep(min(_RETRY_DELAY_S, max(deadline - time.monotonic(), 0.0)))
         raise Unreachable(f"{reason} within {wait_s:g} s; is the committee running?")
 
     def send(self, offer: wire.RoundOffer, reading: float | Order) -> Result | None:
@@ -269,15 +275,19 @@ class Sender:
         if time.monotonic() - started_s >= offer.closes_in_s and not offer.hold_s:
             self._notify("the keys are now registered; the reading goes into the next round")
             return None
-        number, session = offer.opening.number, offer.opening.session
-        self.last = number
-        self._own.sending(self.question, number)
+        number, session = offer.announcement.number, offer.announcement.session
+        self.last_round = number
+        self._keys.mark_round_used(self.query, number)
         elements = _encode_input(offer, reading)
         source = self.invitation.source
-        submission = submission_of(session, source, elements, dict(keys.masters), keys.codes)
-        fields = wire.about_reading(submission)
-        signature = wire.sign_statement(self._committee, wire.READING, self._own.signer, *fields)
-        wait_s = offer.closes_in_s + REQUEST_S + (offer.every_s if offer.hold_s else 0)
+        submission = submission_of(
+            session, source, elements, dict(keys.master_seeds), keys.mac_keys
+        )
+        fields = wire.reading_fields(submission)
+        signature = wire.sign_statement(
+            self._committee, wire.READING_DOMAIN, self._keys.signer, *fields
+        )
+        wait_s = offer.closes_in_s + REQUEST_TIMEOUT_S + (offer.every_s if offer.hold_s else 0)
         try:
             path = self._path("/reading", excerpt=1)
             response = self._post_with_retries(path, wire.Reading(submission, signature), wait_s)
@@ -285,24 +295,31 @@ class Sender:
             return Result(number, False, f"{error}; the reading may still have been counted")
         match response.reason:
             case "figure":
-                result = self._read(number, response, wire.mark_of(submission.correction))
+                result = self._verify_result(
+                    number, response, wire.message_hash(submission.correction)
+                )
                 padded = result.figure.get("awards", {}).get(source)
                 if offer.order is None or padded is None:
                     return result
-                seeds = session, len(elements), dict(keys.masters)
-                return replace(result, award=award_of(offer.order, bytes.fromhex(padded), *seeds))
+                seeds = session, len(elements), dict(keys.master_seeds)
+                return replace(
+                    result, award=decode_award(offer.order, bytes.fromhex(padded), *seeds)
+                )
             case "again":
                 self._notify(response.detail)
                 return None
             case "unregistered":
-                self._own.forget(keys.scope)
+                self._keys.forget(keys.scope)
                 self._notify(response.detail)
                 return None
             case _:
                 return Result(number, False, f"{response.reason}: {response.detail}")
 
-    def rest(
-        self, offer: wire.RoundOffer, has_changed: Callable[[], bool], look_s: float | None = None
+    def wait_while_held(
+        self,
+        offer: wire.RoundOffer,
+        has_changed: Callable[[], bool],
+        check_interval_s: float | None = None,
     ) -> None:
         """Wait until the held reading changes, is about to expire or is lost by the parties.
 
@@ -312,48 +329,62 @@ class Sender:
         # Random jitter keeps sources that started together from polling and resending at once.
         jitter, now = secrets.SystemRandom().uniform(0.5, 0.9), time.monotonic()
         deadline = now + jitter * (offer.hold_s - 2 * offer.every_s)
-        look_s = look_s or min(offer.every_s / 2, _LOOK_S)
-        poll_interval_s = jitter * (offer.ask_s or offer.every_s)
-        check_at, poll_at = now + look_s, now + poll_interval_s
+        check_interval_s = check_interval_s or min(offer.every_s / 2, _CHECK_INTERVAL_MAX_S)
+        poll_interval_s = jitter * (offer.poll_interval_s or offer.every_s)
+        check_at, poll_at = now + check_interval_s, now + poll_interval_s
         while (due := min(check_at, poll_at)) < deadline:
             if self._closed.wait(due - time.monotonic()):
                 return
             if due == check_at:
                 if has_changed():
                     return
-                check_at = time.monotonic() + look_s
-            elif self._has_lapsed():
+                check_at = time.monotonic() + check_interval_s
+            elif self._is_reading_lost():
                 return
             else:
                 poll_at = time.monotonic() + poll_interval_s
 
-    def _has_lapsed(self) -> bool:
+    def _is_reading_lost(self) -> bool:
         try:
-            return self._line.ask("GET", self._path("/held", wait=0), None, wire.Answer) is not None
+            return (
+                self._connection.request(
+                    "GET", self._path("/held", wait=0), None, wire.CoordinatorResponse
+                )
+                is not None
+            )
         except (Unreachable, HandshakeFailed) as error:
             self._notify(f"{error}; the reading is sent again")
             return True
 
-    def _read(self, number: int, answer: wire.Answer, mark: str) -> Result:
+    def _verify_result(
+        self, number: int, response: wire.CoordinatorResponse, message_hash: str
+    ) -> Result:
         """Verify the parties' signatures on a result and extract this source's outcome."""
         invitation = self.invitation
-        line, domain = answer.figure, wire.FIGURE if answer.figure else SUMMARY
-        result, signers = _decode_signed(line or answer.summary, domain, invitation.parties)
+        line, domain = (
+            response.signed_result,
+            wire.RESULT_DOMAIN if response.signed_result else SUMMARY_DOMAIN,
+        )
+        result, signers = _decode_signed(line or response.summary, domain, invitation.parties)
         not_signed = f"the response is not signed by more than {invitation.degree} parties"
         if len(signers) <= invitation.degree:
             return Result(number, False, not_signed)
-        result = result if line else excerpt_of(result, answer.pages, invitation.source, mark) or {}
+        result = (
+            result
+            if line
+            else excerpt_of(result, response.pages, invitation.source, message_hash) or {}
+        )
         if not result:
             return Result(number, False, not_signed)
         if "renewed" in result:  # A held reading that came late counts from the next round on.
             number = max(number, result["round"])
         subject = result["committee"], result.get("question", ""), result["round"]
-        if subject != (invitation.committee, self.question, number):
+        if subject != (invitation.committee, self.query, number):
             return Result(number, False, not_signed)
-        self.is_held = mark in result.get("renewed", ())
+        self.is_held = message_hash in result.get("renewed", ())
         if "withheld" in result:
             return Result(number, False, result["withheld"], result, line)
-        if mark not in result.get("renewed", [mark]):
+        if message_hash not in result.get("renewed", [message_hash]):
             return Result(number, False, "the result does not include this message", result, line)
         reasons = {entry["source"]: entry["reason"] for entry in result.get("rejected", [])}
         reason = reasons.get(invitation.source, "")
@@ -363,57 +394,64 @@ class Sender:
 
     def _ensure_registered(self, offer: wire.RoundOffer) -> RegisteredKeys:
         """Return the keys for a round's parties, registering them on first use."""
-        invitation, announcement = self.invitation, offer.opening
+        invitation, announcement = self.invitation, offer.announcement
         members, degree = announcement.members, announcement.degree
         encoding = offer.form or offer.order
         scope = wire.scope_of(self._committee, members, degree, encoding)
-        registered = self._own.registered(scope)
+        registered = self._keys.registered(scope)
         if registered is not None:
             return registered
         encryption_keys = [
             bytes(VerifyKey(self._parties[party_index - 1]).to_curve25519_public_key())
             for party_index in members
         ]
-        source, generate_key = invitation.source, self._own.draws(scope + b"".join(encryption_keys))
-        signer = self._own.signer
+        source, generate_key = (
+            invitation.source,
+            self._keys.key_generator(scope + b"".join(encryption_keys)),
+        )
+        signer = self._keys.signer
         registration, master_seeds, mac_keys = register(
             scope, source, degree, encryption_keys, signer, generate_key
         )
         inviter = Signer(Secret(bytes.fromhex(invitation.key)))
         fields = source, signer.verify_key
-        signature = wire.sign_statement(self._committee, wire.ENROLMENT, inviter, *fields)
+        signature = wire.sign_statement(self._committee, wire.ENROLMENT_DOMAIN, inviter, *fields)
         enrolment = wire.Enrolment(source, signer.verify_key, signature)
-        request = wire.Joining(members, degree, enrolment, registration)
+        request = wire.JoinRequest(members, degree, enrolment, registration)
         response = self._post_with_retries(self._path("/join"), request)
         if response.reason == "busy":
             raise Unreachable(response.detail)
         if response.reason != "registered":
             raise ConfigError([Finding(source, response.detail or response.reason)])
-        if not wire.is_received(self._committee, request, response.receipts, self._parties):
+        if not wire.is_acknowledged(self._committee, request, response.receipts, self._parties):
             raise Unreachable("not every party has acknowledged this source's keys")
         keys = RegisteredKeys(scope, tuple(master_seeds.items()), tuple(mac_keys))
-        self._own.register(keys)
+        self._keys.register(keys)
         return keys
 
     # -- requests ---------------------------------------------------------------------------------
 
-    def _path(self, path: str, **more: int) -> str:
+    def _path(self, path: str, **extra_parameters: int) -> str:
         """Return a request path with the source and the query as parameters."""
-        parameters: dict[str, str | int] = {"source": self.invitation.source, **more}
-        if self.question:
-            parameters["question"] = self.question
+        parameters: dict[str, str | int] = {"source": self.invitation.source, **extra_parameters}
+        if self.query:
+            parameters["question"] = self.query
         return f"{path}?{urlencode(parameters)}"
 
-    def _post_with_retries(self, path: str, message: Any, wait_s: float = REQUEST_S) -> wire.Answer:
+    def _post_with_retries(
+        self, path: str, message: Any, wait_s: float = REQUEST_TIMEOUT_S
+    ) -> wire.CoordinatorResponse:
         """POST a message and resend the same bytes after a failure; they count once."""
         reason = Unreachable(f"{self.invitation.coordinator} does not respond")
         for _ in range(_ATTEMPTS):
             try:
-                response = self._line.ask("POST", path, message, wire.Answer, wait_s)
+                response = self._connection.request(
+                    "POST", path, message, wire.CoordinatorResponse, wait_s
+                )
             except Unreachable as error:
                 reason = error
                 self._notify(f"{error}; sending it again")
-                time.sleep(_AGAIN_S)
+                time.sleep(_RETRY_DELAY_S)
                 continue
             if response is not None:
                 return response
@@ -426,18 +464,18 @@ def _decode_signed(
 ) -> tuple[Mapping[str, Any], list[str]]:
     """Decode a result or summary and list its valid signers; cached for a gateway's sources."""
     try:
-        signed = msgspec.json.decode(line, type=wire.SignedFigure)
+        signed = msgspec.json.decode(line, type=wire.SignedResult)
     except msgspec.DecodeError:
         return {}, []
     keys = {party.node: bytes.fromhex(party.verify_key) for party in parties}
-    return json.loads(bytes(signed.figure)), wire.signers_of(signed, keys, domain)
+    return json.loads(bytes(signed.result)), wire.signers_of(signed, keys, domain)
 
 
 def _encode_input(offer: wire.RoundOffer, value: float | Order) -> list[int]:
     """Encode a reading or an order, whichever the round expects."""
     if offer.order is not None and isinstance(value, Order):
-        return elements_of_order(offer.order, value.quantity, value.price)
+        return encode_order(offer.order, value.quantity, value.price)
     if offer.form is None or isinstance(value, Order):
         expected = "an order" if offer.order else "a reading"
         raise ConfigError([Finding("the query", f"expects {expected}", f"send {expected}")])
-    return elements_of(offer.form, value)
+    return encode_reading(offer.form, value)

@@ -20,101 +20,116 @@ import msgspec
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from nacl.public import PublicKey, SealedBox
 
-from veilgrid.signature import Signs
-from veilgrid.source.messages import OrderForm, ReadingForm, SourceRegistration, SourceSubmission
+from veilgrid.signature import SupportsSigning
+from veilgrid.source.messages import (
+    OrderEncoding,
+    ReadingEncoding,
+    SourceRegistration,
+    SourceSubmission,
+)
 
 PRIME: Final = 2**127 - 1
 Members = tuple[int, ...]
 
 RADIX: Final = 16
-AWARD_PARTS: Final = 2**30
+AWARD_SCALE: Final = 2**30
 """Factor by which a traded quantity is scaled when it is revealed."""
-_REGISTRATION: Final = "mpc/1/registration"
-_KEY: Final = 16
-_STEPS_MAX: Final = 2.0**52
+_REGISTRATION_DOMAIN: Final = "mpc/1/registration"
+_KEY_LENGTH: Final = 16
+_FIXED_POINT_MAX: Final = 2.0**52
 
 
-def elements_of(form: ReadingForm, reading: float) -> list[int]:
+def encode_reading(encoding: ReadingEncoding, reading: float) -> list[int]:
     """Encode a reading as field elements; one outside its bounds fails validation."""
-    scaled = reading / form.usual * form.scale
+    scaled = reading / encoding.baseline * encoding.scale
     value = (
-        round(min(max(scaled, -_STEPS_MAX), _STEPS_MAX)) if scaled == scaled else int(_STEPS_MAX)
+        round(min(max(scaled, -_FIXED_POINT_MAX), _FIXED_POINT_MAX))
+        if scaled == scaled
+        else int(_FIXED_POINT_MAX)
     )
-    elements = _bits(form.weights, value - form.lower)
-    if not form.edges:
+    elements = _bits(encoding.weights, value - encoding.lower)
+    if not encoding.edges:
         return elements
-    widths = [high - low for low, high in pairwise(form.edges)]
-    bin_index = min(max(bisect_right(form.edges, value) - 1, 0), len(widths) - 1)
-    offset = value - form.edges[bin_index]
+    widths = [high - low for low, high in pairwise(encoding.edges)]
+    bin_index = min(max(bisect_right(encoding.edges, value) - 1, 0), len(widths) - 1)
+    offset = value - encoding.edges[bin_index]
     one_hot = [int(k == bin_index) for k in range(len(widths))]
-    elements += _bits(form.offsets, offset) + one_hot + [offset * element for element in one_hot]
+    elements += (
+        _bits(encoding.offsets, offset) + one_hot + [offset * element for element in one_hot]
+    )
     if min(widths) < max(widths):
-        elements += _bits(form.offsets, widths[bin_index] - 1 - offset)
+        elements += _bits(encoding.offsets, widths[bin_index] - 1 - offset)
     return elements
 
 
-def elements_of_order(form: OrderForm, quantity: float, price: float) -> list[int]:
+def encode_order(encoding: OrderEncoding, quantity: float, price: float) -> list[int]:
     """Encode an order as field elements; a negative quantity sells.
 
     A limit outside the price range is clamped to it, or makes the order empty if it could never
     trade.
     """
-    is_buy, tick_max = quantity > 0, sum(form.price)
-    quantity_units = round(min(abs(quantity) * form.scale, _STEPS_MAX))
-    exact = (Fraction(str(price)) - Fraction(str(form.lower))) / Fraction(str(form.step))
+    is_buy, tick_max = quantity > 0, sum(encoding.price)
+    quantity_units = round(min(abs(quantity) * encoding.scale, _FIXED_POINT_MAX))
+    exact = (Fraction(str(price)) - Fraction(str(encoding.lower))) / Fraction(str(encoding.step))
     tick = math.floor(exact) if is_buy else math.ceil(exact)
     if (tick < 0) if is_buy else (tick > tick_max):
         quantity_units = 0
     tick = min(max(tick, 0), tick_max)
     active, other = (
-        _order(form, quantity_units, tick, is_buy=is_buy),
-        _order(form, 0, 0, is_buy=not is_buy),
+        _encode_side(encoding, quantity_units, tick, is_buy=is_buy),
+        _encode_side(encoding, 0, 0, is_buy=not is_buy),
     )
     return active + other if is_buy else other + active
 
 
-def _order(form: OrderForm, steps: int, tick: int, *, is_buy: bool) -> list[int]:
-    digits = [tick // RADIX**k % RADIX for k in reversed(range(form.digits))]
+def _encode_side(
+    encoding: OrderEncoding, quantity_units: int, tick: int, *, is_buy: bool
+) -> list[int]:
+    digits = [tick // RADIX**k % RADIX for k in reversed(range(encoding.digits))]
     one_hot = [[int(k == digit) for k in range(RADIX)] for digit in digits]
-    elements = _bits(form.buy if is_buy else form.sell, steps)
-    elements += one_hot[0] + [steps * element for element in one_hot[0]]
+    elements = _bits(encoding.buy if is_buy else encoding.sell, quantity_units)
+    elements += one_hot[0] + [quantity_units * element for element in one_hot[0]]
     return [
         *elements,
         *(element for row in one_hot[1:] for element in row),
-        *_bits(form.price, tick),
+        *_bits(encoding.price, tick),
     ]
 
 
-def award_of(
-    form: OrderForm, padded: bytes, session: bytes, size: int, masters: Mapping[Members, bytes]
+def decode_award(
+    encoding: OrderEncoding,
+    padded: bytes,
+    session: bytes,
+    size: int,
+    master_seeds: Mapping[Members, bytes],
 ) -> float:
     """Remove the one-time pad from a source's traded quantity; negative means sold.
 
     Parameters
     ----------
-    form
+    encoding
         The encoding of the order.
     padded
         The 16 bytes that the parties revealed.
-    session, size, masters
+    session, size, master_seeds
         The message's session, its number of elements, and the source's master seeds.
     """
     pad = 0
-    for members, master in masters.items():
+    for members, master in master_seeds.items():
         pad += _stream(_seed(session, members, master), members, size + 1)[-1]
     scaled = (int.from_bytes(padded, "little") - pad) % PRIME
     scaled = scaled if scaled <= PRIME // 2 else scaled - PRIME
-    quantity_units = abs(scaled) // AWARD_PARTS
-    return (quantity_units if scaled > 0 else -quantity_units) / form.scale
+    quantity_units = abs(scaled) // AWARD_SCALE
+    return (quantity_units if scaled > 0 else -quantity_units) / encoding.scale
 
 
-def _bits(weights: Sequence[int], rest: int) -> list[int]:
+def _bits(weights: Sequence[int], remainder: int) -> list[int]:
     """Decompose a number into weighted bits; any remainder makes the first bit invalid."""
     bits = [0] * len(weights)
     for k in sorted(range(len(weights)), key=lambda k: -weights[k]):
-        if 0 < weights[k] <= rest:
-            bits[k], rest = 1, rest - weights[k]
-    bits[0] += 2 * rest
+        if 0 < weights[k] <= remainder:
+            bits[k], remainder = 1, remainder - weights[k]
+    bits[0] += 2 * remainder
     return bits
 
 
@@ -127,22 +142,24 @@ def register(
     scope: bytes,
     source: str,
     degree: int,
-    box_keys: Sequence[bytes],
-    signer: Signs,
-    draw: Callable[[int], bytes],
+    encryption_keys: Sequence[bytes],
+    signer: SupportsSigning,
+    generate_key: Callable[[int], bytes],
 ) -> tuple[SourceRegistration, dict[Members, bytes], list[bytes]]:
     """Create a registration; also return the master seeds and MAC keys to persist."""
-    master_seeds = {members: draw(_KEY) for members in sets_of(len(box_keys), degree)}
-    mac_keys = [draw(_KEY) for _ in box_keys]
+    master_seeds = {
+        members: generate_key(_KEY_LENGTH) for members in sets_of(len(encryption_keys), degree)
+    }
+    mac_keys = [generate_key(_KEY_LENGTH) for _ in encryption_keys]
     ciphertexts = [
         SealedBox(PublicKey(key)).encrypt(
             b"".join([seed for members, seed in master_seeds.items() if party in members])
             + mac_keys[party - 1]
         )
-        for party, key in enumerate(box_keys, 1)
+        for party, key in enumerate(encryption_keys, 1)
     ]
     unsigned = SourceRegistration(scope, source, ciphertexts, b"")
-    signature = signer.sign(_REGISTRATION, msgspec.msgpack.encode(unsigned))
+    signature = signer.sign(_REGISTRATION_DOMAIN, msgspec.msgpack.encode(unsigned))
     return msgspec.structs.replace(unsigned, signature=signature), master_seeds, mac_keys
 
 
@@ -150,12 +167,12 @@ def submission_of(
     session: bytes,
     source: str,
     elements: Sequence[int],
-    masters: Mapping[Members, bytes],
-    codes: Sequence[bytes],
+    master_seeds: Mapping[Members, bytes],
+    mac_keys: Sequence[bytes],
 ) -> SourceSubmission:
     """Create a session's message. Never call this twice with the same session and seeds."""
     differences, commitments = list(elements), []
-    for members, master in masters.items():
+    for members, master in master_seeds.items():
         seed = _seed(session, members, master)
         for k, mask in enumerate(_stream(seed, members, len(differences))):
             differences[k] -= mask
@@ -165,8 +182,10 @@ def submission_of(
     head = msgspec.msgpack.encode((session, source, label))
     authenticated = head + correction + b"".join(commitments)
     macs = [
-        hashlib.blake2b(authenticated, key=key, digest_size=_KEY, person=b"veilgrid mpc 1").digest()
-        for key in codes
+        hashlib.blake2b(
+            authenticated, key=key, digest_size=_KEY_LENGTH, person=b"veilgrid mpc 1"
+        ).digest()
+        for key in mac_keys
     ]
     return SourceSubmission(session, source, label, correction, commitments, macs, b"")
 
@@ -174,7 +193,7 @@ def submission_of(
 def _seed(session: bytes, members: Members, master: bytes) -> bytes:
     """Return the seed of a set in one session."""
     head = b"veilgrid mpc session seed %d:" % len(session)
-    return hmac.digest(master, head + session + bytes(members), "sha256")[:_KEY]
+    return hmac.digest(master, head + session + bytes(members), "sha256")[:_KEY_LENGTH]
 
 
 def _stream(seed: bytes, members: Members, count: int) -> list[int]:

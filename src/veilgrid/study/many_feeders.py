@@ -16,7 +16,7 @@ import pandas as pd
 
 from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import Finding, InputError
-from veilgrid.plan.carry_over import DayEnd
+from veilgrid.plan.carry_over import EndOfDayState
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
 from veilgrid.scenario.discovery import may_be_input, refers_to_table
@@ -112,16 +112,16 @@ class FeederResult:
     Attributes
     ----------
     days
-        One summary row per day, from :func:`row_of`.
+        One summary row per day, from :func:`summary_row`.
     tables
         The tables of all days, by name. They have no rows if no day has a plan.
-    remarks
+    warnings
         Warnings about the input, each once.
     """
 
     days: list[dict[str, Any]]
     tables: dict[str, pd.DataFrame] = field(repr=False)
-    remarks: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 def plan_feeder(feeder: Feeder) -> FeederResult:
@@ -129,7 +129,7 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
     days: list[dict[str, Any]] = []
     tables: dict[str, list[pd.DataFrame]] = {name: [] for name in TABLES}
     warnings: dict[str, None] = {}
-    previous: DayEnd | None = None
+    previous: EndOfDayState | None = None
     options: dict[str, Any] = {}
     for name, files in feeder.days.items():
         if feeder.seed is not None:
@@ -137,7 +137,7 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
         try:
             scenario = Scenario.from_files(files, best_effort=feeder.is_best_effort)
             if previous is not None:
-                scenario = previous.continued_by(scenario, is_energy_kept=feeder.is_energy_kept)
+                scenario = previous.apply_to(scenario, is_energy_kept=feeder.is_energy_kept)
             elif feeder.reported is not None and not days:
                 scenario = with_reports(scenario, feeder.reported)
             feeder.check_size(scenario)
@@ -149,9 +149,9 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
             continue
         options["start"] = plan.outcome.warm
         results = plan.tables()
-        previous = DayEnd.of(scenario, results["devices"], results["buses"])
+        previous = EndOfDayState.of(scenario, results["devices"], results["buses"])
         warnings |= dict.fromkeys(map(str, scenario.remarks))
-        days.append({"feeder": feeder.name, "day": name} | row_of(plan))
+        days.append({"feeder": feeder.name, "day": name} | summary_row(plan))
         for table in TABLES:
             tables[table].append(_add_labels(results[table], feeder.name, name))
     return FeederResult(
@@ -159,7 +159,7 @@ def plan_feeder(feeder: Feeder) -> FeederResult:
     )
 
 
-def row_of(plan: DayPlan) -> dict[str, Any]:
+def summary_row(plan: DayPlan) -> dict[str, Any]:
     """Summarise a day in one row: its cost, its checks, and the binding or infeasible limits."""
     check, cost = plan.ac_check, plan.cost
     return {
@@ -170,7 +170,7 @@ def row_of(plan: DayPlan) -> dict[str, Any]:
         "cost": cost,
         "cost_alone": plan.cost_alone,
         "saving": None if cost is None else plan.cost_alone - cost,
-        "limits": limits_of(plan),
+        "limits": critical_limits(plan),
         "is_certified": plan.certificate is not None and plan.certificate.is_accepted,
         "is_sound": check is not None and check.passed,
         "vm_min_pu": None if check is None else check.vm_min_pu,
@@ -181,7 +181,7 @@ def row_of(plan: DayPlan) -> dict[str, Any]:
     }
 
 
-def limits_of(plan: DayPlan) -> list[str]:
+def critical_limits(plan: DayPlan) -> list[str]:
     """Return the binding or infeasible limits as ``voltage_max at bus``, most frequent first."""
     day, limits = plan.day, plan.limits
     if not plan.outcome.setpoints:

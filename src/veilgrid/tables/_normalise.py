@@ -4,9 +4,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 
-from veilgrid.tables._numerals import Numeral, is_canonical, numeral_of
-from veilgrid.tables.diagnostics import Notes
-from veilgrid.tables.units import Unit, factor
+from veilgrid.tables._numerals import Numeral, is_canonical, parse_numeral
+from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.units import Unit, conversion_factor
 
 
 class InvalidCell(str):
@@ -24,7 +24,7 @@ class InvalidCell(str):
 
 
 @dataclass(slots=True)
-class Numbers:
+class NumericColumn:
     """A column of numbers.
 
     Attributes
@@ -35,7 +35,7 @@ class Numbers:
         Its distinct cells, as written in the file.
     unit
         The unit of cells that state none, or ``None`` if it is unknown.
-    wanted
+    target_unit
         The unit to convert to. If any unit is accepted, it starts as ``None`` and is later set to
         the file's unit.
     group
@@ -47,22 +47,22 @@ class Numbers:
     name: str
     texts: Collection[str]
     unit: Unit | None = None
-    wanted: Unit | None = None
+    target_unit: Unit | None = None
     group: str = ""
     hours: float = 0.0
-    is_free: bool = field(init=False)
+    accepts_any_unit: bool = field(init=False)
     noncanonical: dict[str, Numeral] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         """Parse the cells that are not in canonical form."""
-        self.is_free = self.wanted is None
+        self.accepts_any_unit = self.target_unit is None
         for text in self.texts:
             if text and not is_canonical(text):
-                numeral = numeral_of(text)
+                numeral = parse_numeral(text)
                 if numeral is not None:
                     self.noncanonical[text] = numeral
 
-    def marks(self) -> set[str]:
+    def decimal_marks(self) -> set[str]:
         """Return the decimal marks that the unambiguous cells use."""
         marks = {"."} if any("." in text for text in self.texts if is_canonical(text)) else set()
         for numeral in self.noncanonical.values():
@@ -82,7 +82,7 @@ class Numbers:
 
 
 def normalise_numbers(
-    file: str, columns: Sequence[Numbers], separator: str, notes: Notes
+    file: str, columns: Sequence[NumericColumn], separator: str, diagnostics: Diagnostics
 ) -> list[dict[str, str]]:
     """Return the canonical text of each column's cells; unchanged cells are left out.
 
@@ -90,9 +90,9 @@ def normalise_numbers(
     those of the file. If these do not decide it, a comma-separated file is assumed to use decimal
     points, as the format specifies. Otherwise the cell is :class:`InvalidCell`.
     """
-    marks = [column.marks() for column in columns]
+    marks = [column.decimal_marks() for column in columns]
     file_marks = set[str]().union(*marks)
-    _settle_units(columns)
+    _assign_target_units(columns)
     examples: dict[str, tuple[str, str]] = {}
     replacements = []
     for column, column_marks in zip(columns, marks, strict=True):
@@ -101,13 +101,13 @@ def normalise_numbers(
             _normalise_column(column, assumed_marks, bool(column_marks or file_marks), examples)
         )
     for text, value in examples.values():
-        notes.remark(file, f"{text!r} is read as {value}")
+        diagnostics.add_warning(file, f"{text!r} is read as {value}")
     return replacements
 
 
-def _settle_units(columns: Sequence[Numbers]) -> None:
+def _assign_target_units(columns: Sequence[NumericColumn]) -> None:
     """Give columns without a fixed unit that of a header, or else that of a cell."""
-    unitless = [column for column in columns if column.is_free]
+    unitless = [column for column in columns if column.accepts_any_unit]
     group_units: dict[str, Unit] = {}
     for column in unitless:
         if column.unit:
@@ -115,23 +115,30 @@ def _settle_units(columns: Sequence[Numbers]) -> None:
     for column in unitless:
         for unit in column.units_in_cells():
             group_units.setdefault(column.group, unit)
-        column.wanted = group_units.get(column.group)
+        column.target_unit = group_units.get(column.group)
 
 
 def _normalise_column(
-    column: Numbers, marks: set[str], is_evident: bool, examples: dict[str, tuple[str, str]]
+    column: NumericColumn,
+    marks: set[str],
+    are_marks_observed: bool,
+    examples: dict[str, tuple[str, str]],
 ) -> dict[str, str]:
     """Return the canonical text of a column's cells, and add examples for warnings."""
     scale = _factor(column.unit, column) or Decimal(1)
     canonical = [text for text in column.texts if is_canonical(text)]
     replacements = {text: _multiply(text, scale) for text in canonical} if scale != 1 else {}
-    if column.is_free and column.unit is None and any(u.size != 1 for u in column.units_in_cells()):
+    if (
+        column.accepts_any_unit
+        and column.unit is None
+        and any(u.size != 1 for u in column.units_in_cells())
+    ):
         reason = "has no unit, but other cells of the column have one"
         replacements = {
             text: InvalidCell.of(text, f"{text} {reason}") for text in canonical if float(text)
         }
     for text, numeral in column.noncanonical.items():
-        interpretation = _choose_reading(text, numeral, marks, is_evident)
+        interpretation = _choose_interpretation(text, numeral, marks, are_marks_observed)
         cell_scale = scale if numeral.unit is None else _factor(numeral.unit, column)
         if isinstance(interpretation, InvalidCell):
             replacements[text] = interpretation
@@ -149,12 +156,14 @@ def _normalise_column(
     return replacements
 
 
-def _choose_reading(text: str, numeral: Numeral, marks: set[str], is_evident: bool) -> str:
+def _choose_interpretation(
+    text: str, numeral: Numeral, marks: set[str], are_marks_observed: bool
+) -> str:
     """Choose between the interpretations of a number with decimal point and decimal comma."""
     point, comma = numeral.with_point, numeral.with_comma
     if not (point and comma) or point == comma:
         return point or comma
-    if len(marks) == 1 and (is_evident or "." in point):
+    if len(marks) == 1 and (are_marks_observed or "." in point):
         return point if "." in marks else comma
     reason = "other cells use both decimal marks" if len(marks) > 1 else "no other cell shows which"
     problem = (
@@ -163,16 +172,16 @@ def _choose_reading(text: str, numeral: Numeral, marks: set[str], is_evident: bo
     return InvalidCell.of(text, problem)
 
 
-def _factor(unit: Unit | None, column: Numbers) -> Decimal | None:
+def _factor(unit: Unit | None, column: NumericColumn) -> Decimal | None:
     """Return the factor from a unit to that of the column, or ``None`` if there is none."""
-    if unit is None or column.wanted is None:
+    if unit is None or column.target_unit is None:
         return Decimal(1)
-    if unit.kind == "money" and column.wanted.kind.startswith("price"):
+    if unit.kind == "money" and column.target_unit.kind.startswith("price"):
         # In a price column, 120.50 € states the currency, and the column states the denominator.
-        money = Unit("money", unit.size, column.wanted.currencies)
-        is_main_currency_unit = unit.size == 1 and factor(unit, money) is not None
+        money = Unit("money", unit.size, column.target_unit.currencies)
+        is_main_currency_unit = unit.size == 1 and conversion_factor(unit, money) is not None
         return _factor(column.unit, column) if is_main_currency_unit else None
-    return factor(unit, column.wanted, column.hours)
+    return conversion_factor(unit, column.target_unit, column.hours)
 
 
 def _multiply(text: str, scale: Decimal) -> str:

@@ -13,14 +13,14 @@ from veilgrid.tables.units import Unit, unit_of
 _CANONICAL: Final = re.compile(
     r"-?(\d+(\.(\d{1,2}|\d{4,}))?|(0|\d{4,})\.\d+|\d+\.\d+(?=[eE]))([eE][+-]?\d+)?", re.ASCII
 )
-_WRITTEN: Final = re.compile(
+_NUMBER_WITH_UNIT: Final = re.compile(
     r"(?P<front>[^\d.,\s+-]*)\s*(?P<sign>[+-]?)\s*(?P<inner>[^\d.,\s+-]*)\s*"
     r"(?P<body>\d[\d.,' ]*|[.,]\d+)(?P<exponent>[eE][+-]?\d+)?(?P<minus>-?)(?P<unit>[^\d].*)?"
 )
 _THOUSANDS: Final = r"\d+|[1-9]\d{{0,2}}(?:(?P<mark>[{}' ])(?:\d{{2,3}}(?P=mark))*\d{{3}})"
 _WITH_POINT: Final = re.compile(rf"(?P<whole>{_THOUSANDS.format(',')})?(?:\.(?P<decimals>\d*))?")
 _WITH_COMMA: Final = re.compile(rf"(?P<whole>{_THOUSANDS.format('.')})?(?:,(?P<decimals>\d*))?")
-_PLAIN: Final[dict[int, int | str]] = {
+_TO_ASCII: Final[dict[int, int | str]] = {
     **{code: code - 0xFEE0 for code in range(0xFF01, 0xFF5F)},  # full-width characters
     **dict.fromkeys(map(ord, "−–—‒"), "-"),
     **dict.fromkeys(map(ord, "’‘`´"), "'"),
@@ -50,11 +50,11 @@ def is_canonical(text: str) -> bool:
     return _CANONICAL.fullmatch(text) is not None
 
 
-def numeral_of(text: str) -> Numeral | None:
+def parse_numeral(text: str) -> Numeral | None:
     """Parse a number with optional thousands separators, trailing sign, brackets and unit."""
-    text = text.translate(_PLAIN)
+    text = text.translate(_TO_ASCII)
     in_brackets = re.fullmatch(r"\((.*\d.*)\)", text)
-    match = _WRITTEN.fullmatch(in_brackets[1].strip() if in_brackets else text)
+    match = _NUMBER_WITH_UNIT.fullmatch(in_brackets[1].strip() if in_brackets else text)
     if match is None:
         return None
     unit_text = match["front"] + match["inner"] + (match["unit"] or "").strip()
@@ -66,14 +66,14 @@ def numeral_of(text: str) -> Numeral | None:
     point, comma = (
         digits and f"{sign}{digits}{exponent}"
         for digits in (
-            _reading(pattern, match["body"].rstrip()) for pattern in (_WITH_POINT, _WITH_COMMA)
+            _parse_digits(pattern, match["body"].rstrip()) for pattern in (_WITH_POINT, _WITH_COMMA)
         )
     )
     return Numeral(point, comma, unit) if point or comma else None
 
 
-def _reading(rule: re.Pattern[str], body: str) -> str:
-    match = rule.fullmatch(body)
+def _parse_digits(pattern: re.Pattern[str], body: str) -> str:
+    match = pattern.fullmatch(body)
     if match is None:
         return ""
     integer_part = re.sub(r"\D", "", match["whole"] or "")

@@ -25,7 +25,7 @@ class SheetDetails:
 
     Attributes
     ----------
-    texts
+    corrections
         Replacements for the library's values, by row and column.
     merged
         Rows and columns of each range of merged cells.
@@ -33,13 +33,13 @@ class SheetDetails:
         Extent of the cells that have content.
     """
 
-    texts: dict[tuple[int, int], str] = field(default_factory=dict)
+    corrections: dict[tuple[int, int], str] = field(default_factory=dict)
     merged: list[tuple[range, range]] = field(default_factory=list)
     height: int = 0
     width: int = 0
 
 
-def unambiguous(number: str) -> str:
+def disambiguate_decimals(number: str) -> str:
     """Add a fourth decimal to a number with three, which could be thousands in a text file."""
     return f"{number}0" if re.fullmatch(r"-?\d+\.\d{3}", number) else number
 
@@ -94,7 +94,7 @@ def _percent_styles(archive: zipfile.ZipFile) -> dict[str, int]:
 
 
 def _scan_xlsx_sheet(
-    archive: zipfile.ZipFile, path: str, percent: Mapping[str, int], *, is_stale: bool
+    archive: zipfile.ZipFile, path: str, percent_styles: Mapping[str, int], *, is_stale: bool
 ) -> SheetDetails:
     details, line = SheetDetails(), 0
     for tag, element in _elements(archive, path):
@@ -105,8 +105,8 @@ def _scan_xlsx_sheet(
                 if len(cell):
                     details.height = max(details.height, line)
                     details.width = max(details.width, column + 1)
-                    if text := _displayed(cell, percent, is_stale=is_stale):
-                        details.texts[line, column] = text
+                    if text := _corrected_text(cell, percent_styles, is_stale=is_stale):
+                        details.corrections[line, column] = text
             element.clear()
         elif tag == "mergeCell":
             first, _, last = element.get("ref", "").partition(":")
@@ -115,7 +115,7 @@ def _scan_xlsx_sheet(
     return details
 
 
-def _displayed(cell: Element, percent: Mapping[str, int], *, is_stale: bool) -> str:
+def _corrected_text(cell: Element, percent_styles: Mapping[str, int], *, is_stale: bool) -> str:
     """Return the text of a cell if the library would misreport it, and otherwise nothing."""
     parts = {part.tag.rpartition("}")[2]: part.text or "" for part in cell}
     kind, value = cell.get("t", "n"), parts.get("v")
@@ -125,13 +125,13 @@ def _displayed(cell: Element, percent: Mapping[str, int], *, is_stale: bool) -> 
         is_empty_text = kind == "str" and value == "" and not is_stale
         if (not value and not is_empty_text) or (is_stale and value == "0"):
             return NOT_COMPUTED
-    if kind == "n" and value and cell.get("s") in percent:
-        return _as_percent(value, percent[cell.get("s", "")])
+    if kind == "n" and value and cell.get("s") in percent_styles:
+        return _as_percent(value, percent_styles[cell.get("s", "")])
     return ""
 
 
 def _as_percent(value: str, factor: int) -> str:
-    return f"{unambiguous(f'{Decimal(repr(float(value))) * factor:f}')} %"
+    return f"{disambiguate_decimals(f'{Decimal(repr(float(value))) * factor:f}')} %"
 
 
 def _position(reference: str) -> tuple[int, int] | None:
@@ -186,4 +186,4 @@ def _scan_ods_row(row: Element, lines: range, details: SheetDetails) -> None:
         elif attributes.get("value-type") == "percentage":
             text = _as_percent(attributes["value"], 100)
         if text and details.height * details.width <= CELLS_MAX:
-            details.texts |= {(line, column): text for line in lines for column in columns}
+            details.corrections |= {(line, column): text for line in lines for column in columns}

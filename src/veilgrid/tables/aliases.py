@@ -4,11 +4,11 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from veilgrid.tables.diagnostics import Notes, format_names, quote_text
+from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Table
 
-DEVICE_WORDS: Final = {
+DEVICE_SYNONYMS: Final = {
     "pv": ("solar", "solar pv", "pv system", "photovoltaic", "photovoltaics", "photovoltaik"),
     "wind": ("wind turbine", "windkraft"),
     "battery": ("storage", "battery storage", "home battery", "bess", "batterie", "speicher"),
@@ -21,7 +21,7 @@ DEVICE_WORDS: Final = {
     "inverter": ("wechselrichter",),
 }
 """Common synonyms of the kinds of devices."""
-BUS_WORDS: Final = {
+BUS_SYNONYMS: Final = {
     "slack": ("substation", "grid", "external grid", "ext grid", "source", "umspannwerk"),
     "customer": (
         *("consumer", "prosumer", "load", "home", "house", "household", "site", "building"),
@@ -36,23 +36,23 @@ _NUMBER: Final = re.compile(r"0*(\d+)(\.0)?")
 def normalise_spellings(
     table: Table,
     column: str,
-    known: Iterable[str],
-    notes: Notes,
-    words: Mapping[str, Iterable[str]] | None = None,
+    known_names: Iterable[str],
+    diagnostics: Diagnostics,
+    synonyms: Mapping[str, Iterable[str]] | None = None,
 ) -> None:
     """Replace the cells of a column by the known names that they mean, with a warning.
 
     A cell matches a name if it differs only in letter case, spaces and hyphens, or in number
-    formatting (``7.0`` for ``007``), or if it is one of the name's ``words``. The match must be
+    formatting (``7.0`` for ``007``), or if it is one of the name's ``synonyms``. The match must be
     unique.
     """
-    names = list(known)
+    names = list(known_names)
     unknown = {row.cells[column] for row in table.rows}.difference(names, [""])
     if not unknown:
         return
     names_by_key: dict[str, set[str]] = {}
     for name in names:
-        for spelling in (name, *(words or {}).get(name, ())):
+        for spelling in (name, *(synonyms or {}).get(name, ())):
             names_by_key.setdefault(_match_key(spelling), set()).add(name)
     replacements = {
         text: min(names_by_key[_match_key(text)])
@@ -60,11 +60,11 @@ def normalise_spellings(
         if len(names_by_key.get(_match_key(text), ())) == 1
     }
     if replacements:
-        table.rows[0].cells.respell(column, replacements)
+        table.rows[0].cells.replace_texts(column, replacements)
         summary = format_names(
             f"{quote_text(text)} as {name}" for text, name in sorted(replacements.items())
         )
-        notes.remark(f"{table.file} column {column}", f"is read with {summary}")
+        diagnostics.add_warning(f"{table.file} column {column}", f"is read with {summary}")
 
 
 def _match_key(name: str) -> str:

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from veilgrid.tables.diagnostics import Notes
-from veilgrid.tables.encoding import plain
+from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.encoding import normalise_text
 
 SEPARATORS: Final = ",;\t|"
-HEADER_MAX: Final = 100_000
+COLUMN_COUNT_MAX: Final = 100_000
 """Largest number of columns."""
-HEAD_ROWS: Final = 60
+HEADER_SEARCH_ROWS: Final = 60
 """The header is searched for in this many rows."""
 UNPACKED_MAX: Final = 256 * 2**20
 """The largest unpacked size of a compressed file or workbook, in bytes, to bound memory use."""
@@ -31,10 +31,10 @@ SPREADSHEET_ERROR: Final = re.compile(
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 _LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
-PART: Final = 2**20
-Line = tuple[int, list[str]]
+CHUNK_BYTES: Final = 2**20
+NumberedRow = tuple[int, list[str]]
 """A row's one-based number in the file, and its cells."""
-Counts = tuple[int, int]
+HeaderScore = tuple[int, int]
 """The numbers of required and of known columns that a candidate header row has."""
 
 
@@ -50,14 +50,14 @@ class Sheet:
 
     name: str
     separator: str
-    rows: list[Line]
+    rows: list[NumberedRow]
 
 
-class PlainCells(dict[str, str]):
+class NormalisedCells(dict[str, str]):
     """A cache of normalised cells, so that equal cells share their memory."""
 
     def __missing__(self, text: str) -> str:
-        cell = self[text] = unescape_formula(plain(text))
+        cell = self[text] = unescape_formula(normalise_text(text))
         return cell
 
 
@@ -73,14 +73,14 @@ def unescape_formula(text: str) -> str:
     return text[2:-1] if text.startswith('="') and text.endswith('"') else text
 
 
-def decompress(file: str, data: bytes, notes: Notes) -> bytes | None:
+def decompress(file: str, data: bytes, diagnostics: Diagnostics) -> bytes | None:
     """Return the contents of a file that may be compressed with gzip."""
     if not data.startswith(b"\x1f\x8b"):
         return data
     content, rows, cells, problem = bytearray(), 0, 0, ""
     try:
         with gzip.open(io.BytesIO(data)) as stream:  # It may have been written in several pieces.
-            while not problem and (chunk := stream.read(PART)):
+            while not problem and (chunk := stream.read(CHUNK_BYTES)):
                 content += chunk
                 rows += max(chunk.count(b"\n"), chunk.count(b"\r"))
                 cells += max(chunk.count(separator.encode()) for separator in SEPARATORS)
@@ -93,22 +93,24 @@ def decompress(file: str, data: bytes, notes: Notes) -> bytes | None:
     except (OSError, EOFError, zlib.error):
         problem = "is a damaged gzip file"
     if problem:
-        notes.fault(file, problem, "unpack it, or save it again")
+        diagnostics.add_error(file, problem, "unpack it, or save it again")
     return None if problem else bytes(content)
 
 
-def separator_of(text: str, header_row: Callable[[Sequence[Line]], tuple[int, Counts]]) -> str:
+def detect_separator(
+    text: str, header_row: Callable[[Sequence[NumberedRow]], tuple[int, HeaderScore]]
+) -> str:
     """Return the separator with which one of the first rows is the best header.
 
     ``header_row`` returns the index of the header among some rows and how many of its columns are
     known. If no column is known, the separator is the one that gives most rows the same width;
     the result is empty if none splits the rows.
     """
-    first_lines = "".join(islice(_lines(text), HEAD_ROWS))
-    best, best_separator = ((0, 0), HEADER_MAX), ""
+    first_lines = "".join(islice(_lines(text), HEADER_SEARCH_ROWS))
+    best, best_separator = ((0, 0), COLUMN_COUNT_MAX), ""
     equal_width_counts: dict[str, int] = {}
     for separator in SEPARATORS:
-        rows = list(_rows("", first_lines, separator, Notes(), is_strict=False))
+        rows = list(_rows("", first_lines, separator, Diagnostics(), is_strict=False))
         if rows:
             header_index, counts = header_row(rows)
             if (counts, len(rows[header_index][1])) > best:
@@ -131,20 +133,20 @@ def _lines(text: str) -> Iterator[str]:
     return (line[0] for line in _LINE.finditer(text))
 
 
-def sheet_of(file: str, text: str, separator: str, notes: Notes) -> Sheet | None:
+def parse_sheet(file: str, text: str, separator: str, diagnostics: Diagnostics) -> Sheet | None:
     """Split a text into rows, or report a syntax error or an empty table and return ``None``."""
-    error_count = len(notes.findings)
-    rows = list(_rows(file, text, separator or ",", notes, is_strict=bool(separator)))
-    if not rows and len(notes.findings) == error_count:
-        notes.fault(file, "is empty")  # It holds only separators or blank characters.
-    return Sheet("", separator, rows) if len(notes.findings) == error_count else None
+    error_count = len(diagnostics.errors)
+    rows = list(_rows(file, text, separator or ",", diagnostics, is_strict=bool(separator)))
+    if not rows and len(diagnostics.errors) == error_count:
+        diagnostics.add_error(file, "is empty")  # It holds only separators or blank characters.
+    return Sheet("", separator, rows) if len(diagnostics.errors) == error_count else None
 
 
 def _rows(
-    file: str, text: str, separator: str, notes: Notes, *, is_strict: bool = True
-) -> Iterator[Line]:
+    file: str, text: str, separator: str, diagnostics: Diagnostics, *, is_strict: bool = True
+) -> Iterator[NumberedRow]:
     lines = csv.reader(_lines(text), delimiter=separator, strict=is_strict)
-    cache, previous_line = PlainCells(), 0
+    cache, previous_line = NormalisedCells(), 0
     while True:
         first = previous_line + 1
         try:
@@ -152,11 +154,13 @@ def _rows(
         except StopIteration:
             return
         except csv.Error as error:
-            notes.fault(f"{file} row {first}", *_explain_csv_error(str(error)))
+            diagnostics.add_error(f"{file} row {first}", *_explain_csv_error(str(error)))
             return
         previous_line = lines.line_num
         if previous_line > first and _swallows_rows(cells, separator):
-            notes.fault(f"{file} row {first}", *_explain_csv_error("unexpected end of data"))
+            diagnostics.add_error(
+                f"{file} row {first}", *_explain_csv_error("unexpected end of data")
+            )
             return
         normalised = [cache[cell] for cell in cells]
         if any(normalised):

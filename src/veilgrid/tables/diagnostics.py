@@ -9,24 +9,24 @@ from collections.abc import Iterable
 
 from veilgrid.errors import Finding
 
-NAMED_MAX = 6
-REPEATS_FROM = 4
+LISTED_NAMES_MAX = 6
+MERGE_THRESHOLD = 4
 
 
-class Notes:
+class Diagnostics:
     """A collector of validation errors and warnings, in the order of discovery."""
 
     def __init__(self) -> None:
-        self.findings: list[Finding] = []
-        self.remarks: list[Finding] = []
+        self.errors: list[Finding] = []
+        self.warnings: list[Finding] = []
 
-    def fault(self, where: str, problem: str, advice: str = "") -> None:
+    def add_error(self, where: str, problem: str, advice: str = "") -> None:
         """Record an error."""
-        self.findings.append(Finding(where, problem, advice))
+        self.errors.append(Finding(where, problem, advice))
 
-    def remark(self, where: str, problem: str, advice: str = "") -> None:
+    def add_warning(self, where: str, problem: str, advice: str = "") -> None:
         """Record a warning."""
-        self.remarks.append(Finding(where, problem, advice))
+        self.warnings.append(Finding(where, problem, advice))
 
 
 def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -44,7 +44,7 @@ def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
     for group in groups.values():
         first, *others = group
         rows = [row[1] for other in others if (row := re.search(r" row (\d+)", other.where))]
-        if len(group) < REPEATS_FROM or not rows:
+        if len(group) < MERGE_THRESHOLD or not rows:
             merged += group
             continue
         problem = f"{first.problem}{format_more_rows(len(others))}: {format_names(rows)}"
@@ -55,8 +55,8 @@ def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
 def format_names(names: Iterable[object]) -> str:
     """Join the first few names, and count the rest."""
     listed = [str(name) for name in names]
-    more = len(listed) - NAMED_MAX
-    return ", ".join(listed[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    more = len(listed) - LISTED_NAMES_MAX
+    return ", ".join(listed[:LISTED_NAMES_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def format_more_rows(count: int, where: str = "") -> str:

@@ -6,10 +6,10 @@ import unicodedata
 from functools import lru_cache
 from typing import Final
 
-from veilgrid.tables.diagnostics import Notes, quote_text
+from veilgrid.tables.diagnostics import Diagnostics, quote_text
 
-SAVE_AS_TEXT: Final = 'save it as "CSV UTF-8"'
-_KINDS: Final = {
+SAVE_AS_CSV_ADVICE: Final = 'save it as "CSV UTF-8"'
+_BINARY_SIGNATURES: Final = {
     b"%PDF": "a PDF",
     b"PAR1": "a Parquet file",
     b"SQLite": "a database",
@@ -23,7 +23,7 @@ _KINDS: Final = {
     b"\x1f\x8b": "compressed with gzip",
     b"\xd0\xcf\x11\xe0": "a workbook of Excel 97 or one with a password",
 }
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -39,18 +39,19 @@ letters.
 """
 
 
-def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
+def decode_text(file: str, data: bytes, diagnostics: Diagnostics) -> str | None:
     """Return the text of a file, or report that it is binary or in an unknown encoding.
 
     UTF-8 and UTF-16 are distinguished by byte-order marks and zero bytes. Any other file is read as
     Windows-1252 with a warning, provided that its words are plausible in that code page.
     """
-    for signature, kind in _KINDS.items():
+    for signature, kind in _BINARY_SIGNATURES.items():
         if data.startswith(signature):
-            notes.fault(file, f"is not a text file but {kind}", SAVE_AS_TEXT)
+            diagnostics.add_error(file, f"is not a text file but {kind}", SAVE_AS_CSV_ADVICE)
             return None
     encoding = next(
-        (name for mark, name in _MARKS if data.startswith(mark)), _detect_without_bom(data)
+        (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)),
+        _detect_without_bom(data),
     )
     try:
         text = data.decode(encoding)
@@ -58,16 +59,20 @@ def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
         line = data[: error.start].count(b"\n") + 1
         fallback = _decode_windows_1252(data) if encoding == "utf-8" else "is not UTF-8 text"
         if isinstance(fallback, str):
-            notes.fault(f"{file} row {line}", fallback, SAVE_AS_TEXT)
+            diagnostics.add_error(f"{file} row {line}", fallback, SAVE_AS_CSV_ADVICE)
             return None
         text, sample = fallback
         problem = f"is read as Windows-1252 text, {quote_text(sample)} for example"
-        notes.remark(f"{file} row {line}", problem, f"if that looks wrong, {SAVE_AS_TEXT}")
+        diagnostics.add_warning(
+            f"{file} row {line}", problem, f"if that looks wrong, {SAVE_AS_CSV_ADVICE}"
+        )
     if "\0" in text:
-        notes.fault(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_TEXT)
+        diagnostics.add_error(
+            file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_CSV_ADVICE
+        )
         return None
     if not text.strip("\ufeff \t\r\n"):
-        notes.fault(file, "is empty")
+        diagnostics.add_error(file, "is empty")
         return None
     return text
 
@@ -99,7 +104,7 @@ def _decode_windows_1252(data: bytes) -> tuple[str, str] | str:
     return text, match[0] if match else ""
 
 
-def plain(text: str) -> str:
+def normalise_text(text: str) -> str:
     """Normalise a name to NFC with single spaces and without invisible characters."""
     if not text.isascii():
         text = unicodedata.normalize("NFC", text.translate(_INVISIBLE))
@@ -117,7 +122,7 @@ def fold_name(text: str) -> str:
     return re.sub(r"[^\w%‰€$£\0]|_", "", joined)
 
 
-def keyword(text: str) -> str:
+def to_keyword(text: str) -> str:
     """Return a word as the format writes it: ``EV charger`` is ``ev_charger``."""
     normalised = unicodedata.normalize("NFKC", text).casefold()
     return re.sub(r"[\W_]+", "_", normalised).strip("_")

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
-from veilgrid.tables._sheet_xml import unambiguous
-from veilgrid.tables.cells import PlainCells, Sheet
-from veilgrid.tables.diagnostics import Notes, format_names
+from veilgrid.tables._sheet_xml import disambiguate_decimals
+from veilgrid.tables.cells import NormalisedCells, Sheet
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 DEPTH_MAX: Final = 32
 SIZE_MAX: Final = 64 * 2**20
@@ -25,30 +25,36 @@ def is_json(text: str) -> bool:
     return re.match(r'\s*(\{\s*["}]|\[\s*[\[{])', text) is not None
 
 
-def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
+def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet | None:
     """Return the longest series of a JSON text, together with others of the same columns.
 
     Where there are several such series, the column ``path`` tells them apart.
     """
     if len(text) > SIZE_MAX:
-        notes.fault(file, f"is more than {SIZE_MAX >> 20} MB of JSON", "download a shorter period")
+        diagnostics.add_error(
+            file, f"is more than {SIZE_MAX >> 20} MB of JSON", "download a shorter period"
+        )
         return None
     try:
         series = dict(_find_series(json.loads(text), "", 0))
     except RecursionError:
-        notes.fault(file, f"is JSON that is nested more than {DEPTH_MAX} levels deep")
+        diagnostics.add_error(file, f"is JSON that is nested more than {DEPTH_MAX} levels deep")
         return None
     except ValueError as error:
-        notes.fault(file, f"is not valid JSON: {error}", "download it again")
+        diagnostics.add_error(file, f"is not valid JSON: {error}", "download it again")
         return None
     if not series:
-        notes.fault(file, "is JSON without a time series", "is it an error message of the service?")
+        diagnostics.add_error(
+            file, "is JSON without a time series", "is it an error message of the service?"
+        )
         return None
     preferred = {path: series[path] for path in series if "forecast" in path.lower()} or series
     main = max(preferred.values(), key=len)
     used = {path: records for path, records in preferred.items() if set(records[0]) == set(main[0])}
     if unused := [path for path in series if path not in used]:
-        notes.remark(file, f"has further lists that are not read: {format_names(unused)}")
+        diagnostics.add_warning(
+            file, f"has further lists that are not read: {format_names(unused)}"
+        )
     records = [
         record | ({"path": path} if len(used) > 1 else {})
         for path, series_records in used.items()
@@ -56,9 +62,9 @@ def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
     ]
     header = list(dict.fromkeys(key for record in records for key in record))
     if len(header) > _COLUMNS_MAX:
-        notes.fault(file, f"has records with more than {_COLUMNS_MAX} different keys")
+        diagnostics.add_error(file, f"has records with more than {_COLUMNS_MAX} different keys")
         return None
-    normalised = PlainCells()
+    normalised = NormalisedCells()
     rows = [[normalised[_as_text(record.get(key))] for key in header] for record in records]
     return Sheet("", ",", list(enumerate([header, *rows], 1)))
 
@@ -127,4 +133,4 @@ def _flatten(record: dict[str, Any]) -> dict[str, Any]:
 def _as_text(value: Any) -> str:
     if value is None or isinstance(value, dict | list):
         return ""
-    return unambiguous(repr(value)) if isinstance(value, float) else str(value)
+    return disambiguate_decimals(repr(value)) if isinstance(value, float) else str(value)

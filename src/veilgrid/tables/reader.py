@@ -4,7 +4,7 @@ Bytes become text (:mod:`encoding`) and cells (:mod:`cells`), or the sheets of a
 (:mod:`workbook`). The header is located and its columns are matched to known names
 (:mod:`_columns`). Numbers are converted to a decimal point and the unit of their column
 (:mod:`_normalise`). Unambiguous input is read, with a warning where it was interpreted; ambiguous
-input is rejected. Errors are collected in :class:`Notes` and never raised.
+input is rejected. Errors are collected in :class:`Diagnostics` and never raised.
 """
 
 import csv
@@ -19,58 +19,58 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.tables._columns import Column, HeaderMatcher, TableSchema
-from veilgrid.tables._normalise import InvalidCell, Numbers, normalise_numbers
-from veilgrid.tables._numerals import numeral_of
+from veilgrid.tables._normalise import InvalidCell, NumericColumn, normalise_numbers
+from veilgrid.tables._numerals import parse_numeral
 from veilgrid.tables.cells import (
-    HEADER_MAX,
+    COLUMN_COUNT_MAX,
     SPREADSHEET_ERROR,
-    Line,
+    NumberedRow,
     Sheet,
     decompress,
+    detect_separator,
     escape_formula,
-    separator_of,
-    sheet_of,
+    parse_sheet,
 )
 from veilgrid.tables.diagnostics import (
-    NAMED_MAX,
-    Notes,
+    LISTED_NAMES_MAX,
+    Diagnostics,
     format_more_rows,
     format_names,
     merge_repeated_findings,
     quote_text,
     suggest_name,
 )
-from veilgrid.tables.encoding import decode_text, fold_name, keyword, plain
-from veilgrid.tables.json_rows import is_json, sheet_of_json
-from veilgrid.tables.units import Unit, in_kilo, is_kilo, stem_and_unit
-from veilgrid.tables.workbook import is_workbook, sheets_of
+from veilgrid.tables.encoding import decode_text, fold_name, normalise_text, to_keyword
+from veilgrid.tables.json_rows import is_json, parse_json_sheet
+from veilgrid.tables.units import Unit, is_kilo, rewrite_in_kilo, stem_and_unit
+from veilgrid.tables.workbook import is_workbook, read_sheets
 
 __all__ = [
-    "NAMED_MAX",
-    "TOTALS",
+    "LISTED_NAMES_MAX",
+    "TOTALS_LABEL",
+    "Diagnostics",
     "HeaderMatcher",
-    "Notes",
     "Row",
     "Table",
     "TableSchema",
     "check_unknown_columns",
     "csv_text",
     "decode_text",
-    "figure",
     "format_more_rows",
     "format_names",
+    "format_number",
     "merge_repeated_findings",
-    "number",
-    "plain",
-    "quantity",
+    "normalise_text",
+    "parse_number",
+    "parse_quantity",
+    "parse_table",
     "quote_text",
     "read_sheet",
     "read_table",
     "suggest_name",
-    "table_of",
 ]
 
-TOTALS = re.compile(
+TOTALS_LABEL = re.compile(
     r"((grand|sub)?[ -]?totals?|sum|(gesamt|zwischen)?summe|gesamt|somme|totale|suma|average|mean|"
     r"mittelwert|durchschnitt|[\u03a3\u2211])\W*",
     re.IGNORECASE,
@@ -92,16 +92,20 @@ class Cells(Mapping[str, str]):
         text = self._texts[position]
         return replacements.get(text, text)
 
-    def written(self, column: str) -> str:
+    def original(self, column: str) -> str:
         """Return a cell as it is written in the file, for use in messages."""
         return self._texts[self._columns[column][0]]
 
-    def respell(self, column: str, new: Mapping[str, str]) -> None:
+    def replace_texts(self, column: str, new_texts: Mapping[str, str]) -> None:
         """Replace the given texts of a column in all rows of the table."""
         replacements = self._columns[column][1]
         replacements |= {
-            **new,
-            **{text: new[current] for text, current in replacements.items() if current in new},
+            **new_texts,
+            **{
+                text: new_texts[current]
+                for text, current in replacements.items()
+                if current in new_texts
+            },
         }
 
     def __iter__(self) -> Iterator[str]:
@@ -129,37 +133,39 @@ class Table:
         The standard names of recognised columns, and the original headers of the others.
     rows
         The data rows. Rows that do not fit the header are omitted and reported.
-    head
+    header_line
         Number of the header's row.
     units
         The units of the numeric columns, where the format or the file defines one.
-    in_kilo
+    kilo_columns
         The columns that the file gives in kW, kWh or similar. Messages use these units.
-    energies
+    energy_columns
         The columns that the file gives as energy per row and that are returned as power.
-    labels
+    original_headers
         The file's own header of columns that were renamed, for use in messages.
     """
 
     file: str
     header: tuple[str, ...]
     rows: tuple[Row, ...] = field(repr=False)
-    head: int = 1
+    header_line: int = 1
     units: Mapping[str, Unit] = field(default_factory=dict, repr=False)
-    in_kilo: frozenset[str] = frozenset()
-    energies: frozenset[str] = frozenset()
-    labels: Mapping[str, str] = field(default_factory=dict, repr=False)
+    kilo_columns: frozenset[str] = frozenset()
+    energy_columns: frozenset[str] = frozenset()
+    original_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def numbers(self, column: str) -> NDArray[np.float64]:
         """Return the numbers of a column, (row,); NaN where a cell holds none."""
         texts = [row.cells[column] for row in self.rows]
-        value_by_text = {text: number(text)[0] for text in set(texts)}
+        value_by_text = {text: parse_number(text)[0] for text in set(texts)}
         values = np.array([value_by_text[text] for text in texts], dtype=np.float64)
         return np.where(np.isfinite(values), values, np.nan)
 
-    def at(self, line: int, column: str) -> str:
+    def cell_location(self, line: int, column: str) -> str:
         """Return the location of a cell for a message."""
-        name = self.labels.get(column, in_kilo(column) if column in self.in_kilo else column)
+        name = self.original_headers.get(
+            column, rewrite_in_kilo(column) if column in self.kilo_columns else column
+        )
         return f"{self.file} row {line}, column {name}"
 
 
@@ -167,9 +173,9 @@ def read_table(
     file: str,
     data: bytes,
     required: Sequence[str] | TableSchema,
-    notes: Notes,
+    diagnostics: Diagnostics,
     optional: Sequence[str] = (),
-    track: Callable[[Sequence[Line]], Iterable[Line]] = iter,
+    track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
 ) -> Table | None:
     """Read a table; ``None`` if not even the header is usable.
 
@@ -181,59 +187,61 @@ def read_table(
     else:
         schema = TableSchema(required=required, optional=optional)
     matcher = HeaderMatcher(schema)
-    sheet = read_sheet(file, data, matcher, notes)
-    return None if sheet is None else table_of(file, sheet, matcher, notes, track=track)
+    sheet = read_sheet(file, data, matcher, diagnostics)
+    return None if sheet is None else parse_table(file, sheet, matcher, diagnostics, track=track)
 
 
-def table_of(
+def parse_table(
     file: str,
     sheet: Sheet,
-    finder: HeaderMatcher,
-    notes: Notes,
+    matcher: HeaderMatcher,
+    diagnostics: Diagnostics,
     *,
-    header_at: int | None = None,
-    is_dated: bool = False,
-    track: Callable[[Sequence[Line]], Iterable[Line]] = iter,
+    header_index: int | None = None,
+    has_timestamps: bool = False,
+    track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
 ) -> Table | None:
-    """Interpret the cells of a sheet; ``header_at`` is the index of the header if it is known.
+    """Interpret the cells of a sheet; ``header_index`` is the index of the header if it is known.
 
     A table with timestamps (``has_timestamps``) may cover more than is needed. Its malformed rows
     are kept, with cells that report the error when they are read as numbers.
     """
-    schema = finder.wanted
-    header_position = finder.header_row(sheet.rows)[0] if header_at is None else header_at
+    schema = matcher.schema
+    header_position = (
+        matcher.find_header_row(sheet.rows)[0] if header_index is None else header_index
+    )
     line, header = sheet.rows[header_position]
-    _check_above(file, sheet.rows[: header_position + 1], notes)
-    if len(header) > HEADER_MAX:
-        problem = f"has {len(header)} columns, at most {HEADER_MAX}"
-        notes.fault(f"{file} row {line}", problem)
+    _check_rows_above_header(file, sheet.rows[: header_position + 1], diagnostics)
+    if len(header) > COLUMN_COUNT_MAX:
+        problem = f"has {len(header)} columns, at most {COLUMN_COUNT_MAX}"
+        diagnostics.add_error(f"{file} row {line}", problem)
         return None
     body = sheet.rows[header_position + 1 :]
-    units = finder.units_below(header, body[0][1]) if body else []
+    units = matcher.units_below(header, body[0][1]) if body else []
     if units:
-        notes.remark(f"{file} row {body[0][0]}", "is read as the units of the columns")
+        diagnostics.add_warning(f"{file} row {body[0][0]}", "is read as the units of the columns")
         del body[0]
-    columns = finder.columns(f"{file} row {line}", header, units, body, notes)
+    columns = matcher.identify_columns(f"{file} row {line}", header, units, body, diagnostics)
     if columns is None:
         return None
     text_positions = [
         column.position for column in columns if column.is_known and schema.is_text(column.name)
     ]
     has_comments = any(not cells[0].startswith("#") for _, cells in body)
-    data = _without_comments(file, header, track(body), notes, has_comments=has_comments)
-    if is_dated:
+    data = _without_comments(file, header, track(body), diagnostics, has_comments=has_comments)
+    if has_timestamps:
         rows = list(_with_deferred_errors(columns, text_positions, data))
     else:
-        rows = list(_well_formed(file, columns, text_positions, data, notes))
-    numeric_columns = _numbers(columns, rows, schema)
+        rows = list(_well_formed(file, columns, text_positions, data, diagnostics))
+    numeric_columns = _numeric_columns(columns, rows, schema)
     canonical_texts = normalise_numbers(
-        file, list(numeric_columns.values()), sheet.separator, notes
+        file, list(numeric_columns.values()), sheet.separator, diagnostics
     )
     replacements = dict(zip(numeric_columns, canonical_texts, strict=True))
     for column in columns:
         if column.is_known and schema.is_keyword(column.name):
             keywords = {cells[column.position] for _, cells in rows}
-            replacements[column.position] = {text: keyword(text) for text in keywords}
+            replacements[column.position] = {text: to_keyword(text) for text in keywords}
     cell_lookup = {
         column.name: (column.position, replacements.get(column.position, {})) for column in columns
     }
@@ -242,43 +250,54 @@ def table_of(
         tuple(column.name for column in columns),
         tuple(Row(line, Cells(cells, cell_lookup)) for line, cells in rows),
         line,
-        {column.name: column.wanted for column in numeric_columns.values() if column.wanted},
+        {
+            column.name: column.target_unit
+            for column in numeric_columns.values()
+            if column.target_unit
+        },
         frozenset(column.name for column in columns if is_kilo(column.unit)),
         frozenset(column.name for column in numeric_columns.values() if column.is_energy_per_row()),
     )
 
 
 def read_sheet(
-    file: str, data: bytes, finder: HeaderMatcher, notes: Notes, *, allows_json: bool = False
+    file: str,
+    data: bytes,
+    matcher: HeaderMatcher,
+    diagnostics: Diagnostics,
+    *,
+    allows_json: bool = False,
 ) -> Sheet | None:
     """Return the cells of a file or, for a workbook, of the sheet that matches the schema."""
-    content = decompress(file, data, notes)
+    content = decompress(file, data, diagnostics)
     if content is None:
         return None
     if not is_workbook(content):
-        text = decode_text(file, content, notes)
+        text = decode_text(file, content, diagnostics)
         if text is None:
             return None
         if allows_json and is_json(text):
-            return sheet_of_json(file, text, notes)
-        return sheet_of(file, text, separator_of(text, finder.header_row), notes)
-    sheets = sheets_of(file, content, notes)
-    scores = [finder.header_row(sheet.rows)[1] for sheet in sheets]
+            return parse_json_sheet(file, text, diagnostics)
+        return parse_sheet(file, text, detect_separator(text, matcher.find_header_row), diagnostics)
+    sheets = read_sheets(file, content, diagnostics)
+    scores = [matcher.find_header_row(sheet.rows)[1] for sheet in sheets]
     best = [sheet for sheet, score in zip(sheets, scores, strict=True) if score == max(scores)]
     if not best:
         return None
     if len(best) > 1 and any(max(scores)):
         sheet_names = " and ".join(sheet.name for sheet in best)
-        notes.fault(
+        diagnostics.add_error(
             file, f"has a matching table in each of the sheets {sheet_names}", "keep one of them"
         )
         return None
     if len(sheets) > 1:
-        notes.remark(file, f"is read from sheet {best[0].name}; others are not")
+        diagnostics.add_warning(file, f"is read from sheet {best[0].name}; others are not")
     return best[0]
 
 
-def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
+def _check_rows_above_header(
+    file: str, rows: Sequence[NumberedRow], diagnostics: Diagnostics
+) -> None:
     """Warn that rows above the header are not read, and reject them if they look like data."""
     *above, (header_line, header) = rows
     titles = [(line, cells) for line, cells in above if not cells[0].startswith(("sep=", "#"))]
@@ -286,18 +305,23 @@ def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
         filled = [cell for cell in cells if cell]
         if len(filled) >= max(3, len(header) - 1) and any(cell[0].isdigit() for cell in filled):
             problem = f"holds data above the header, which is row {header_line}"
-            notes.fault(f"{file} row {line}", problem, "move the header up")
+            diagnostics.add_error(f"{file} row {line}", problem, "move the header up")
             return
     if titles:
         subject = "the row" if len(titles) == 1 else f"{len(titles)} rows"
-        notes.remark(
+        diagnostics.add_warning(
             f"{file} row {header_line}", f"is the header; the reader skips {subject} above it"
         )
 
 
 def _without_comments(
-    file: str, header: Sequence[str], body: Iterable[Line], notes: Notes, *, has_comments: bool
-) -> Iterator[Line]:
+    file: str,
+    header: Sequence[str],
+    body: Iterable[NumberedRow],
+    diagnostics: Diagnostics,
+    *,
+    has_comments: bool,
+) -> Iterator[NumberedRow]:
     """Leave out comments, code fences and repetitions of the header.
 
     Rows that begin with ``#`` are comments unless there are no others (``has_comments``).
@@ -306,11 +330,13 @@ def _without_comments(
         first = cells[0]
         if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
             if any(cells[1:]) and not re.match("#+ ", first):
-                notes.remark(f"{file} row {line}", f"is skipped as a comment: {quote_text(first)}")
+                diagnostics.add_warning(
+                    f"{file} row {line}", f"is skipped as a comment: {quote_text(first)}"
+                )
         elif first.startswith("```") and not any(cells[1:]):
-            notes.remark(f"{file} row {line}", f"is skipped: {quote_text(first)}")
+            diagnostics.add_warning(f"{file} row {line}", f"is skipped: {quote_text(first)}")
         elif first == header[0] and list(filter(None, cells)) == list(filter(None, header)):
-            notes.remark(f"{file} row {line}", "repeats the header and is skipped")
+            diagnostics.add_warning(f"{file} row {line}", "repeats the header and is skipped")
         else:
             yield line, cells
 
@@ -328,21 +354,25 @@ def _length_error(cells: Sequence[str], width: int) -> tuple[str, str] | None:
 
 
 def _well_formed(
-    file: str, columns: Sequence[Column], names: Sequence[int], body: Iterable[Line], notes: Notes
-) -> Iterator[Line]:
+    file: str,
+    columns: Sequence[Column],
+    text_positions: Sequence[int],
+    body: Iterable[NumberedRow],
+    diagnostics: Diagnostics,
+) -> Iterator[NumberedRow]:
     """Reject rows of the wrong length, totals, and error values in text columns."""
     width = 1 + max(column.position for column in columns)
     titles = {column.position: column.name for column in columns}
     for line, cells in body:
         if error := _length_error(cells, width):
-            notes.fault(f"{file} row {line}", *error)
-        elif any(TOTALS.fullmatch(cells[position]) for position in names):
-            notes.fault(f"{file} row {line}", "is a row of totals", "leave it out")
+            diagnostics.add_error(f"{file} row {line}", *error)
+        elif any(TOTALS_LABEL.fullmatch(cells[position]) for position in text_positions):
+            diagnostics.add_error(f"{file} row {line}", "is a row of totals", "leave it out")
         elif error_positions := [
-            position for position in names if SPREADSHEET_ERROR.fullmatch(cells[position])
+            position for position in text_positions if SPREADSHEET_ERROR.fullmatch(cells[position])
         ]:
             where = f"{file} row {line}, column {titles[error_positions[0]]}"
-            notes.fault(
+            diagnostics.add_error(
                 where,
                 f"is {quote_text(cells[error_positions[0]])}",
                 "correct it in the spreadsheet",
@@ -352,8 +382,8 @@ def _well_formed(
 
 
 def _with_deferred_errors(
-    columns: Sequence[Column], names: Sequence[int], body: Iterable[Line]
-) -> Iterator[Line]:
+    columns: Sequence[Column], text_positions: Sequence[int], body: Iterable[NumberedRow]
+) -> Iterator[NumberedRow]:
     """Pad rows that lack only unused cells; make the numbers of other ragged rows unreadable."""
     width = 1 + max(column.position for column in columns)
     needed = 1 + max((column.position for column in columns if column.is_known), default=0)
@@ -365,21 +395,23 @@ def _with_deferred_errors(
         padded = [*cells, *[""] * width][:width]
         if not needed <= len(cells) < width:
             cell = InvalidCell.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
-            padded = [text if position in names else cell for position, text in enumerate(padded)]
+            padded = [
+                text if position in text_positions else cell for position, text in enumerate(padded)
+            ]
         yield line, padded
 
 
-def _numbers(
-    columns: Sequence[Column], rows: Sequence[Line], schema: TableSchema
-) -> dict[int, Numbers]:
+def _numeric_columns(
+    columns: Sequence[Column], rows: Sequence[NumberedRow], schema: TableSchema
+) -> dict[int, NumericColumn]:
     """Return by position the columns that hold numbers."""
     return {
-        column.position: Numbers(
+        column.position: NumericColumn(
             column.name,
             dict.fromkeys(cells[column.position] for _, cells in rows),
             column.unit,
             schema.unit_of(column.name),
-            "same unit" if column.name in schema.alike else column.name,
+            "same unit" if column.name in schema.same_unit_columns else column.name,
             schema.hours,
         )
         for column in columns
@@ -387,28 +419,30 @@ def _numbers(
     }
 
 
-def check_unknown_columns(table: Table, known: Sequence[str], notes: Notes) -> None:
+def check_unknown_columns(table: Table, known: Sequence[str], diagnostics: Diagnostics) -> None:
     """Report unknown columns: as an error if they seem to mean a known one, else as a warning."""
     absent = [column for column in known if column not in table.header]
     for name in table.header:
         if name in known:
             continue
         location, suggestion = (
-            f"{table.file} row {table.head}, column {name}",
+            f"{table.file} row {table.header_line}, column {name}",
             suggest_name(name, absent),
         )
         stem = fold_name(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
         same_stem = [column for column in absent if fold_name(stem_and_unit(column)[0]) == stem]
         if same_stem and stem != fold_name(name):
             problem = f"is unknown: {same_stem[0]} cannot be converted from this unit"
-            notes.fault(location, problem, f"convert the values and call the column {same_stem[0]}")
+            diagnostics.add_error(
+                location, problem, f"convert the values and call the column {same_stem[0]}"
+            )
         elif suggestion:
-            notes.fault(location, "is unknown", suggestion)
+            diagnostics.add_error(location, "is unknown", suggestion)
         else:
-            notes.remark(location, "is ignored: the format has no such column")
+            diagnostics.add_warning(location, "is ignored: the format has no such column")
 
 
-def number(text: str) -> tuple[float, str]:
+def parse_number(text: str) -> tuple[float, str]:
     """Parse a finite number. The second result describes the error, and is empty without one."""
     if isinstance(text, InvalidCell):
         return math.nan, text.problem
@@ -423,19 +457,19 @@ def number(text: str) -> tuple[float, str]:
     return value, f"is {quote_text(text)}, a finite number is needed" if text else "is empty"
 
 
-def quantity(value: object) -> tuple[float, Unit | None]:
+def parse_quantity(value: object) -> tuple[float, Unit | None]:
     """Read a single number with an optional unit, such as ``"2,5 ct/kWh"``; NaN if it is none.
 
     In an ambiguous number such as 1.250, the mark is taken as a decimal mark.
     """
-    numeral = None if isinstance(value, bool) else numeral_of(str(value))
+    numeral = None if isinstance(value, bool) else parse_numeral(str(value))
     if numeral is None:
         return math.nan, None
     interpretations = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
     return min(interpretations, key=abs), numeral.unit
 
 
-def figure(value: float | None) -> str:
+def format_number(value: float | None) -> str:
     """Format a number so that it round-trips. ``None`` and infinity give an empty string."""
     if value is None or math.isinf(value):
         return ""

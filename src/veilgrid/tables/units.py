@@ -7,7 +7,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Final
 
-_SIZES: Final[Mapping[str, tuple[str, str]]] = {
+_UNITS: Final[Mapping[str, tuple[str, str]]] = {
     **{
         "w": ("power", "1e-6"),
         "kw": ("power", "1e-3"),
@@ -45,11 +45,11 @@ _CURRENCIES: Final = {
     **{"€": "EUR", "euro": "EUR", "£": "GBP", "zł": "PLN", "kč": "CZK", "¥": "JPY CNY"},
     **{"$": "USD AUD CAD NZD SGD HKD MXN", "kr": "SEK NOK DKK ISK", "fr.": "CHF"},
 }
-_CODES: Final = re.compile(
+_CURRENCY_CODES: Final = re.compile(
     "eur|usd|gbp|chf|cny|aud|cad|dkk|sek|nok|pln|czk|huf|ron|bgn|jpy|inr|brl|zar|try|mxn|krw|nzd|"
     "sgd|hkd|isk|uah"
 )
-_HUNDREDTHS: Final = {
+_CURRENCY_SUBUNITS: Final = {
     **{
         "ct": "",
         "cts": "",
@@ -89,44 +89,44 @@ class Unit:
 def unit_of(text: str) -> Unit | None:
     """Return the unit that a text names, in any letter case; ``None`` if it names none."""
     symbol = re.sub(r"[\s_]+", "", text).casefold()
-    if symbol in _SIZES:
-        return Unit(_SIZES[symbol][0], Decimal(_SIZES[symbol][1]))
+    if symbol in _UNITS:
+        return Unit(_UNITS[symbol][0], Decimal(_UNITS[symbol][1]))
     price = _PRICE.fullmatch(symbol)
     if price is None:
         power_price = _PRICE_OF_POWER.fullmatch(symbol)
-        money = _money(power_price[1] if power_price else symbol)
+        money = _parse_currency(power_price[1] if power_price else symbol)
         if money is None or power_price is None:
             return money
-        size = money.size / Decimal(_SIZES[power_price[2]][1])
+        size = money.size / Decimal(_UNITS[power_price[2]][1])
         return Unit("price of power", size, money.currencies)
-    money = _money({"c": "ct", "rp.": "rp"}.get(price[1], price[1])) or Unit(
+    money = _parse_currency({"c": "ct", "rp.": "rp"}.get(price[1], price[1])) or Unit(
         "money", Decimal(1), frozenset({price[1].upper()})
     )
-    size = money.size / Decimal(_SIZES[price[2]][1])
+    size = money.size / Decimal(_UNITS[price[2]][1])
     if price[3]:
-        size /= Decimal(_SIZES[price[3]][1])
+        size /= Decimal(_UNITS[price[3]][1])
     return Unit("price by power" if price[3] else "price", size, money.currencies)
 
 
-def _money(symbol: str) -> Unit | None:
-    if symbol in _HUNDREDTHS:
-        return Unit("money", Decimal("0.01"), frozenset(_HUNDREDTHS[symbol].split()))
-    codes = symbol.upper() if _CODES.fullmatch(symbol) else _CURRENCIES.get(symbol)
+def _parse_currency(symbol: str) -> Unit | None:
+    if symbol in _CURRENCY_SUBUNITS:
+        return Unit("money", Decimal("0.01"), frozenset(_CURRENCY_SUBUNITS[symbol].split()))
+    codes = symbol.upper() if _CURRENCY_CODES.fullmatch(symbol) else _CURRENCIES.get(symbol)
     return Unit("money", Decimal(1), frozenset(codes.split())) if codes else None
 
 
-_WRITTEN: Final = {
+_SYMBOLS: Final = {
     unit_of(text): text
     for text in ("W", "kW", "MW", "GW", "Wh", "kWh", "MWh", "GWh", "kvar", "Mvar", "kVA", "MVA")
 }
 
 
-def written(unit: Unit | None) -> str:
+def unit_symbol(unit: Unit | None) -> str:
     """Return the conventional symbol of a unit of power or energy, or else an empty string."""
-    return _WRITTEN.get(unit, "")
+    return _SYMBOLS.get(unit, "")
 
 
-def factor(source: Unit, target: Unit, hours: float = 0.0) -> Decimal | None:
+def conversion_factor(source: Unit, target: Unit, hours: float = 0.0) -> Decimal | None:
     """Return the factor from ``source`` to ``target``, or ``None`` if they are incompatible.
 
     If the interval length ``hours`` is given, energy is converted to average power.
@@ -161,8 +161,8 @@ def stem_and_unit(name: str) -> tuple[str, Unit | None]:
 
 
 KILO: Final = Decimal("1e-3")
-_OF_MEGA: Final = re.compile(r"(?<=[_ ])(?:M(?=W)|m(?=wh?\b|var?\b|va\b))")
-_FIGURE: Final = re.compile(r"(?<![\w.-])(?<!interval )-?\d+(?:\.\d+)?(?:e-?\d+)?(?![\w%]|\.\d)")
+_MEGA_PREFIX: Final = re.compile(r"(?<=[_ ])(?:M(?=W)|m(?=wh?\b|var?\b|va\b))")
+_NUMBER: Final = re.compile(r"(?<![\w.-])(?<!interval )-?\d+(?:\.\d+)?(?:e-?\d+)?(?![\w%]|\.\d)")
 
 
 def is_kilo(unit: Unit | None) -> bool:
@@ -170,11 +170,11 @@ def is_kilo(unit: Unit | None) -> bool:
     return unit is not None and unit.size == KILO and unit.kind in _KINDS_OF_POWER
 
 
-def in_kilo(text: str, *, has_figures: bool = False) -> str:
-    """Rewrite MW and MWh in a text as kW and kWh, and its numbers too if ``has_figures``."""
-    if has_figures:
-        text = _FIGURE.sub(lambda match: f"{float(match[0]) * 1e3:.6g}", text)
-    return _OF_MEGA.sub("k", text)
+def rewrite_in_kilo(text: str, *, converts_numbers: bool = False) -> str:
+    """Rewrite MW and MWh in a text as kW and kWh, and its numbers too if ``converts_numbers``."""
+    if converts_numbers:
+        text = _NUMBER.sub(lambda match: f"{float(match[0]) * 1e3:.6g}", text)
+    return _MEGA_PREFIX.sub("k", text)
 
 
 def format_power(megawatt: float) -> str:

@@ -8,12 +8,19 @@ from datetime import date, datetime, time, timedelta
 from typing import Any
 from xml.etree.ElementTree import ParseError
 
-from veilgrid.tables._sheet_xml import CELLS_MAX, SheetDetails, scan_workbook, unambiguous
-from veilgrid.tables.cells import PART, TOO_LARGE, UNPACKED_MAX, Line, PlainCells, Sheet
-from veilgrid.tables.diagnostics import Notes
-from veilgrid.tables.encoding import SAVE_AS_TEXT
+from veilgrid.tables._sheet_xml import CELLS_MAX, SheetDetails, disambiguate_decimals, scan_workbook
+from veilgrid.tables.cells import (
+    CHUNK_BYTES,
+    TOO_LARGE,
+    UNPACKED_MAX,
+    NormalisedCells,
+    NumberedRow,
+    Sheet,
+)
+from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.encoding import SAVE_AS_CSV_ADVICE
 
-_UNREADABLE = (
+_READ_ERRORS = (
     *(zipfile.BadZipFile, zlib.error, ParseError, EOFError),
     *(KeyError, RuntimeError, ValueError, ArithmeticError),
 )
@@ -24,12 +31,12 @@ def is_workbook(data: bytes) -> bool:
     return data.startswith(b"PK\x03\x04")
 
 
-def sheets_of(file: str, data: bytes, notes: Notes) -> list[Sheet]:
+def read_sheets(file: str, data: bytes, diagnostics: Diagnostics) -> list[Sheet]:
     """Read the sheets of a workbook that are neither hidden nor empty."""
     from python_calamine import CalamineError, CalamineWorkbook, SheetVisibleEnum
 
     try:
-        details = _inspect(file, data, notes)
+        details = _inspect(file, data, diagnostics)
         if details is None:
             return []
         workbook = CalamineWorkbook.from_filelike(io.BytesIO(data))
@@ -42,51 +49,57 @@ def sheets_of(file: str, data: bytes, notes: Notes) -> list[Sheet]:
                 )
                 rows = _rows(cells, first_column, details.get(entry.name, SheetDetails()))
                 sheets.append(Sheet(entry.name, "", rows))
-    except (CalamineError, *_UNREADABLE):
-        notes.fault(file, "is a zip archive, but not a readable workbook", SAVE_AS_TEXT)
+    except (CalamineError, *_READ_ERRORS):
+        diagnostics.add_error(
+            file, "is a zip archive, but not a readable workbook", SAVE_AS_CSV_ADVICE
+        )
         return []
     if not any(sheet.rows for sheet in sheets):
-        notes.fault(file, "is empty")
+        diagnostics.add_error(file, "is empty")
     return [sheet for sheet in sheets if sheet.rows]
 
 
-def _inspect(file: str, data: bytes, notes: Notes) -> dict[str, SheetDetails] | None:
+def _inspect(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, SheetDetails] | None:
     """Scan the sheets, and reject a workbook that would exhaust the memory when it is loaded."""
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
         if sum(member.file_size for member in archive.infolist()) > UNPACKED_MAX:
-            notes.fault(file, TOO_LARGE, "keep only the sheets and rows that are needed")
+            diagnostics.add_error(file, TOO_LARGE, "keep only the sheets and rows that are needed")
             return None
         for member in archive.infolist():  # The checksum exposes a wrong size in the directory.
             with archive.open(member) as stream:
-                while stream.read(PART):
+                while stream.read(CHUNK_BYTES):
                     pass
         details = scan_workbook(archive)
     if sum(sheet.height * sheet.width for sheet in details.values()) > CELLS_MAX:
         problem = f"has sheets that span more than {CELLS_MAX:,} cells"
-        notes.fault(file, problem, f"delete stray cells far from the table, or {SAVE_AS_TEXT}")
+        diagnostics.add_error(
+            file, problem, f"delete stray cells far from the table, or {SAVE_AS_CSV_ADVICE}"
+        )
         return None
     return details
 
 
-def _rows(cells: Iterator[list[Any]], left: int, details: SheetDetails) -> list[Line]:
+def _rows(
+    cells: Iterator[list[Any]], first_column: int, details: SheetDetails
+) -> list[NumberedRow]:
     """Return the rows that are not empty, all equally wide, from the first column in use."""
-    normalised = PlainCells()
+    normalised = NormalisedCells()
     rows = {}
     for line, values in enumerate(cells, 1):
         texts = [normalised[_as_text(value)] for value in values]
         if any(texts):
-            rows[line] = [""] * left + texts
-    for (line, column), text in details.texts.items():
+            rows[line] = [""] * first_column + texts
+    for (line, column), text in details.corrections.items():
         row = rows.setdefault(line, [])
         row += [""] * (column + 1 - len(row))
         row[column] = text
-        left = min(left, column)
+        first_column = min(first_column, column)
     width = max(map(len, rows.values()), default=0)
     for row in rows.values():
         row += [""] * (width - len(row))
     for lines, columns in details.merged:
         _fill_merged(rows, lines, range(columns.start, min(columns.stop, width)))
-    return [(line, rows[line][left:]) for line in sorted(rows)]
+    return [(line, rows[line][first_column:]) for line in sorted(rows)]
 
 
 def _fill_merged(rows: dict[int, list[str]], lines: range, columns: range) -> None:
@@ -106,7 +119,7 @@ def _as_text(value: Any) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, float):
-        return unambiguous(repr(value).removesuffix(".0"))
+        return disambiguate_decimals(repr(value).removesuffix(".0"))
     if isinstance(value, datetime):
         return (value + timedelta(milliseconds=500)).isoformat(timespec="seconds")
     if isinstance(value, date):

@@ -38,33 +38,41 @@ from starlette.routing import Route
 from veilgrid.errors import Finding, InputError
 from veilgrid.report import text as run_text
 from veilgrid.report.file_names import file_names
-from veilgrid.report.page import asset, embedded
-from veilgrid.report.plots.style import fixed
+from veilgrid.report.page import read_asset, script_safe_json
+from veilgrid.report.plots.style import format_fixed
 from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.web.bill_files import MEDIA_TYPES, bill_file
-from veilgrid.web.catalogue import Catalogue, Missing
+from veilgrid.web.catalogue import Catalogue, NotFound
 from veilgrid.web.committee import committee_view
-from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow
+from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow_event_file
 from veilgrid.web.host import HostFiles
-from veilgrid.web.jobs import Command, Job, Jobs, QueueFull, parse_order
+from veilgrid.web.jobs import Command, Job, JobQueue, QueueFull, parse_job_request
 from veilgrid.web.member import member_view
-from veilgrid.web.middleware import HEADERS, REPORT_POLICY, UPLOAD, Bounds, Guard, Token, bearer
-from veilgrid.web.model import Chart, Health, Process, Scenarios, Version
+from veilgrid.web.middleware import (
+    HEADERS,
+    REPORT_POLICY,
+    UPLOAD_ROUTE,
+    SecurityMiddleware,
+    ServerLimits,
+    Token,
+    bearer_token,
+)
+from veilgrid.web.model import ChartView, Health, Process, Scenarios, Version
 from veilgrid.web.operator import operator_view
-from veilgrid.web.processes import POLL_INTERVAL_S, ProcessWatch
+from veilgrid.web.processes import POLL_INTERVAL_S, ProcessMonitor
 from veilgrid.web.upload import FILE_COUNT_MAX, save_upload, uploaded_files
 from veilgrid.web.wording import FILTERS
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
-SESSION = "veilgrid"
+SESSION_COOKIE = "veilgrid"
 """The session cookie of an authenticated browser. Forms also need an anti-forgery key."""
-FORM = "application/x-www-form-urlencoded"
+FORM_MEDIA_TYPE = "application/x-www-form-urlencoded"
 PREFILLED_FIELDS = ("scenario", "scheme", "name", "folder")
 """The fields of the planning form that query parameters may fill in."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Planning:
+class PlanningSettings:
     """The settings that enable planning: the token, the schemes and the job command."""
 
     token: Token
@@ -78,11 +86,11 @@ class AppState:
 
     catalogue: Catalogue
     feed: EventFeed
-    bounds: Bounds
-    planning: Planning | None
-    jobs: Jobs | None
+    bounds: ServerLimits
+    planning: PlanningSettings | None
+    jobs: JobQueue | None
     heartbeat_s: float = HEARTBEAT_S
-    monitor: ProcessWatch | None = None
+    monitor: ProcessMonitor | None = None
     clock: Callable[[], float] = time.time
     stream_count: int = 0
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
@@ -92,13 +100,13 @@ def create_app(
     folder: Path,
     feed: EventFeed | None = None,
     *,
-    planning: Planning | None = None,
+    planning: PlanningSettings | None = None,
     events: Path | None = None,
-    bounds: Bounds | None = None,
+    bounds: ServerLimits | None = None,
     hosts: Collection[str] = LOOPBACK,
     read_token: Token | None = None,
     heartbeat_s: float = HEARTBEAT_S,
-    watch: ProcessWatch | None = None,
+    watch: ProcessMonitor | None = None,
     clock: Callable[[], float] = time.time,
 ) -> Starlette:
     """Build the dashboard of one folder.
@@ -126,23 +134,27 @@ def create_app(
     clock
         Returns the current time in seconds since 1970.
     """
-    limits, event_feed = bounds or Bounds(), feed or EventFeed()
+    limits, event_feed = bounds or ServerLimits(), feed or EventFeed()
     catalogue = Catalogue(Path(folder))
     jobs = (
-        None if planning is None else Jobs(catalogue.folder, event_feed, limits, planning.command)
+        None
+        if planning is None
+        else JobQueue(catalogue.folder, event_feed, limits, planning.command)
     )
     state = AppState(catalogue, event_feed, limits, planning, jobs, heartbeat_s, watch, clock)
 
     app = Starlette(
         routes=_routes(),
         lifespan=_lifespan(state, events),
-        middleware=[Middleware(Guard, bounds=limits, hosts=hosts, read_token=read_token)],
+        middleware=[
+            Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, read_token=read_token)
+        ],
         exception_handlers={
-            HTTPException: _on_http,
-            InputError: _on_input,
-            Missing: _on_missing,
-            QueueFull: _on_full,
-            Exception: _on_bug,
+            HTTPException: _on_http_error,
+            InputError: _on_input_error,
+            NotFound: _on_not_found,
+            QueueFull: _on_queue_full,
+            Exception: _on_unexpected_error,
         },
     )
     app.state.web = state
@@ -157,7 +169,7 @@ def _lifespan(
     @asynccontextmanager
     async def running(_app: Starlette) -> AsyncIterator[None]:
         if events is not None:
-            state.tasks.append(asyncio.create_task(follow(events, state.feed)))
+            state.tasks.append(asyncio.create_task(follow_event_file(events, state.feed)))
         if state.monitor is not None:
             state.tasks.append(asyncio.create_task(_poll_processes(state.monitor)))
         yield
@@ -172,7 +184,7 @@ def _lifespan(
     return running
 
 
-async def _poll_processes(monitor: ProcessWatch) -> None:
+async def _poll_processes(monitor: ProcessMonitor) -> None:
     """Poll a deployment's processes until cancelled."""
     while True:
         await asyncio.to_thread(monitor.poll)
@@ -192,19 +204,19 @@ def _routes() -> list[Route]:
         Route("/compare", _compare),
         Route("/plan", _plan_page),
         Route("/plan", _plan_form, methods=["POST"]),
-        Route(UPLOAD, _upload, methods=["POST"]),
-        Route(UPLOAD, _plan_page),
+        Route(UPLOAD_ROUTE, _upload, methods=["POST"]),
+        Route(UPLOAD_ROUTE, _plan_page),
         Route("/jobs/{number:int}", _job),
         Route("/jobs/{number:int}/cancel", _cancel_form, methods=["POST"]),
         Route("/live", _live),
         Route("/processes", _processes),
-        Route("/figures", _figures),
+        Route("/figures", _committee_results),
         Route("/report/{id:path}", _report),
         Route("/static/{name}", _static),
         Route("/api/health", _health),
         Route("/api/version", _version),
         Route("/api/runs", _overview),
-        Route("/api/runs", _start, methods=["POST"]),
+        Route("/api/runs", _start_job, methods=["POST"]),
         Route("/api/runs/{id:path}", _run),
         Route("/api/sites/{number:int}/{id:path}", _site),
         Route("/api/schedules/{number:int}/{id:path}", _schedule),
@@ -217,7 +229,7 @@ def _routes() -> list[Route]:
         Route("/api/jobs/{number:int}", _cancel, methods=["DELETE"]),
         Route("/api/live", _live),
         Route("/api/processes", _processes),
-        Route("/api/figures", _figures),
+        Route("/api/figures", _committee_results),
         Route("/api/member", _member),
         Route("/api/operator", _operator),
         Route("/api/events", _events),
@@ -244,18 +256,22 @@ def _respond(request: Request, value: Any, template: str, status: int = 200) -> 
     """Return a structure as JSON, or as the page that renders it."""
     if _is_api(request):
         return _json(value, status)
-    return _page(request, template, value, status)
+    return _render_page(request, template, value, status)
 
 
-def _page(request: Request, template: str, value: Any, status: int = 200, **more: Any) -> Response:
-    charts: list[Chart] = getattr(value, "pictures", [])
+def _render_page(
+    request: Request, template: str, value: Any, status: int = 200, **context: Any
+) -> Response:
+    charts: list[ChartView] = getattr(value, "pictures", [])
     text = (
         _environment()
         .get_template(template)
         .render(
             view=value,
             charts=charts,
-            figures=embedded({chart.name: chart.figure for chart in charts}) if charts else "",
+            figures=script_safe_json({chart.name: chart.figure for chart in charts})
+            if charts
+            else "",
             can_start=_state(request).planning is not None,
             has_processes=_state(request).monitor is not None,
             has_committee=_committee_folder(request) is not None,
@@ -268,14 +284,14 @@ def _page(request: Request, template: str, value: Any, status: int = 200, **more
                 "problems": [],
                 "warnings": (),
                 "saved_name": "",
-                **more,
+                **context,
             },
         )
     )
     return Response(text, status, media_type="text/html; charset=utf-8")
 
 
-class Problems(msgspec.Struct, frozen=True):
+class ErrorPage(msgspec.Struct, frozen=True):
     """The body of an error response."""
 
     title: str
@@ -287,10 +303,10 @@ def _error_response(
 ) -> Response:
     if _is_api(request):
         return _json({"findings": list(findings)}, status)
-    return _page(request, "problem.html.j2", Problems(title, list(findings)), status)
+    return _render_page(request, "problem.html.j2", ErrorPage(title, list(findings)), status)
 
 
-async def _on_http(request: Request, error: Exception) -> Response:
+async def _on_http_error(request: Request, error: Exception) -> Response:
     status = getattr(error, "status_code", 500)
     problem = str(getattr(error, "detail", "")) or "not possible"
     response = _error_response(request, status, problem, [Finding("request", problem)])
@@ -298,7 +314,7 @@ async def _on_http(request: Request, error: Exception) -> Response:
     return response
 
 
-async def _on_input(request: Request, error: Exception) -> Response:
+async def _on_input_error(request: Request, error: Exception) -> Response:
     findings = error.findings if isinstance(error, InputError) else ()
     public_findings = [
         Finding(_without_folder(request, f.where), _without_folder(request, f.problem), f.advice)
@@ -312,14 +328,14 @@ def _without_folder(request: Request, text: str) -> str:
     return text.replace(f"{_state(request).catalogue.folder}/", "")
 
 
-async def _on_missing(request: Request, _error: Exception) -> Response:
+async def _on_not_found(request: Request, _error: Exception) -> Response:
     finding = Finding(
         "request", "this page or resource does not exist", "GET /api/runs lists the available runs"
     )
     return _error_response(request, 404, "Not found", [finding])
 
 
-async def _on_full(request: Request, _error: Exception) -> Response:
+async def _on_queue_full(request: Request, _error: Exception) -> Response:
     limit = _state(request).bounds.queue_count
     finding = Finding(
         "queue", f"{limit} jobs are already queued", "try again when one has finished"
@@ -329,7 +345,7 @@ async def _on_full(request: Request, _error: Exception) -> Response:
     return response
 
 
-async def _on_bug(request: Request, error: Exception) -> Response:
+async def _on_unexpected_error(request: Request, error: Exception) -> Response:
     """Report only an unexpected error's type, because its message may contain secrets."""
     finding = Finding(
         "server", f"failed with {type(error).__name__}", "see the server's standard error"
@@ -350,7 +366,7 @@ def _home(request: Request) -> Response:
             return _operator(request)
         if "site" in roles:
             return _member(request)
-    return _page(request, "runs.html.j2", overview)
+    return _render_page(request, "runs.html.j2", overview)
 
 
 def _local_roles(request: Request) -> Collection[str]:
@@ -358,7 +374,7 @@ def _local_roles(request: Request) -> Collection[str]:
     return () if monitor is None else monitor.local_roles
 
 
-def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
+def _host_state(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
     """Return this host's files and the status of all processes, if it runs one of the roles."""
     state = _state(request)
     if state.monitor is None or state.monitor.local_roles.isdisjoint(roles):
@@ -369,18 +385,18 @@ def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
 
 def _member(request: Request) -> Response:
     query = request.query_params
-    view = member_view(*_host(request, "site"), query.get("site", ""), query.get("day", ""))
+    view = member_view(*_host_state(request, "site"), query.get("site", ""), query.get("day", ""))
     return _respond(request, view, "member.html.j2")
 
 
 def _operator(request: Request) -> Response:
-    view = operator_view(*_host(request, "operator"), request.query_params.get("day", ""))
+    view = operator_view(*_host_state(request, "operator"), request.query_params.get("day", ""))
     return _respond(request, view, "operator.html.j2")
 
 
 def _bill_file(request: Request) -> Response:
     name = request.path_params["name"]
-    content = bill_file(_host(request, "site", "operator")[0], f"/bills/{name}")
+    content = bill_file(_host_state(request, "site", "operator")[0], f"/bills/{name}")
     extension, headers = name.rpartition(".")[2], {}
     if extension != "html":
         file = quote(name.rpartition("/")[2])
@@ -458,7 +474,7 @@ def _committee_folder(request: Request) -> Path | None:
     return None if monitor is None else monitor.committee_folder
 
 
-def _figures(request: Request) -> Response:
+def _committee_results(request: Request) -> Response:
     folder = _committee_folder(request)
     if folder is None:
         raise HTTPException(404, "no committee is monitored; use `veilgrid serve --deployment DIR`")
@@ -511,7 +527,7 @@ async def _events(request: Request) -> Response:
 def _static(request: Request) -> Response:
     static_file = _static_files().get(request.path_params["name"])
     if static_file is None:
-        raise Missing(request.path_params["name"])
+        raise NotFound(request.path_params["name"])
     text, kind = static_file
     return Response(text, headers={"cache-control": "max-age=3600"}, media_type=kind)
 
@@ -532,18 +548,18 @@ def _plan_page(request: Request) -> Response:
     values = {
         key: request.query_params[key] for key in PREFILLED_FIELDS if key in request.query_params
     }
-    return _page(request, "plan.html.j2", _scenarios(request), form_values=values)
+    return _render_page(request, "plan.html.j2", _scenarios(request), form_values=values)
 
 
-def _jobs_of(request: Request) -> tuple[Planning, Jobs]:
+def _jobs_of(request: Request) -> tuple[PlanningSettings, JobQueue]:
     state = _state(request)
     if state.planning is None or state.jobs is None:
         raise HTTPException(403, "this server is read-only")
     return state.planning, state.jobs
 
 
-def _check_token(planning: Planning, credential: str | None) -> None:
-    if not planning.token.is_right(credential):
+def _check_token(planning: PlanningSettings, credential: str | None) -> None:
+    if not planning.token.matches(credential):
         challenge = {"www-authenticate": 'Bearer realm="veilgrid"'}
         problem = (
             "the token is wrong" if credential else "starting or cancelling a job needs the token"
@@ -554,27 +570,27 @@ def _check_token(planning: Planning, credential: str | None) -> None:
 def _form_key(request: Request) -> str:
     """Return the form key of an authenticated browser, or an empty string for others."""
     planning = _state(request).planning
-    if planning is None or not planning.token.is_session(request.cookies.get(SESSION)):
+    if planning is None or not planning.token.is_session(request.cookies.get(SESSION_COOKIE)):
         return ""
     return _new_form_key(planning)
 
 
-def _new_form_key(planning: Planning) -> str:
+def _new_form_key(planning: PlanningSettings) -> str:
     """Return the form key for a browser that has just presented the token."""
-    return planning.token.derived("form")
+    return planning.token.derive_key("form")
 
 
-def _check_form(request: Request, planning: Planning, credential: str) -> None:
+def _check_form(request: Request, planning: PlanningSettings, credential: str) -> None:
     """Accept the token, or the form key together with this browser's session cookie."""
     key = _form_key(request)
     if not (key and hmac.compare_digest(key.encode(), credential.encode("utf-8", "replace"))):
         _check_token(planning, credential)
 
 
-def _set_session_cookie(planning: Planning, response: Response) -> Response:
+def _set_session_cookie(planning: PlanningSettings, response: Response) -> Response:
     """Set a session cookie, so that the token has to be entered only once."""
-    session = planning.token.derived("session")
-    response.set_cookie(SESSION, session, httponly=True, samesite="strict")
+    session = planning.token.derive_key("session")
+    response.set_cookie(SESSION_COOKIE, session, httponly=True, samesite="strict")
     return response
 
 
@@ -583,14 +599,14 @@ async def _submit(request: Request, body: object) -> Job:
     planning, jobs = _jobs_of(request)
     scenarios = await asyncio.to_thread(state.catalogue.scenarios)
     paths = {name: path for name, (_, path) in scenarios.items()}
-    reserved = jobs.names()
-    job_request = parse_order(body, paths, planning.schemes, state.catalogue.folder, reserved)
+    reserved = jobs.reserved_names()
+    job_request = parse_job_request(body, paths, planning.schemes, state.catalogue.folder, reserved)
     return jobs.submit(job_request, paths[job_request.scenario])
 
 
-async def _start(request: Request) -> Response:
+async def _start_job(request: Request) -> Response:
     planning, _ = _jobs_of(request)
-    _check_token(planning, bearer(request))
+    _check_token(planning, bearer_token(request))
     if _media_type(request) != "application/json":
         raise HTTPException(415, "the body must be application/json")
     body = await request.body()
@@ -602,10 +618,10 @@ async def _start(request: Request) -> Response:
     return _json(job, 202, {"location": f"/api/jobs/{job.id}"})
 
 
-async def _form(request: Request) -> dict[str, str]:
+async def _read_form(request: Request) -> dict[str, str]:
     """Read the fields of a posted form, which include the token."""
-    if _media_type(request) != FORM:
-        raise HTTPException(415, f"the body must be {FORM}")
+    if _media_type(request) != FORM_MEDIA_TYPE:
+        raise HTTPException(415, f"the body must be {FORM_MEDIA_TYPE}")
     body = (await request.body()).decode("utf-8", "replace")
     try:
         fields = parse_qs(body, keep_blank_values=True, max_num_fields=20)
@@ -616,7 +632,7 @@ async def _form(request: Request) -> dict[str, str]:
 
 async def _plan_form(request: Request) -> Response:
     planning, _ = _jobs_of(request)
-    values = await _form(request)
+    values = await _read_form(request)
     try:
         _check_form(request, planning, values.pop("token", ""))
         job = await _submit(request, {name: value for name, value in values.items() if value})
@@ -654,7 +670,9 @@ async def _upload(request: Request) -> Response:
         "saved_name": saved_name,
         "form_key": _new_form_key(planning),
     }
-    return _set_session_cookie(planning, _page(request, "plan.html.j2", scenarios, 201, **context))
+    return _set_session_cookie(
+        planning, _render_page(request, "plan.html.j2", scenarios, 201, **context)
+    )
 
 
 async def _redisplay_form(
@@ -662,34 +680,34 @@ async def _redisplay_form(
     values: dict[str, str],
     status: int,
     problems: Sequence[Finding],
-    authenticated: Planning | None = None,
+    authenticated: PlanningSettings | None = None,
 ) -> Response:
     """Show the form again with its values, asking for the token unless it was correct."""
     scenarios = await asyncio.to_thread(_scenarios, request)
     context: dict[str, Any] = {"form_values": values, "problems": list(problems)}
     if authenticated is None:
-        return _page(request, "plan.html.j2", scenarios, status, **context)
+        return _render_page(request, "plan.html.j2", scenarios, status, **context)
     context["form_key"] = _new_form_key(authenticated)
     return _set_session_cookie(
-        authenticated, _page(request, "plan.html.j2", scenarios, status, **context)
+        authenticated, _render_page(request, "plan.html.j2", scenarios, status, **context)
     )
 
 
 async def _cancel_form(request: Request) -> Response:
     planning, jobs = _jobs_of(request)
-    _check_form(request, planning, (await _form(request)).get("token", ""))
+    _check_form(request, planning, (await _read_form(request)).get("token", ""))
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
-        raise Missing
+        raise NotFound
     return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _cancel(request: Request) -> Response:
     planning, jobs = _jobs_of(request)
-    _check_token(planning, bearer(request))
+    _check_token(planning, bearer_token(request))
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
-        raise Missing
+        raise NotFound
     return _json(job)
 
 
@@ -704,7 +722,7 @@ async def _jobs(request: Request) -> Response:
 async def _job(request: Request) -> Response:
     job = _jobs_of(request)[1].get(request.path_params["number"])
     if job is None:
-        raise Missing
+        raise NotFound
     return _respond(request, job, "job.html.j2")
 
 
@@ -717,8 +735,8 @@ def _static_files() -> dict[str, tuple[str, str]]:
     static = resources.files("veilgrid.web").joinpath("static")
     script = "text/javascript; charset=utf-8"
     files = {
-        "page.css": (asset("page.css"), "text/css; charset=utf-8"),
-        "page.js": (asset("page.js"), script),
+        "page.css": (read_asset("page.css"), "text/css; charset=utf-8"),
+        "page.js": (read_asset("page.js"), script),
         "plotly.js": (str(get_plotlyjs()), script),
     }
     for name, kind in (
@@ -740,11 +758,11 @@ def _environment() -> Environment:
         lstrip_blocks=True,
     )
     environment.filters.update(FILTERS)
-    environment.filters["fixed"] = fixed
+    environment.filters["fixed"] = format_fixed
     environment.filters["url_path"] = lambda text: quote(str(text), safe="/")
-    environment.globals["size"] = run_text.size
-    environment.globals["statuses"] = run_text.STATUSES
-    environment.globals["scheme_descriptions"] = run_text.SCHEMES
-    environment.globals["seen_by"] = run_text.SEEN_BY
-    environment.globals["recommended_schemes"] = run_text.USUAL_SCHEMES
+    environment.globals["size"] = run_text.format_bytes
+    environment.globals["statuses"] = run_text.STATUS_DESCRIPTIONS
+    environment.globals["scheme_descriptions"] = run_text.SCHEME_DESCRIPTIONS
+    environment.globals["seen_by"] = run_text.DATA_VISIBILITY
+    environment.globals["recommended_schemes"] = run_text.RECOMMENDED_SCHEMES
     return environment

@@ -5,10 +5,10 @@ A requested name is only compared with the names that a stored bill has. It neve
 
 from typing import Final
 
-from veilgrid.billing.archive import TERMS_FILE, encode
+from veilgrid.billing.archive import TERMS_FILE, encode_json
 from veilgrid.billing.statements import Bill
 from veilgrid.report.statements import accounts_csv, accounts_html, statement_csv, statement_html
-from veilgrid.web.catalogue import Missing
+from veilgrid.web.catalogue import NotFound
 from veilgrid.web.host import HostFiles
 
 MEDIA_TYPES: Final = {
@@ -23,7 +23,7 @@ def bill_file(host: HostFiles, url: str) -> str | bytes:
 
     Raises
     ------
-    Missing
+    NotFound
         This host holds no such file.
     """
     for bills in host.periods():
@@ -31,12 +31,12 @@ def bill_file(host: HostFiles, url: str) -> str | bytes:
             name = url.removeprefix(f"{host.bill_url(closed)}/")
             if (content := _render(closed.bill, name)) is not None:
                 return content
-    raise Missing(url)
+    raise NotFound(url)
 
 
 def _render(bill: Bill, name: str) -> str | bytes | None:
     if name == TERMS_FILE:
-        return encode(bill.terms)
+        return encode_json(bill.terms)
     # A member's host holds only its own statement, which does not make a table of accounts.
     if name in ("accounts.html", "accounts.csv") and len(bill.statements) == len(
         bill.terms.members
@@ -49,5 +49,5 @@ def _render(bill: Bill, name: str) -> str | bytes | None:
             case ".csv":
                 return statement_csv(statement, bill.terms)
             case ".json":
-                return encode(statement)
+                return encode_json(statement)
     return None

@@ -23,20 +23,27 @@ from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.plan.tables import COLUMNS
 from veilgrid.report import page
 from veilgrid.report import text as run_text
-from veilgrid.report.plots.charts import site_schedule
-from veilgrid.report.plots.style import Picture, View
-from veilgrid.report.results import MARKER, REPORT, SUMMARY, RunRecord, damage, read_run
-from veilgrid.report.results import SCENARIO as RUN_SCENARIO
-from veilgrid.report.round_text import describe_value, market_title, promise
-from veilgrid.report.schedules import heading, site_schedules, spreadsheet_csv
-from veilgrid.report.time_format import clock
+from veilgrid.report.plots.charts import plot_site_schedule
+from veilgrid.report.plots.style import Chart, PlotData
+from veilgrid.report.results import (
+    MANIFEST_FILE,
+    REPORT_FILE,
+    SUMMARY_FILE,
+    RunRecord,
+    find_damaged_files,
+    read_run,
+)
+from veilgrid.report.results import SCENARIO_FOLDER as RUN_SCENARIO
+from veilgrid.report.round_text import describe_value, market_title, recommended_commitment
+from veilgrid.report.schedules import column_heading, site_schedules, spreadsheet_csv
+from veilgrid.report.time_format import format_local_time
 from veilgrid.scenario.folders import bundled_scenarios
 from veilgrid.web.model import (
     Card,
-    Chart,
+    ChartView,
     Comparison,
-    DayByProcesses,
     Listing,
+    MultiprocessResult,
     Overview,
     RoundEntry,
     RoundView,
@@ -50,15 +57,15 @@ DEPTH_MAX = 4
 FOLDERS_MAX = 5000
 RESULT_BYTES_MAX = 64 * 1024 * 1024
 RECORDS_CACHED = 4
-COMPARED_MAX = 12
+COMPARED_RUNS_MAX = 12
 ROWS_MAX = 500
 """The maximum number of rows of a table on a page. The JSON has all rows."""
 COMPARE_PAGE = "compare.html"
-ROUNDS = ("aggregate", "capacity", "market", "sensitivity")
+ANALYTICS_COMMANDS = ("aggregate", "capacity", "market", "sensitivity")
 """The commands whose ``--out`` folder holds ``COMMAND.json``."""
 
 
-class Missing(Exception):
+class NotFound(Exception):
     """The requested item is not in the served folder."""
 
 
@@ -69,7 +76,7 @@ class Catalogue:
         self.folder = folder.resolve()
         self._lock = threading.Lock()
         self._records: OrderedDict[tuple[str, int], RunRecord] = OrderedDict()
-        self._checked: dict[Path, tuple[tuple[int, ...], str]] = {}
+        self._damage_cache: dict[Path, tuple[tuple[int, ...], str]] = {}
 
     # -- indexing ----------------------------------------------------------------------
 
@@ -93,7 +100,7 @@ class Catalogue:
         """List all results, newest first."""
         folders, is_truncated = self.folders()
         runs = [
-            _run_entry(name, path, self._problem(path))
+            _run_entry(name, path, self._describe_damage(path))
             for name, path in folders.items()
             if _is_run(path)
         ]
@@ -108,28 +115,28 @@ class Catalogue:
             rounds=sorted(rounds, key=lambda entry: entry.written, reverse=True),
             comparisons=[name for name, path in folders.items() if _is_file(path / COMPARE_PAGE)],
             is_cut=is_truncated,
-            by_processes=self._by_processes(),
+            by_processes=self._multiprocess_result(),
         )
 
-    def _by_processes(self) -> DayByProcesses | None:
+    def _multiprocess_result(self) -> MultiprocessResult | None:
         """Return the result that ``veilgrid up`` wrote, or None if there is none of that shape."""
         path = self.folder / "result.json"
         try:
-            return msgspec.convert(_json(path), DayByProcesses) if _is_file(path) else None
+            return msgspec.convert(_read_json(path), MultiprocessResult) if _is_file(path) else None
         except (InputError, msgspec.ValidationError):
             return None
 
-    def _problem(self, path: Path) -> str:
+    def _describe_damage(self, path: Path) -> str:
         """Describe any damage to a run. Its files are reread only after a change."""
         try:
             files = sorted((*path.iterdir(), *(path / RUN_SCENARIO).iterdir()))
             state = tuple(file.stat().st_mtime_ns for file in files)
-            if self._checked.get(path, ((), ""))[0] != state:
-                problem = damage(path)
-                self._checked[path] = state, str(problem[0]) if problem else ""
+            if self._damage_cache.get(path, ((), ""))[0] != state:
+                problem = find_damaged_files(path)
+                self._damage_cache[path] = state, str(problem[0]) if problem else ""
         except (VeilgridError, OSError) as error:
             return str(error)
-        return self._checked[path][1]
+        return self._damage_cache[path][1]
 
     def scenarios(self) -> dict[str, tuple[ScenarioEntry, Path]]:
         """Return the scenarios that can be planned: bundled ones, then those in the folder."""
@@ -149,7 +156,7 @@ class Catalogue:
     def _folder(self, name: str) -> Path:
         path = self.folders()[0].get(name)
         if path is None:
-            raise Missing(name)
+            raise NotFound(name)
         return path
 
     # -- runs --------------------------------------------------------------------------
@@ -159,15 +166,15 @@ class Catalogue:
 
         Raises
         ------
-        Missing
+        NotFound
             There is no run of that id.
         InputError
             The run is damaged.
         """
         path = self._folder(name)
         if not _is_run(path):
-            raise Missing(name)
-        key = (name, (path / MARKER).stat().st_mtime_ns)
+            raise NotFound(name)
+        key = (name, (path / MANIFEST_FILE).stat().st_mtime_ns)
         with self._lock:
             if key in self._records:
                 self._records.move_to_end(key)
@@ -189,40 +196,44 @@ class Catalogue:
         record = self.record(name)
         schedules = list(_schedules(record))
         if not 0 <= number < len(schedules):
-            raise Missing(f"{name}, site {number}")
+            raise NotFound(f"{name}, site {number}")
         return schedules[number]
 
     def site(self, name: str, number: int) -> SiteView:
         """Return the schedule of one site, as its page shows it."""
         record, (site, schedule) = self.record(name), self.schedule(name, number)
-        view = View.of(record.scenario.day(), record.tables)
+        view = PlotData.of(record.scenario.day(), record.tables)
         rows = schedule.drop(columns="interval").astype(object)
-        rows["start"] = [clock(record.scenario.horizon, interval) for interval in schedule.index]
+        rows["start"] = [
+            format_local_time(record.scenario.horizon, interval) for interval in schedule.index
+        ]
         return SiteView(
             id=name,
             number=number,
             site=site,
             scenario=record.scenario.name,
             facts=_cards(run_text.site_facts(record.summary, site, record.scenario.currency)),
-            columns=[heading(str(column), record.scenario.currency) for column in rows.columns],
+            columns=[
+                column_heading(str(column), record.scenario.currency) for column in rows.columns
+            ],
             rows=rows.to_numpy().tolist(),
-            pictures=_figures([site_schedule(view, schedule)], with_figures=True),
+            pictures=_chart_views([plot_site_schedule(view, schedule)], with_figures=True),
         )
 
     def table(self, name: str, table: str) -> str:
         """Return a table of a run as CSV."""
         if table not in COLUMNS:
-            raise Missing(table)
-        text = spreadsheet_csv(self.record(name).tables.named()[table])
+            raise NotFound(table)
+        text = spreadsheet_csv(self.record(name).tables.by_name()[table])
         return text
 
     def html(self, name: str) -> str:
         """Return the HTML report that a command has written into a folder."""
         path = self._folder(name)
-        for file in (path / REPORT, path / COMPARE_PAGE):
+        for file in (path / REPORT_FILE, path / COMPARE_PAGE):
             if _is_file(file):
                 return file.read_text(encoding="utf-8")
-        raise Missing(name)
+        raise NotFound(name)
 
     def comparison(self, names: Sequence[str], *, with_figures: bool) -> Comparison:
         """Compare several runs.
@@ -233,8 +244,8 @@ class Catalogue:
             There are fewer than two runs, or too many.
         """
         unique_names = list(dict.fromkeys(names))
-        if not 2 <= len(unique_names) <= COMPARED_MAX:
-            problem = f"{len(unique_names)} runs were chosen, expected 2 to {COMPARED_MAX}"
+        if not 2 <= len(unique_names) <= COMPARED_RUNS_MAX:
+            problem = f"{len(unique_names)} runs were chosen, expected 2 to {COMPARED_RUNS_MAX}"
             raise InputError([Finding("run", problem, "choose runs in the list")])
         records = {name: self.record(name) for name in unique_names}
         return _comparison(records, with_figures)
@@ -246,8 +257,8 @@ class Catalogue:
         path = self._folder(name)
         kind = "" if _is_run(path) else _round_kind(path)
         if not kind:
-            raise Missing(name)
-        result = None if kind == "report" else _json(path / f"{kind}.json")
+            raise NotFound(name)
+        result = None if kind == "report" else _read_json(path / f"{kind}.json")
         facts: list[list[str]] = []
         listings: list[Listing] = []
         for key, value in (result or {}).items():
@@ -258,7 +269,7 @@ class Catalogue:
             title=_round_title(kind, result or {}),
             facts=facts,
             listings=listings,
-            has_report=_is_file(path / REPORT),
+            has_report=_is_file(path / REPORT_FILE),
             result=result,
         )
 
@@ -280,14 +291,14 @@ def _is_file(path: Path) -> bool:
 
 
 def _is_run(path: Path) -> bool:
-    return _is_file(path / MARKER) and _is_file(path / SUMMARY)
+    return _is_file(path / MANIFEST_FILE) and _is_file(path / SUMMARY_FILE)
 
 
 def _round_kind(path: Path) -> str:
-    for kind in ROUNDS:
+    for kind in ANALYTICS_COMMANDS:
         if _is_file(path / f"{kind}.json"):
             return kind
-    return "report" if _is_file(path / REPORT) else ""
+    return "report" if _is_file(path / REPORT_FILE) else ""
 
 
 def _modification_time(path: Path) -> str:
@@ -295,7 +306,7 @@ def _modification_time(path: Path) -> str:
     return moment.isoformat(timespec="seconds")
 
 
-def _json(path: Path) -> dict[str, Any]:
+def _read_json(path: Path) -> dict[str, Any]:
     """Read a JSON object.
 
     Raises
@@ -318,8 +329,8 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
     if problem:
         return RunEntry(id=name, problem=problem.replace(f"{path}/", ""))
     try:
-        summary = _json(path / SUMMARY)
-        written = _modification_time(path / MARKER)
+        summary = _read_json(path / SUMMARY_FILE)
+        written = _modification_time(path / MANIFEST_FILE)
     except (VeilgridError, OSError) as error:
         return RunEntry(id=name, problem=str(error))
     fields = {
@@ -330,9 +341,11 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
         "cost_alone": summary.get("cost_alone"),
         "currency": summary.get("currency"),
         "saving_percent": summary.get("saving_percent"),
-        "certificate_accepted": run_text.part(summary, "certificate").get("accepted"),
-        "ac_passed": run_text.part(summary, "ac_check").get("passed"),
-        "individually_rational": run_text.part(summary, "settlement").get("individually_rational"),
+        "certificate_accepted": run_text.get_object(summary, "certificate").get("accepted"),
+        "ac_passed": run_text.get_object(summary, "ac_check").get("passed"),
+        "individually_rational": run_text.get_object(summary, "settlement").get(
+            "individually_rational"
+        ),
         "iterations": summary.get("iterations"),
         "seconds": summary.get("seconds"),
     }
@@ -341,7 +354,7 @@ def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
     try:
         return msgspec.convert({"id": name, "written": written, **values}, RunEntry)
     except msgspec.ValidationError as error:
-        return RunEntry(id=name, written=written, problem=f"{SUMMARY}: {error}")
+        return RunEntry(id=name, written=written, problem=f"{SUMMARY_FILE}: {error}")
 
 
 def _period(path: Path) -> tuple[str, bool]:
@@ -357,9 +370,9 @@ def _period(path: Path) -> tuple[str, bool]:
 
 
 def _round_entry(name: str, path: Path, kind: str) -> RoundEntry:
-    file = path / (REPORT if kind == "report" else f"{kind}.json")
+    file = path / (REPORT_FILE if kind == "report" else f"{kind}.json")
     try:
-        result = {} if kind == "report" else _json(file)
+        result = {} if kind == "report" else _read_json(file)
         written = _modification_time(file)
     except (VeilgridError, OSError) as error:
         return RoundEntry(id=name, kind=kind, problem=str(error))
@@ -368,20 +381,20 @@ def _round_entry(name: str, path: Path, kind: str) -> RoundEntry:
         kind=kind,
         title=_round_title(kind, result),
         written=written,
-        has_report=_is_file(path / REPORT),
+        has_report=_is_file(path / REPORT_FILE),
     )
 
 
 def _run_view(name: str, record: RunRecord, with_figures: bool) -> RunView:
     texts = page.run_texts(record.summary, record.scenario, record.tables)
     cards = {key: _cards(texts[key]) for key in ("facts", "verdicts", "checks")}
-    view = View.of(record.scenario.day(), record.tables, texts["scheme"])
+    view = PlotData.of(record.scenario.day(), record.tables, texts["scheme"])
     return RunView(
         id=name,
         **{**texts, **cards},
         sites=[site for site, _ in _schedules(record)],
         tables=list(COLUMNS),
-        pictures=_figures(page.run_pictures(view), with_figures),
+        pictures=_chart_views(page.run_charts(view), with_figures),
         summary=record.summary,
     )
 
@@ -394,16 +407,16 @@ def _cards(facts: Sequence[run_text.Fact]) -> list[Card]:
     return [Card(fact.label, fact.value, fact.detail, fact.verdict) for fact in facts]
 
 
-def _figures(pictures: Sequence[Picture], with_figures: bool) -> list[Chart]:
+def _chart_views(charts: Sequence[Chart], with_figures: bool) -> list[ChartView]:
     return [
-        Chart(
+        ChartView(
             chart.name,
             chart.title,
             chart.caption,
             chart.height,
             chart.figure if with_figures else None,
         )
-        for chart in pictures
+        for chart in charts
     ]
 
 
@@ -434,14 +447,14 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
     for name, row in zip(records, rows, strict=True):
         row["run"] = name
         row["scenario"] = str(records[name].summary.get("scenario"))
-    charts = page.compare_pictures([{**row, "scheme": row["run"]} for row in rows])
+    charts = page.compare_charts([{**row, "scheme": row["run"]} for row in rows])
     return Comparison(
         title=f"{len(rows)} runs side by side",
         currency=", ".join(sorted(currencies)),
         runs=list(records),
         rows=rows,
         remarks=warnings,
-        pictures=_figures(charts, with_figures),
+        pictures=_chart_views(charts, with_figures),
     )
 
 
@@ -450,13 +463,16 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
     try:
         if kind == "capacity":
             percent = 100 * result["confidence"]
-            return f"{promise(result)[0]:,.1f} kW of firm capacity at {percent:g} % confidence"
+            return (
+                f"{recommended_commitment(result)[0]:,.1f} kW of firm "
+                f"capacity at {percent:g} % confidence"
+            )
         if kind == "market":
             return market_title(result, result.get("units", {}))
     except (KeyError, TypeError, ValueError):  # Something else wrote this file.
         return kind
     if kind == "aggregate" and "function" in result:
-        value = run_text.number(result.get("value"))
+        value = run_text.as_number(result.get("value"))
         formatted = "withheld" if value is None else describe_value(result, value)
         return f"{result['function']}: {formatted}"
     if kind == "sensitivity":
@@ -493,14 +509,14 @@ def _add_entry(key: str, value: object, facts: list[list[str]], listings: list[L
             _add_entry(f"{key}, {name}", nested, facts, listings)
     elif isinstance(value, list) and value and all(isinstance(item, Mapping) for item in value):
         columns = list(dict.fromkeys(str(name) for item in value for name in item))
-        rows = [[_text(item.get(name)) for name in columns] for item in value[:ROWS_MAX]]
+        rows = [[_format_value(item.get(name)) for name in columns] for item in value[:ROWS_MAX]]
         titles = [_label(name) for name in columns]
         listings.append(Listing(label, titles, rows, len(value)))
     else:
-        facts.append([label, _text(value)])
+        facts.append([label, _format_value(value)])
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     if value is None:
         return "none"
     if isinstance(value, bool):
@@ -508,8 +524,8 @@ def _text(value: object) -> str:
     if isinstance(value, float):
         return f"{value:,.6g}"
     if isinstance(value, list):
-        listed = ", ".join(_text(item) for item in value[:ROWS_MAX]) or "none"
+        listed = ", ".join(_format_value(item) for item in value[:ROWS_MAX]) or "none"
         return listed + (f", ... {len(value):,} in all" if len(value) > ROWS_MAX else "")
     if isinstance(value, Mapping):
-        return ", ".join(f"{key} {_text(nested)}" for key, nested in value.items())
+        return ", ".join(f"{key} {_format_value(nested)}" for key, nested in value.items())
     return str(value)

@@ -28,7 +28,7 @@ class TimeAxis(msgspec.Struct, frozen=True):
     now_percent: float | None
 
 
-class Steps(msgspec.Struct, frozen=True):
+class StepPaths(msgspec.Struct, frozen=True):
     """SVG paths in a 100 by 100 view box: the outline and the areas above and below zero.
 
     ``zero`` is the y coordinate of the value zero.
@@ -53,9 +53,9 @@ def time_axis(horizon: Horizon, position: float | None) -> TimeAxis:
     )
 
 
-def steps(values: Sequence[float], *scale: Sequence[float]) -> Steps:
+def step_paths(values: Sequence[float], *other_series: Sequence[float]) -> StepPaths:
     """Return the paths of a series, on a scale that includes zero and any further series."""
-    everything = [0.0, *values, *(value for series in scale for value in series)]
+    everything = [0.0, *values, *(value for series in other_series for value in series)]
     high, span = max(everything), max(everything) - min(everything)
 
     def height(value: float) -> float:
@@ -66,7 +66,7 @@ def steps(values: Sequence[float], *scale: Sequence[float]) -> Steps:
         return "".join(f"V{height(v)}H{(i + 1) * width:.2f}" for i, v in enumerate(series))
 
     zero = height(0.0)
-    return Steps(
+    return StepPaths(
         line=f"M0 {height(values[0])}{outline(values)}",
         above=f"M0 {zero}{outline([max(value, 0.0) for value in values])}V{zero}Z",
         below=f"M0 {zero}{outline([min(value, 0.0) for value in values])}V{zero}Z",

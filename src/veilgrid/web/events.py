@@ -8,8 +8,8 @@ Code in the same process can publish from any thread:
     feed.publish({"kind": "process", "source": "party-1", "status": "ready"})
 
 A runner elsewhere appends the same objects to a file, one JSON object a line, which
-:func:`follow` reads. An event with a key that :class:`Event` does not have is rejected, so that
-private values cannot reach a page by accident.
+:func:`follow_event_file` reads. An event with a key that :class:`Event` does not have is rejected,
+so that private values cannot reach a page by accident.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ from veilgrid.errors import Finding, InputError, invariant
 
 FINAL_STATUSES = frozenset({"done", "unwanted", "failed", "cancelled"})
 """The final statuses of a job; ``unwanted`` means that it finished without a valid plan."""
-KEEP_COUNT = 1000
+BUFFER_SIZE = 1000
 """The number of events that are buffered for clients that connect late."""
 SOURCES_MAX = 500
 TEXT_LENGTH_MAX = 500
@@ -70,28 +70,28 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     time: str = ""
 
 
-class Numbered(msgspec.Struct, frozen=True):
+class NumberedEvent(msgspec.Struct, frozen=True):
     """An event with its position in the feed, counted from 1."""
 
     number: int
     event: Event
 
 
-class Live(msgspec.Struct, frozen=True):
+class LiveView(msgspec.Struct, frozen=True):
     """The data of the live page: each source's latest event, and the most recent events overall."""
 
-    latest: list[Numbered]
-    recent: list[Numbered]
+    latest: list[NumberedEvent]
+    recent: list[NumberedEvent]
 
 
 class EventFeed:
     """A thread-safe buffer of recent events that wakes waiting subscribers."""
 
-    def __init__(self, keep_count: int = KEEP_COUNT) -> None:
-        invariant(keep_count > 0, "a feed keeps at least one event")
+    def __init__(self, buffer_size: int = BUFFER_SIZE) -> None:
+        invariant(buffer_size > 0, "a feed keeps at least one event")
         self._lock = threading.RLock()  # A signal may close the feed while it is published to.
-        self._events: deque[Numbered] = deque(maxlen=keep_count)
-        self._latest: dict[tuple[str, str], Numbered] = {}
+        self._events: deque[NumberedEvent] = deque(maxlen=buffer_size)
+        self._latest: dict[tuple[str, str], NumberedEvent] = {}
         self._count = 0
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
         self._is_closed = False
@@ -107,7 +107,7 @@ class EventFeed:
         validated = _validate_event(event)
         with self._lock:
             self._count += 1
-            entry = Numbered(self._count, validated)
+            entry = NumberedEvent(self._count, validated)
             self._events.append(entry)
             if validated.kind == "job" and validated.status in FINAL_STATUSES:
                 self._latest.pop(("iteration", validated.source), None)
@@ -132,16 +132,16 @@ class EventFeed:
         with self._lock:
             return self._count
 
-    def since(self, number: int) -> list[Numbered]:
+    def since(self, number: int) -> list[NumberedEvent]:
         """Return the buffered events after ``number``, oldest first."""
         with self._lock:
             return [entry for entry in self._events if entry.number > number]
 
-    def live(self, recent_count: int = 50) -> Live:
+    def live(self, recent_count: int = 50) -> LiveView:
         """Return the current state, newest first."""
         with self._lock:
             recent = list(self._events)[-recent_count:]
-            return Live(list(reversed(self._latest.values())), recent[::-1])
+            return LiveView(list(reversed(self._latest.values())), recent[::-1])
 
     async def stream(self, after: int, heartbeat_s: float = HEARTBEAT_S) -> AsyncIterator[bytes]:
         """Yield server-sent events after ``after``, and a comment when nothing happens.
@@ -172,13 +172,15 @@ class EventFeed:
                 self._waiting.discard(waiter)
 
 
-def encode_event(entry: Numbered) -> bytes:
+def encode_event(entry: NumberedEvent) -> bytes:
     """Encode one server-sent event; JSON holds no line breaks, so one data line is enough."""
     data = msgspec.json.encode(entry.event)
     return b"id: %d\nevent: veilgrid\ndata: %b\n\n" % (entry.number, data)
 
 
-async def follow(path: Path, feed: EventFeed, interval_s: float = FOLLOW_INTERVAL_S) -> None:
+async def follow_event_file(
+    path: Path, feed: EventFeed, interval_s: float = FOLLOW_INTERVAL_S
+) -> None:
     """Publish every line that is appended to a file of events, from its beginning, until cancelled.
 
     An invalid line is reported by its number, without its content. A file that has been truncated

@@ -14,12 +14,12 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
-from veilgrid.deploy.gate_closure import following, present
+from veilgrid.deploy.gate_closure import current_run, next_run
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
 
-BILLS: Final = "bills"
+BILLS_FOLDER: Final = "bills"
 _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
 T = TypeVar("T")
 
@@ -114,7 +114,7 @@ class HostFiles:
         """Return the local processes that have a role."""
         return [process for process in self.processes if process.me.role == role]
 
-    def attempt(self, path: Path, read: Callable[[Path], T]) -> T | None:
+    def try_read(self, path: Path, read: Callable[[Path], T]) -> T | None:
         """Read a file or folder, or record why that failed."""
         try:
             return read(path)
@@ -130,7 +130,7 @@ class HostFiles:
 
     def decode(self, path: Path, kind: type[T]) -> T | None:
         """Read a JSON file of a known type."""
-        return self.attempt(path, lambda _: msgspec.json.decode(path.read_bytes(), type=kind))
+        return self.try_read(path, lambda _: msgspec.json.decode(path.read_bytes(), type=kind))
 
     def result_files(self, process: Settings) -> dict[str, list[Path]]:
         """Return a process's result files by day, oldest first.
@@ -138,7 +138,7 @@ class HostFiles:
         A deployment without a gate closure plans once, and its result is listed under "".
         """
         plans, name = self.folder / "plans", f"{process.me.node}.json"
-        if not process.deployment.closes:
+        if not process.deployment.gate_closure_time:
             return {"": [plans / name]} if (plans / name).is_file() else {}
         by_day: dict[str, list[Path]] = {}
         for path in sorted(plans.glob(f"{_DAY_PATTERN}/{name}"), key=lambda p: p.parent.name):
@@ -147,8 +147,8 @@ class HostFiles:
 
     def periods(self) -> list[list[ClosedBill]]:
         """Return the closed billing periods, newest first, each with its bills in order."""
-        folders = sorted((self.folder / "plans" / BILLS).glob("[0-9]*/"), reverse=True)
-        return [bills for folder in folders if (bills := self.attempt(folder, load_revisions))]
+        folders = sorted((self.folder / "plans" / BILLS_FOLDER).glob("[0-9]*/"), reverse=True)
+        return [bills for folder in folders if (bills := self.try_read(folder, load_revisions))]
 
     def bill_url(self, closed: ClosedBill) -> str:
         """Return the path below which the dashboard serves the files of a bill."""
@@ -157,12 +157,12 @@ class HostFiles:
     def next_run(self) -> str:
         """Describe the next planning run, or return an empty string if there is none."""
         deployment = self.processes[0].deployment
-        if not deployment.closes:
+        if not deployment.gate_closure_time:
             return ""
-        planning_run = following(deployment, present(deployment, self.now_s))
-        start = datetime.fromtimestamp(planning_run.begins_s, self.now.tzinfo)
+        planning_run = next_run(deployment, current_run(deployment, self.now_s))
+        start = datetime.fromtimestamp(planning_run.gate_closure_s, self.now.tzinfo)
         when = f"{'today' if start.date() == self.now.date() else 'tomorrow'} at {start:%H:%M}"
-        subject = "the rest of that day" if planning_run.since else day_text(planning_run.day)
+        subject = "the rest of that day" if planning_run.replan_from else day_text(planning_run.day)
         return f"The next planning run is {when} {start:%Z}, for {subject}."
 
 
@@ -178,7 +178,7 @@ def position_in(horizon: Horizon, now_s: float) -> float | None:
     return elapsed if 0 <= elapsed < horizon.interval_count else None
 
 
-def neighbours(days: Sequence[str], day: str) -> tuple[str, str]:
+def adjacent_days(days: Sequence[str], day: str) -> tuple[str, str]:
     """Return the nearest days before and after a day, or empty strings."""
     return (
         max((other for other in days if other < day), default=""),

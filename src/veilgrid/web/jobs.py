@@ -17,12 +17,12 @@ import msgspec
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.web.events import FINAL_STATUSES, Event, EventFeed
-from veilgrid.web.middleware import Bounds
+from veilgrid.web.middleware import ServerLimits
 
-KEEP_COUNT = 100
+FINISHED_JOBS_MAX = 100
 """The number of finished jobs that stay in the list."""
 STOP_TIMEOUT_S = 3.0
-NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,63}")
+FOLDER_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,63}")
 Status = str
 LINE_BYTES_MAX = 65_536
 
@@ -30,7 +30,7 @@ Command = Callable[[Path, str, Path], Sequence[str]]
 """Returns the command line for a scenario folder, a scheme and an output folder."""
 
 
-class JobOrder(msgspec.Struct, frozen=True):
+class JobRequest(msgspec.Struct, frozen=True):
     """A planning request: a listed scenario, a scheme and the name of the run folder."""
 
     scenario: str
@@ -51,7 +51,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     id: int
-    order: JobOrder
+    order: JobRequest
     status: Status = "queued"
     iteration: int | None = None
     cost: float | None = None
@@ -75,13 +75,13 @@ class QueueFull(Exception):
     """The job queue is full."""
 
 
-def parse_order(
+def parse_job_request(
     body: object,
     scenarios: Mapping[str, Path],
     schemes: Sequence[str],
     folder: Path,
     reserved: Collection[str] = (),
-) -> JobOrder:
+) -> JobRequest:
     """Validate a planning request.
 
     Raises
@@ -92,34 +92,38 @@ def parse_order(
     if not isinstance(body, dict):
         raise InputError([Finding("body", "is not a JSON object", 'e.g. {"scenario": "six-bus"}')])
     findings = [
-        Finding(f"key {_short(key)}", "is unknown", "known keys: scenario, scheme, name")
+        Finding(f"key {_short_repr(key)}", "is unknown", "known keys: scenario, scheme, name")
         for key in body
         if key not in ("scenario", "scheme", "name")
     ]
     scenario = body.get("scenario")
     if not isinstance(scenario, str) or scenario not in scenarios:
         problem = (
-            "is missing" if scenario is None else f"is not a known scenario: {_short(scenario)}"
+            "is missing"
+            if scenario is None
+            else f"is not a known scenario: {_short_repr(scenario)}"
         )
         findings.append(Finding("key scenario", problem, "GET /api/scenarios lists them"))
     scheme = body.get("scheme", "exchange")
     if not isinstance(scheme, str) or scheme not in schemes:
-        problem = f"is not a known scheme: {_short(scheme)}"
+        problem = f"is not a known scheme: {_short_repr(scheme)}"
         findings.append(Finding("key scheme", problem, f"one of {', '.join(schemes)}"))
     name = body.get("name")
     if name is None and not findings:
         name = _unused_name(f"{scenario}-{scheme}", folder, reserved)
-    elif name is not None and (not isinstance(name, str) or not NAME.fullmatch(name)):
+    elif name is not None and (
+        not isinstance(name, str) or not FOLDER_NAME_PATTERN.fullmatch(name)
+    ):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
         findings.append(Finding("key name", "is not a valid folder name", advice))
     elif name is not None and (folder / str(name)).exists():
         findings.append(Finding("key name", "already exists", "choose another one"))
     if findings:
         raise InputError(findings)
-    return JobOrder(str(scenario), str(scheme), str(name))
+    return JobRequest(str(scenario), str(scheme), str(name))
 
 
-def _short(value: object) -> str:
+def _short_repr(value: object) -> str:
     return repr(value)[:80]
 
 
@@ -132,10 +136,12 @@ def _unused_name(text: str, folder: Path, reserved: Collection[str]) -> str:
     return name
 
 
-class Jobs:
+class JobQueue:
     """The job queue, which runs one job at a time."""
 
-    def __init__(self, folder: Path, feed: EventFeed, bounds: Bounds, command: Command) -> None:
+    def __init__(
+        self, folder: Path, feed: EventFeed, bounds: ServerLimits, command: Command
+    ) -> None:
         self._folder, self._feed, self._bounds, self._command = folder, feed, bounds, command
         self._jobs: dict[int, Job] = {}
         self._waiting: list[tuple[int, Path]] = []
@@ -151,11 +157,11 @@ class Jobs:
         """Return a job by its number."""
         return self._jobs.get(number)
 
-    def names(self) -> frozenset[str]:
+    def reserved_names(self) -> frozenset[str]:
         """Return the folder names that are reserved for unfinished jobs."""
         return frozenset(job.order.name for job in self._jobs.values() if not job.is_over)
 
-    def submit(self, order: JobOrder, scenario: Path) -> Job:
+    def submit(self, order: JobRequest, scenario: Path) -> Job:
         """Put a request at the end of the queue.
 
         Raises
@@ -167,7 +173,7 @@ class Jobs:
         """
         if len(self._waiting) >= self._bounds.queue_count:
             raise QueueFull
-        if order.name in self.names():
+        if order.name in self.reserved_names():
             raise InputError([Finding("key name", "is taken by a job", "choose another one")])
         self._count += 1
         job = Job(id=self._count, order=order)
@@ -175,7 +181,7 @@ class Jobs:
         self._waiting.append((job.id, scenario))
         self._publish(job)
         if self._worker is None or self._worker.done():
-            self._worker = asyncio.create_task(self._work())
+            self._worker = asyncio.create_task(self._run_queue())
         return job
 
     async def cancel(self, number: int) -> Job | None:
@@ -184,7 +190,7 @@ class Jobs:
         if job is None or job.is_over:
             return job
         self._waiting = [entry for entry in self._waiting if entry[0] != number]
-        cancelled = self._set(number, status="cancelled", text="cancelled on request")
+        cancelled = self._update(number, status="cancelled", text="cancelled on request")
         if self._process is not None and self._process[0] == number:
             await _stop_process(self._process[1])
         return cancelled
@@ -197,14 +203,14 @@ class Jobs:
         if self._worker is not None:
             await self._worker  # Cancelling the worker would orphan its process.
 
-    async def _work(self) -> None:
+    async def _run_queue(self) -> None:
         while self._waiting:
             number, scenario = self._waiting.pop(0)
-            self._set(number, status="running")
+            self._update(number, status="running")
             try:
                 await self._run(self._jobs[number], scenario)
             except OSError as error:
-                self._end(number, "failed", f"cannot be started: {error.strerror}")
+                self._finish(number, "failed", f"cannot be started: {error.strerror}")
             self._drop_old_jobs()
 
     async def _run(self, job: Job, scenario: Path) -> None:
@@ -220,18 +226,18 @@ class Jobs:
         try:
             if self._jobs[job.id].is_over:  # Cancelled while the process was starting.
                 return
-            await asyncio.wait_for(self._listen(job.id, process), self._bounds.job_s)
+            await asyncio.wait_for(self._forward_events(job.id, process), self._bounds.job_s)
         except TimeoutError:
-            self._end(job.id, "failed", f"took longer than {self._bounds.job_s:g} s")
+            self._finish(job.id, "failed", f"took longer than {self._bounds.job_s:g} s")
         finally:
             await _stop_process(process)
             self._process = None
         statuses = {0: "done", 1: "unwanted"}
         written = job.order.name if target.is_dir() else None
         status = statuses.get(process.returncode or 0, "failed") if written else "failed"
-        self._end(job.id, status, "", written)
+        self._finish(job.id, status, "", written)
 
-    async def _listen(self, number: int, process: asyncio.subprocess.Process) -> None:
+    async def _forward_events(self, number: int, process: asyncio.subprocess.Process) -> None:
         """Publish the events of a job's process until it exits."""
         while process.stdout is not None:
             try:
@@ -259,13 +265,13 @@ class Jobs:
         job_event = msgspec.structs.replace(event, source=_source(number), status="running")
         self._feed.publish(job_event)
 
-    def _end(self, number: int, status: str, text: str, run: str | None = None) -> None:
+    def _finish(self, number: int, status: str, text: str, run: str | None = None) -> None:
         """Record a job's final status, unless it already has one."""
         if not self._jobs[number].is_over:
             message = text or self._jobs[number].text
-            self._set(number, status=status, text=message, run=run)
+            self._update(number, status=status, text=message, run=run)
 
-    def _set(self, number: int, **changes: Any) -> Job:
+    def _update(self, number: int, **changes: Any) -> Job:
         job = msgspec.structs.replace(self._jobs[number], **changes)
         self._jobs[number] = job
         self._publish(job)
@@ -285,7 +291,7 @@ class Jobs:
 
     def _drop_old_jobs(self) -> None:
         finished = [number for number, job in self._jobs.items() if job.is_over]
-        for number in finished[:-KEEP_COUNT]:
+        for number in finished[:-FINISHED_JOBS_MAX]:
             del self._jobs[number]
 
 

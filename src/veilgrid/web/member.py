@@ -22,14 +22,14 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.web.catalogue import Missing
+from veilgrid.web.catalogue import NotFound
 from veilgrid.web.day_chart import TimeAxis, time_axis
 from veilgrid.web.host import (
     HostFiles,
     StoredDevice,
     StoredResult,
     StoredSite,
-    neighbours,
+    adjacent_days,
     position_in,
 )
 from veilgrid.web.model import Process
@@ -179,31 +179,33 @@ def member_view(
 
     Raises
     ------
-    Missing
+    NotFound
         This host does not run the site, or has no result for the day.
     """
     process_by_site, scenario = _local_sites(host)
     site = site or next(iter(process_by_site), "")
     if site not in process_by_site:
-        raise Missing(site)
+        raise NotFound(site)
     process = process_by_site[site]
     plan_paths, results = plan_files(process), host.result_files(process)
     zone = host.now.tzinfo if scenario is None else scenario.horizon.zone
     now, days = host.now.astimezone(zone), sorted(plan_paths.keys() | results.keys())
     today = (
-        _current_day(host, plan_paths, now.date().isoformat()) if process.deployment.closes else ""
+        _current_day(host, plan_paths, now.date().isoformat())
+        if process.deployment.gate_closure_time
+        else ""
     )
     day = day or today
     if day not in (today, *days):
-        raise Missing(day)
+        raise NotFound(day)
     result = host.decode(results[day][-1], StoredResult) if day in results else None
     plan = _read_plan(host, plan_paths[day], site) if day in plan_paths else None
     if not day and result is not None and result.is_usable and scenario is not None:
         plan = next((_Plan(scenario, entry) for entry in result.sites if entry.site == site), None)
-    reports = host.attempt(reports_folder(process), read_reports)
+    reports = host.try_read(reports_folder(process), read_reports)
     entries, billing_terms = _statements(host, {site, f"{site} ({process.me.node})"})
     status = next((entry for entry in processes if entry.node == process.me.node), None)
-    previous_day, next_day = neighbours([*days, today], day)
+    previous_day, next_day = adjacent_days([*days, today], day)
     site_day = _site_day(plan, host.now_s, reports.states if reports else {}) if plan else None
     site_day, live_s = _with_live_setpoints(host, process, site_day)
     return MemberView(
@@ -234,10 +236,10 @@ def member_view(
     )
 
 
-def own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
+def read_own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
     """Return a site process's own scenario, a typical day; None if its files are invalid."""
-    folder = process.own_folder if process.file.data else Path(process.scenario)
-    return host.attempt(folder, open_member_data)
+    folder = process.owner_folder if process.file.data else Path(process.scenario)
+    return host.try_read(folder, open_member_data)
 
 
 def unmetered_buses(scenario: Scenario) -> set[str]:
@@ -255,17 +257,17 @@ def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]
     process_by_site: dict[str, Settings] = {}
     scenario = None
     for process in host.with_role("site"):
-        typical_day = own_scenario(host, process)
+        typical_day = read_own_scenario(host, process)
         unmetered = set() if typical_day is None else unmetered_buses(typical_day)
         process_by_site |= {bus: process for bus in process.me.buses if bus not in unmetered}
         scenario = scenario or typical_day
     return process_by_site, scenario
 
 
-def _current_day(host: HostFiles, stored: Mapping[str, tuple[Path, Path]], date: str) -> str:
+def _current_day(host: HostFiles, plan_paths: Mapping[str, tuple[Path, Path]], date: str) -> str:
     """Return today's date, or yesterday's while its plan is still running after midnight."""
-    earlier = neighbours(list(stored), date)[0]
-    scenario = host.attempt(stored[earlier][1], open_scenario) if earlier else None
+    earlier = adjacent_days(list(plan_paths), date)[0]
+    scenario = host.try_read(plan_paths[earlier][1], open_scenario) if earlier else None
     is_running = scenario is not None and position_in(scenario.horizon, host.now_s) is not None
     return earlier if is_running else date
 
@@ -277,7 +279,7 @@ def _stored_site(host: HostFiles, path: Path, site: str) -> StoredSite | None:
 def _read_plan(host: HostFiles, paths: tuple[Path, Path], site: str) -> _Plan | None:
     """Read the plan that the devices follow, with the data from which it was made."""
     entry = _stored_site(host, paths[0], site)
-    scenario = entry and host.attempt(paths[1], open_scenario)
+    scenario = entry and host.try_read(paths[1], open_scenario)
     return _Plan(scenario, entry) if entry and scenario else None
 
 
@@ -356,10 +358,10 @@ def _flow(
 
 
 def _month_saving(
-    host: HostFiles, stored: Mapping[str, tuple[Path, Path]], site: str, today: str
+    host: HostFiles, plan_paths: Mapping[str, tuple[Path, Path]], site: str, today: str
 ) -> MonthSaving:
     by_day = {}
-    for day, (path, _) in stored.items():
+    for day, (path, _) in plan_paths.items():
         entry = _stored_site(host, path, site) if today[:8] < day <= today else None
         if entry is not None and entry.saving is not None:
             by_day[day] = round(entry.saving, 6)

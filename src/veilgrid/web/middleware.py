@@ -27,7 +27,7 @@ from veilgrid.secret import Secret
 TOKEN_LENGTH_MIN = 16
 ADDRESSES_MAX = 1024
 
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data: "
     "blob:; connect-src 'self'; frame-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'"
@@ -40,11 +40,11 @@ REPORT_POLICY = (
 )
 """The policy for saved reports, which run in a sandbox without access to the dashboard."""
 
-UPLOAD = "/scenarios"
+UPLOAD_ROUTE = "/scenarios"
 """The only route that accepts files."""
 
 HEADERS = {
-    "content-security-policy": POLICY,
+    "content-security-policy": CONTENT_SECURITY_POLICY,
     "x-content-type-options": "nosniff",
     "referrer-policy": "no-referrer",
     "cross-origin-opener-policy": "same-origin",
@@ -56,7 +56,7 @@ HEADERS = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Bounds:
+class ServerLimits:
     """The resource limits of the server.
 
     Attributes
@@ -66,7 +66,7 @@ class Bounds:
     body_bytes, path_bytes
         The maximum sizes of a body and a path in bytes. Larger ones get status 413 and 414.
     upload_bytes
-        The maximum size of the files posted to ``UPLOAD``.
+        The maximum size of the files posted to ``UPLOAD_ROUTE``.
     stream_count
         The maximum number of concurrent event streams.
     queue_count
@@ -93,12 +93,12 @@ class Token:
         invariant(len(data) >= TOKEN_LENGTH_MIN, "a token cannot be guessed")
         self._digest = Secret(hashlib.sha256(data).digest())
 
-    def is_right(self, credential: str | None) -> bool:
+    def matches(self, credential: str | None) -> bool:
         """Return whether a credential is the token."""
         digest = hashlib.sha256((credential or "").encode("utf-8", "surrogateescape")).digest()
         return hmac.compare_digest(digest, self._digest.reveal_to(self))
 
-    def derived(self, purpose: str) -> str:
+    def derive_key(self, purpose: str) -> str:
         """Derive a key that changes with the token but reveals nothing about it."""
         key = self._digest.reveal_to(self)
         return hmac.new(key, f"veilgrid {purpose}".encode(), hashlib.sha256).hexdigest()
@@ -106,7 +106,7 @@ class Token:
     def is_session(self, credential: str | None) -> bool:
         """Return whether a cookie belongs to an authenticated browser."""
         cookie = (credential or "").encode("utf-8", "surrogateescape")
-        return hmac.compare_digest(cookie, self.derived("session").encode())
+        return hmac.compare_digest(cookie, self.derive_key("session").encode())
 
 
 def is_loopback(host: str) -> bool:
@@ -117,13 +117,13 @@ def is_loopback(host: str) -> bool:
         return host.lower() == "localhost"
 
 
-def bearer(request: Request) -> str | None:
+def bearer_token(request: Request) -> str | None:
     """Return the token of an ``Authorization: Bearer`` header."""
     kind, _, rest = request.headers.get("authorization", "").partition(" ")
     return rest.strip() if kind.lower() == "bearer" else None
 
 
-def _password(header: str) -> str | None:
+def _read_credential(header: str) -> str | None:
     """Return the credential for reading: a Bearer token or the password of Basic authentication."""
     kind, _, rest = header.partition(" ")
     if kind.lower() == "bearer":
@@ -136,7 +136,7 @@ def _password(header: str) -> str | None:
         return None
 
 
-class Guard:
+class SecurityMiddleware:
     """Reject excessive, oversized and misaddressed requests, and add security headers.
 
     Attributes
@@ -150,7 +150,7 @@ class Guard:
     def __init__(
         self,
         app: ASGIApp,
-        bounds: Bounds,
+        bounds: ServerLimits,
         hosts: Collection[str],
         read_token: Token | None = None,
         clock: Callable[[], float] = time.monotonic,
@@ -175,7 +175,7 @@ class Guard:
         await self._app(scope, _limit_body(receive, self._body_limit(scope)), send_with_headers)
 
     def _body_limit(self, scope: Scope) -> int:
-        is_upload = scope["path"] == UPLOAD
+        is_upload = scope["path"] == UPLOAD_ROUTE
         return self._bounds.upload_bytes if is_upload else self._bounds.body_bytes
 
     def _rejection(self, scope: Scope) -> Response | None:
@@ -193,8 +193,8 @@ class Guard:
         if not length.isdecimal() or int(length[:12]) > limit:
             return error_response(413, f"a request body may have at most {limit} bytes")
         if self._read_token is not None and scope["path"] != "/api/health":
-            credential = _password(headers.get(b"authorization", ""))
-            if not self._read_token.is_right(credential):
+            credential = _read_credential(headers.get(b"authorization", ""))
+            if not self._read_token.matches(credential):
                 return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
         return None
 

@@ -24,7 +24,7 @@ class Health(msgspec.Struct, frozen=True):
     streams: int
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class AwaitedPeer(msgspec.Struct, frozen=True):
     """A peer that a process is waiting for, with the reason and the start time."""
 
     peer: str
@@ -63,7 +63,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     state: str
     since: str
     day: str
-    waits_for: list[Waiting]
+    waits_for: list[AwaitedPeer]
     missed_by: list[str]
     days_planned: int
     days_failed: int
@@ -133,7 +133,7 @@ class ScenarioEntry(msgspec.Struct, frozen=True):
     origin: str
 
 
-class DayByProcesses(msgspec.Struct, frozen=True):
+class MultiprocessResult(msgspec.Struct, frozen=True):
     """The public result of ``veilgrid up``. Schedules stay in the site processes."""
 
     status: str
@@ -158,7 +158,7 @@ class Overview(msgspec.Struct, frozen=True):
     rounds: list[RoundEntry]
     comparisons: list[str]
     is_cut: bool
-    by_processes: DayByProcesses | None = None
+    by_processes: MultiprocessResult | None = None
 
 
 class Scenarios(msgspec.Struct, frozen=True):
@@ -178,7 +178,7 @@ class Card(msgspec.Struct, frozen=True):
     verdict: str
 
 
-class Chart(msgspec.Struct, frozen=True):
+class ChartView(msgspec.Struct, frozen=True):
     """A plotly chart with its caption; ``figure`` is None if it was not requested."""
 
     name: str
@@ -193,7 +193,7 @@ class CommitteeView(msgspec.Struct, frozen=True, kw_only=True):
 
     committee: str
     facts: list[Card]
-    pictures: list[Chart]
+    pictures: list[ChartView]
     refused: int
 
 
@@ -238,7 +238,7 @@ class RunView(msgspec.Struct, frozen=True, kw_only=True):
     settlement: list[dict[str, Any]]
     sites: list[str]
     tables: list[str]
-    pictures: list[Chart]
+    pictures: list[ChartView]
     summary: dict[str, Any]
 
 
@@ -260,7 +260,7 @@ class SiteView(msgspec.Struct, frozen=True, kw_only=True):
     facts: list[Card]
     columns: list[str]
     rows: list[list[Any]]
-    pictures: list[Chart]
+    pictures: list[ChartView]
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -298,4 +298,4 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     runs: list[str]
     rows: list[dict[str, Any]]
     remarks: list[str]
-    pictures: list[Chart]
+    pictures: list[ChartView]

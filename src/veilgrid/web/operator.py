@@ -10,19 +10,19 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
-from veilgrid.deploy.daily.bulletin import DayInputs
+from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
+from veilgrid.deploy.service.bill_status import RunState, RunStatus, status_path
 from veilgrid.deploy.service.periods import period_of
 from veilgrid.deploy.settings import Settings
 from veilgrid.plan.schemes import uses_mpc
 from veilgrid.report.statements import days_text, period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.web.catalogue import Missing
+from veilgrid.web.catalogue import NotFound
 from veilgrid.web.day_chart import TimeAxis, time_axis
-from veilgrid.web.host import AcCheck, HostFiles, StoredResult, neighbours, position_in
-from veilgrid.web.member import own_scenario, unmetered_buses
+from veilgrid.web.host import AcCheck, HostFiles, StoredResult, adjacent_days, position_in
+from veilgrid.web.member import read_own_scenario, unmetered_buses
 from veilgrid.web.model import Process
 
 
@@ -57,7 +57,7 @@ class BillingRun(msgspec.Struct, frozen=True, kw_only=True):
     """A period whose bill or correction is waiting, running or has failed, and since when."""
 
     title: str
-    state: State
+    state: RunState
     detail: str
     since: str
     is_correction: bool
@@ -155,18 +155,18 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
 
     Raises
     ------
-    Missing
+    NotFound
         This host does not run the operator, or has no result for the day.
     """
     operator = next(iter(host.with_role("operator")), None)
     if operator is None:
-        raise Missing("operator")
-    scenario, files = _network(host, operator), host.result_files(operator)
+        raise NotFound("operator")
+    scenario, files = _network_scenario(host, operator), host.result_files(operator)
     now = host.now if scenario is None else host.now.astimezone(scenario.horizon.zone)
-    today = now.date().isoformat() if operator.deployment.closes else ""
+    today = now.date().isoformat() if operator.deployment.gate_closure_time else ""
     day = day or today
     if day not in (today, *files):
-        raise Missing(day)
+        raise NotFound(day)
     last = host.decode(files[day][-1], StoredResult) if day in files else None
     run_name = files[day][-1].parent.name if day and day in files else day
     month = {d: _payments(host, paths) for d, paths in files.items() if today[:8] < d <= today}
@@ -177,7 +177,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         (p.warnings for p in processes if p.node == operator.me.node and p.answers), []
     )
     node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
-    previous_day, next_day = neighbours([*files, today], day)
+    previous_day, next_day = adjacent_days([*files, today], day)
     statuses = _run_statuses(host, operator)
     return OperatorView(
         community=operator.deployment.name,
@@ -207,15 +207,17 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         left_out=[
             Absence(site, reason) for site, reason in left_out.items() if site not in unmetered
         ],
-        missing=_missing(processes),
+        missing=_missing_processes(processes),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,
         periods=[_period(bills[-1], host.bill_url(bills[-1]), statuses) for bills in periods],
         billing_runs=[
-            _run(status, periods, now) for status in statuses if status.state != "closed"
+            _billing_run(status, periods, now) for status in statuses if status.state != "closed"
         ],
         next_bill=_next_bill(operator, now.date()),
-        unbilled_months=_unbilled([d for d in files if d and d < today[:8]], periods, statuses),
+        unbilled_months=_unbilled_months(
+            [d for d in files if d and d < today[:8]], periods, statuses
+        ),
         next_run=host.next_run(),
         warnings=list(
             dict.fromkeys([*(last.warnings if last else ()), *live_warnings * (day == today)])
@@ -229,15 +231,15 @@ def _natural_order(name: str) -> str:
     return re.sub(r"\d+", lambda digits: digits[0].zfill(12), name)
 
 
-def _network(host: HostFiles, operator: Settings) -> Scenario | None:
+def _network_scenario(host: HostFiles, operator: Settings) -> Scenario | None:
     """Return a scenario with the community's buses and currency, if this host has one.
 
     If the deployment publishes only public parameters, the operator has no scenario of its own.
     """
     if (host.folder / "public").is_dir():
-        return host.attempt(host.folder / "public", open_scenario)
-    holders = host.with_role("site") if operator.deployment.register else [operator]
-    return own_scenario(host, holders[0]) if holders else None
+        return host.try_read(host.folder / "public", open_scenario)
+    holders = host.with_role("site") if operator.deployment.public_parameters_file else [operator]
+    return read_own_scenario(host, holders[0]) if holders else None
 
 
 def _status(result: StoredResult | None) -> str:
@@ -257,10 +259,12 @@ def _payments(host: HostFiles, paths: Sequence[Path]) -> Mapping[str, float]:
     return {}
 
 
-def _prices(host: HostFiles, operator: Settings, turn: str) -> Prices | None:
-    if not turn:
+def _prices(host: HostFiles, operator: Settings, run_name: str) -> Prices | None:
+    if not run_name:
         return None
-    inputs = host.attempt(operator.state_folder, lambda _: load_record(operator, turn, DayInputs))
+    inputs = host.try_read(
+        operator.state_folder, lambda _: load_record(operator, run_name, OperatorInputs)
+    )
     if inputs is None:
         return None
     limit_mw = min(inputs.limit_mw, default=math.inf)
@@ -272,7 +276,7 @@ def _prices(host: HostFiles, operator: Settings, turn: str) -> Prices | None:
     )
 
 
-def _missing(processes: Sequence[Process]) -> list[Absence]:
+def _missing_processes(processes: Sequence[Process]) -> list[Absence]:
     """Return each process that does not respond or that another process is waiting for."""
     missing = {
         peer.peer: Absence(peer.peer, peer.reason.removeprefix(f"{peer.peer}: "), peer.since)
@@ -298,7 +302,9 @@ def _covers(status: RunStatus, closed: ClosedBill) -> bool:
     return status.first_day <= first_day <= status.last_day
 
 
-def _run(status: RunStatus, periods: Sequence[Sequence[ClosedBill]], now: datetime) -> BillingRun:
+def _billing_run(
+    status: RunStatus, periods: Sequence[Sequence[ClosedBill]], now: datetime
+) -> BillingRun:
     first, last = date.fromisoformat(status.first_day), date.fromisoformat(status.last_day)
     return BillingRun(
         title=days_text(first, last, is_short=True),
@@ -348,7 +354,7 @@ def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Peri
     )
 
 
-def _unbilled(
+def _unbilled_months(
     days: Sequence[str], periods: Sequence[Sequence[ClosedBill]], statuses: Sequence[RunStatus]
 ) -> list[str]:
     """Return the months of those days that neither a closed period nor a billing run covers."""

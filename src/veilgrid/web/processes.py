@@ -15,11 +15,11 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from veilgrid.deploy.enrolment import REQUEST, REQUESTS, read_request
-from veilgrid.deploy.node.health import ask_health, split
+from veilgrid.deploy.enrolment import REQUEST_SUFFIX, REQUESTS_FOLDER, read_request
+from veilgrid.deploy.node.health import query_health, split_address
 from veilgrid.deploy.settings import (
     COMMITTEE,
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     ProcessEntry,
     Settings,
     node_files,
@@ -29,7 +29,7 @@ from veilgrid.deploy.settings import (
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.web.host import HostFiles
 from veilgrid.web.middleware import is_loopback
-from veilgrid.web.model import Process, Processes, Waiting
+from veilgrid.web.model import AwaitedPeer, Process, Processes
 
 POLL_INTERVAL_S: Final = 3.0
 CONCURRENT_POLLS: Final = 16
@@ -48,16 +48,16 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class _Watched:
+class _MonitoredProcess:
     """One monitored process and its last known status.
 
     Attributes
     ----------
     address
         Its status address, or empty if it can be polled only from its own host.
-    seen_s, since_s : seconds since 1970
+    last_seen_s, since_s : seconds since 1970
         The times of its last response and of its last state change; 0 if it never responded.
-    missing_s
+    waiting_since_s
         The time since which it has been waiting for each peer.
     """
 
@@ -65,25 +65,25 @@ class _Watched:
     organisation: str
     address: str
     status: _Status | None = None
-    answers: bool = False
+    is_responding: bool = False
     problem: str = ""
-    seen_s: float = 0.0
+    last_seen_s: float = 0.0
     since_s: float = 0.0
-    missing_s: dict[str, float] = field(default_factory=dict)
+    waiting_since_s: dict[str, float] = field(default_factory=dict)
 
     def poll(self) -> None:
         """Poll the process's health endpoint once."""
         try:
-            _, health = ask_health(self.address)
+            _, health = query_health(self.address)
             status = msgspec.convert(health, _Status)
         except SetupError as error:
-            self.answers, self.problem = False, str(error)
+            self.is_responding, self.problem = False, str(error)
             return
         except msgspec.ValidationError:
-            self.answers, self.problem = False, f"another program answers on {self.address}"
+            self.is_responding, self.problem = False, f"another program answers on {self.address}"
             return
         if status.node != self.entry.node:
-            self.answers, self.problem = False, f"{status.node} answers on {self.address}"
+            self.is_responding, self.problem = False, f"{status.node} answers on {self.address}"
             return
         now = time.time()
         if self.status is None or (status.state, status.day) != (
@@ -91,11 +91,13 @@ class _Watched:
             self.status.day,
         ):
             self.since_s = now
-        self.missing_s = {peer: self.missing_s.get(peer, now) for peer in status.missing}
-        self.status, self.answers, self.problem, self.seen_s = status, True, "", now
+        self.waiting_since_s = {
+            peer: self.waiting_since_s.get(peer, now) for peer in status.missing
+        }
+        self.status, self.is_responding, self.problem, self.last_seen_s = status, True, "", now
 
 
-class ProcessWatch:
+class ProcessMonitor:
     """Monitor the processes that a deployment folder lists.
 
     Raises
@@ -107,10 +109,10 @@ class ProcessWatch:
     """
 
     def __init__(self, folder: Path) -> None:
-        if not (folder / DEPLOYMENT).is_file():
+        if not (folder / DEPLOYMENT_FILE).is_file():
             advice = "create one with `veilgrid init` or `veilgrid join`"
             raise InputError([Finding(str(folder), "is not a deployment folder", advice)])
-        deployment = read_deployment(folder / DEPLOYMENT)
+        deployment = read_deployment(folder / DEPLOYMENT_FILE)
         self._name, self._zone = deployment.name, ZoneInfo(deployment.zone)
         self.committee_folder = folder if deployment.scheme == COMMITTEE else None
         organisations = _organisations(folder)
@@ -118,8 +120,8 @@ class ProcessWatch:
         self._folder, self._local_files = folder, [settings.path for settings in local]
         self.local_roles = frozenset(settings.me.role for settings in local)
         local_nodes = {settings.me.node for settings in local}
-        self._watched = [
-            _Watched(
+        self._monitored = [
+            _MonitoredProcess(
                 entry,
                 organisations.get(
                     entry.node, folder.resolve().name if entry.node in local_nodes else ""
@@ -132,9 +134,9 @@ class ProcessWatch:
 
     def poll(self) -> None:
         """Poll every process once, several at a time."""
-        polled = [watched for watched in self._watched if watched.address]
+        polled = [watched for watched in self._monitored if watched.address]
         with ThreadPoolExecutor(CONCURRENT_POLLS, "veilgrid-health") as pool:
-            list(pool.map(_Watched.poll, polled))
+            list(pool.map(_MonitoredProcess.poll, polled))
 
     def host_files(self, now_s: float) -> HostFiles:
         """Return the files of the local processes, with the membership as it is now."""
@@ -146,37 +148,37 @@ class ProcessWatch:
             deployment=self._name,
             now=self._format_time(time.time()),
             watched_since=self._format_time(self._started_s),
-            processes=[self._process(watched) for watched in self._watched],
+            processes=[self._process(watched) for watched in self._monitored],
         )
 
-    def _process(self, watched: _Watched) -> Process:
-        status = watched.status
+    def _process(self, process: _MonitoredProcess) -> Process:
+        status = process.status
         return Process(
-            node=watched.entry.node,
-            role=watched.entry.role,
-            organisation=watched.organisation,
-            host=watched.entry.host,
-            answers=watched.answers if watched.address else None,
-            problem=watched.problem,
-            seen=self._format_time(watched.seen_s),
+            node=process.entry.node,
+            role=process.entry.role,
+            organisation=process.organisation,
+            host=process.entry.host,
+            answers=process.is_responding if process.address else None,
+            problem=process.problem,
+            seen=self._format_time(process.last_seen_s),
             state=status.state if status else "",
-            since=self._format_time(watched.since_s),
+            since=self._format_time(process.since_s),
             day=status.day if status else "",
-            waits_for=self._waits_for(watched) if watched.answers else [],
+            waits_for=self._waits_for(process) if process.is_responding else [],
             missed_by=sorted(
                 other.entry.node
-                for other in self._watched
-                if other.answers and watched.entry.node in other.missing_s
+                for other in self._monitored
+                if other.is_responding and process.entry.node in other.waiting_since_s
             ),
             days_planned=status.days_ended if status else 0,
             days_failed=status.days_failed if status else 0,
             warnings=status.warnings if status else [],
         )
 
-    def _waits_for(self, watched: _Watched) -> list[Waiting]:
-        reasons = watched.status.missing if watched.status else {}
+    def _waits_for(self, process: _MonitoredProcess) -> list[AwaitedPeer]:
+        reasons = process.status.missing if process.status else {}
         return [
-            Waiting(peer, reason, self._format_time(watched.missing_s.get(peer, 0.0)))
+            AwaitedPeer(peer, reason, self._format_time(process.waiting_since_s.get(peer, 0.0)))
             for peer, reason in reasons.items()
         ]
 
@@ -189,7 +191,10 @@ class ProcessWatch:
 
 def _organisations(folder: Path) -> dict[str, str]:
     """Return the organisation of each process whose request to join is in the folder."""
-    files: Iterable[Path] = (*folder.glob(f"*{REQUEST}"), *(folder / REQUESTS).glob(f"*{REQUEST}"))
+    files: Iterable[Path] = (
+        *folder.glob(f"*{REQUEST_SUFFIX}"),
+        *(folder / REQUESTS_FOLDER).glob(f"*{REQUEST_SUFFIX}"),
+    )
     requests = [read_request(path) for path in sorted(files)]
     return {
         entry.entry.node: request.organisation
@@ -211,6 +216,6 @@ def _addresses(folder: Path) -> tuple[dict[str, str], list[Settings]]:
         is_local = (settings.keys_folder / f"{node}.seed").is_file()
         if is_local:
             local.append(settings)
-        if address and (is_local or not is_loopback(split(address)[0])):
+        if address and (is_local or not is_loopback(split_address(address)[0])):
             addresses[node] = address
     return addresses, local

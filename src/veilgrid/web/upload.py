@@ -10,7 +10,7 @@ from starlette.datastructures import FormData, UploadFile
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import save_scenario
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.web.jobs import NAME
+from veilgrid.web.jobs import FOLDER_NAME_PATTERN
 
 FILE_COUNT_MAX: Final = 60
 EXTENSIONS: Final = (".toml", ".csv", ".gz", ".xlsx", ".ods", ".txt", ".tsv")
@@ -44,7 +44,7 @@ def save_upload(folder: Path, name: str, files: Mapping[str, bytes]) -> tuple[st
         raise InputError([Finding("files", "contain no table", advice)])
     scenario = Scenario.from_files(files)
     folder_name = name or re.sub(r"[^a-z0-9]+", "-", scenario.name.lower()).strip("-")[:64] or "day"
-    if not NAME.fullmatch(folder_name):
+    if not FOLDER_NAME_PATTERN.fullmatch(folder_name):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
         raise InputError([Finding("name", "is not a valid folder name", advice)])
     if (folder / folder_name).exists():

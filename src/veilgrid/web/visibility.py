@@ -39,20 +39,20 @@ _LIVE_OBSERVER = Observer(
 
 
 def visibility(
-    deployment: DeploymentFile, billed: Sequence[BillingTerms], *, is_operator_host: bool
+    deployment: DeploymentFile, billing_terms: Sequence[BillingTerms], *, is_operator_host: bool
 ) -> Visibility:
     """Describe a member's privacy, given the deployment and the terms of the member's bills."""
     warnings = []
     if is_operator_host:
         warnings.append("This site runs on the operator's host, so the operator has all its data.")
-    if not deployment.register:
+    if not deployment.public_parameters_file:
         warnings.append(
             "Every process of this community reads the same scenario folder, so all participants "
             "have the devices and forecasts that it lists for you."
         )
     parties = [process for process in deployment.process if process.role == "party"]
     keys = {bytes.fromhex(party.verify_key) for party in parties}
-    if any(not terms.party_keys or set(terms.party_keys) != keys for terms in billed):
+    if any(not terms.party_keys or set(terms.party_keys) != keys for terms in billing_terms):
         warnings.append(
             "At least one of your statements was not computed by the community's parties. Whoever "
             "computed it had your meter readings for that period."

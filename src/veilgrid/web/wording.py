@@ -4,16 +4,16 @@ from collections.abc import Callable
 from datetime import date
 from typing import Any, Final
 
-from veilgrid.web.day_chart import steps
+from veilgrid.web.day_chart import step_paths
 from veilgrid.web.host import day_text
 from veilgrid.web.member import IDLE_KW
 
-_TOTALS: Final = {
+_TOTAL_LABELS: Final = {
     "grid": ("Feed-in", "Draw"),
     "battery": ("Discharge", "Charge"),
     "ev_charger": ("Discharge", "Charge"),
 }
-_KINDS: Final = {
+_DEVICE_PHRASES: Final = {
     "grid": ("Grid connection", "Feeding in", "Drawing", "Balanced"),
     "pv": ("Solar panels", "Producing", "Using", "Not producing"),
     "wind": ("Wind turbine", "Producing", "Using", "Not producing"),
@@ -24,7 +24,7 @@ _KINDS: Final = {
     "flexible_load": ("Flexible load", "Feeding in", "Running", "Off"),
 }
 """The name of each kind of device, and its activity at positive, negative and zero power."""
-_MODES: Final = {
+_MODE_DESCRIPTIONS: Final = {
     "live": "Serves the community",
     "self-consumption": "Serves your own site",
     "local": "Controls itself",
@@ -32,10 +32,12 @@ _MODES: Final = {
 
 
 def _phrases(kind: str) -> tuple[str, str, str, str]:
-    return _KINDS.get(kind, (kind.replace("_", " ").capitalize(), "Feeding in", "Drawing", "Idle"))
+    return _DEVICE_PHRASES.get(
+        kind, (kind.replace("_", " ").capitalize(), "Feeding in", "Drawing", "Idle")
+    )
 
 
-def activity(power_kw: float, kind: str, *, with_power: bool = True) -> str:
+def describe_activity(power_kw: float, kind: str, *, with_power: bool = True) -> str:
     """Describe a set-point, for example ``Charging 2.4 kW``."""
     _, positive, negative, idle = _phrases(kind)
     if abs(power_kw) < IDLE_KW:
@@ -44,28 +46,28 @@ def activity(power_kw: float, kind: str, *, with_power: bool = True) -> str:
     return f"{verb} {abs(power_kw):,.1f} kW" if with_power else verb
 
 
-def change(next_kw: float, kind: str, time: str) -> str:
+def describe_change(next_kw: float, kind: str, time: str) -> str:
     """Describe the next change of activity, for example ``Charging from 14:00``."""
     if abs(next_kw) < IDLE_KW and kind != "grid":
         return f"Stops at {time}"
-    return f"{activity(next_kw, kind, with_power=False)} from {time}"
+    return f"{describe_activity(next_kw, kind, with_power=False)} from {time}"
 
 
-def amount(value: float, unit: str = "", digits: int = 2) -> str:
+def format_amount(value: float, unit: str = "", digits: int = 2) -> str:
     """Format a number with a true minus sign, and keep its unit on the same line."""
     text = f"{value:z,.{digits}f}".replace("-", "\N{MINUS SIGN}")
     return f"{text}\N{NO-BREAK SPACE}{unit}" if unit else text
 
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
-    "activity": activity,
-    "amount": amount,
-    "change": change,
+    "activity": describe_activity,
+    "amount": format_amount,
+    "change": describe_change,
     "day_text": day_text,
     "kind_name": lambda kind: _phrases(kind)[0],
-    "mode_text": lambda mode: _MODES.get(mode, mode),
+    "mode_text": lambda mode: _MODE_DESCRIPTIONS.get(mode, mode),
     "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
-    "step_paths": steps,
+    "step_paths": step_paths,
     "uncapitalised": lambda text: text[:1].lower() + text[1:],
-    "total_names": lambda kind: _TOTALS.get(kind, ("Production", "Consumption")),
+    "total_names": lambda kind: _TOTAL_LABELS.get(kind, ("Production", "Consumption")),
 }

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.support.cometbft_ledger import GENESIS
 from veilgrid.deploy.cometbft import abci
-from veilgrid.deploy.cometbft.chain import Chain
+from veilgrid.deploy.cometbft.chain import AbciApplication
 from veilgrid.deploy.cometbft.server import serve
 from veilgrid.ledger.workload import CountingApplication
 
@@ -24,7 +24,7 @@ KINDS = [field.name for field in abci.Request.DESCRIPTOR.fields]
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_response_states_its_kind(kind: str) -> None:
     """CometBFT stops at a response whose oneof is not set, and empty parts are easily lost."""
-    answer = Chain(GENESIS, CountingApplication()).handle(abci.request(kind))
+    answer = AbciApplication(GENESIS, CountingApplication()).handle(abci.request(kind))
     expected = kind if kind not in ("init_chain", "finalize_block") else "exception"
     octets = answer.SerializeToString()
     assert octets
@@ -32,7 +32,10 @@ def test_every_response_states_its_kind(kind: str) -> None:
 
 
 def test_a_request_of_unknown_kind_gets_an_error_response() -> None:
-    assert abci.kind_of(Chain(GENESIS, CountingApplication()).handle(abci.Request())) == "exception"
+    assert (
+        abci.kind_of(AbciApplication(GENESIS, CountingApplication()).handle(abci.Request()))
+        == "exception"
+    )
 
 
 @pytest.mark.parametrize(
@@ -50,17 +53,17 @@ def test_a_request_of_unknown_kind_gets_an_error_response() -> None:
 )
 def test_the_encoding_uses_the_published_field_numbers(message: Any, octets: str) -> None:
     """The bytes are derived from the field numbers, so that a renumbered field is detected."""
-    assert abci.framed(message).hex() == octets
+    assert abci.frame(message).hex() == octets
 
 
 @given(texts=st.lists(st.text(max_size=300), min_size=1, max_size=5), cut=st.integers(1, 50))
 def test_messages_arrive_whole_however_they_are_cut(texts: list[str], cut: int) -> None:
     """A socket delivers a stream of bytes without message boundaries."""
-    stream = b"".join(abci.framed(abci.request("echo", message=text)) for text in texts)
+    stream = b"".join(abci.frame(abci.request("echo", message=text)) for text in texts)
     buffer, found = bytearray(), []
     for start in range(0, len(stream), cut):
         buffer += stream[start : start + cut]
-        while (body := abci.unframed(buffer)) is not None:
+        while (body := abci.pop_frame(buffer)) is not None:
             found.append(abci.Request.FromString(body).echo.message)
     assert found == texts
     assert not buffer
@@ -70,18 +73,18 @@ def test_messages_arrive_whole_however_they_are_cut(texts: list[str], cut: int) 
 def test_a_length_that_cannot_be_ends_the_connection(head: str) -> None:
     """An oversized length prefix must not make the server allocate memory."""
     with pytest.raises(ValueError, match="bytes"):
-        abci.unframed(bytearray(bytes.fromhex(head)))
+        abci.pop_frame(bytearray(bytes.fromhex(head)))
 
 
 async def _talk(path: Path, messages: list[list[str]]) -> list[str]:
-    server = await serve(Chain(GENESIS, CountingApplication()), path)
+    server = await serve(AbciApplication(GENESIS, CountingApplication()), path)
     async with server:
         reader, writer = await asyncio.open_unix_connection(path)
         answers, buffer = [], bytearray()
         for asked, _ in messages:
-            writer.write(abci.framed(abci.Request.FromString(bytes.fromhex(asked))))
+            writer.write(abci.frame(abci.Request.FromString(bytes.fromhex(asked))))
             await writer.drain()
-            while (body := abci.unframed(buffer)) is None:
+            while (body := abci.pop_frame(buffer)) is None:
                 buffer += await reader.read(1 << 16)
             answers.append(body.hex())
         writer.close()
@@ -100,7 +103,7 @@ def test_a_recorded_session_gets_the_same_responses(tmp_path: Path) -> None:
 @given(octets=st.binary(max_size=200))
 def test_arbitrary_transaction_bytes_do_not_raise(octets: bytes) -> None:
     """Anyone who can reach CometBFT can submit arbitrary bytes as a transaction."""
-    chain = Chain(GENESIS, CountingApplication())
+    chain = AbciApplication(GENESIS, CountingApplication())
     assert chain.handle(abci.request("check_tx", tx=octets)).check_tx.code
     assert chain.handle(abci.request("process_proposal", txs=[octets])).process_proposal.status == 2
     answer = chain.handle(abci.request("finalize_block", txs=[octets], height=1))

@@ -12,24 +12,24 @@ from veilgrid.deploy.cometbft import abci
 from veilgrid.deploy.cometbft.chain import (
     ACCEPT,
     MALFORMED,
-    NOT_NEXT,
     OK,
+    OUT_OF_ORDER,
     RECHECK,
     REJECT,
-    Chain,
+    AbciApplication,
     chain_id_of,
 )
-from veilgrid.ledger.pbft.messages import NOTHING_DIGEST, Batch, encode, signed_request
+from veilgrid.ledger.pbft.messages import EMPTY_BATCH_DIGEST, Batch, encode, signed_request
 from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Service, configure_operation
-from veilgrid.ledger.pbft.wal_records import Accepted, Committed, Installed
+from veilgrid.ledger.pbft.wal_records import BatchCommitted, ProposalAccepted, SnapshotStored
 from veilgrid.ledger.workload import CountingApplication
 
 
 class Driven:
     """Calls the ABCI application as CometBFT does."""
 
-    def __init__(self, chain: Chain | None = None) -> None:
-        self.chain = chain or Chain(GENESIS, CountingApplication())
+    def __init__(self, chain: AbciApplication | None = None) -> None:
+        self.chain = chain or AbciApplication(GENESIS, CountingApplication())
         self.height = 0
 
     def ask(self, kind: str, **fields: Any) -> Any:
@@ -49,29 +49,33 @@ class Driven:
 def test_batches_of_our_replicas_lead_to_the_same_state_under_the_other_engine(seed: int) -> None:
     """Both engines give the same digests of records, state, client table and batches."""
     world = ledger_world("honest", seed, requests=20)
-    node = next(n for n in REPLICAS if not any(isinstance(r, Installed) for r in world.records(n)))
-    known: dict[bytes, Batch] = {NOTHING_DIGEST: Batch(())}
+    node = next(
+        n for n in REPLICAS if not any(isinstance(r, SnapshotStored) for r in world.records(n))
+    )
+    known: dict[bytes, Batch] = {EMPTY_BATCH_DIGEST: Batch(())}
     ordered: dict[int, Batch] = {}
     for record in world.records(node):
-        if isinstance(record, Accepted) and record.proposal.batch is not None:
+        if isinstance(record, ProposalAccepted) and record.proposal.batch is not None:
             known[record.proposal.digest] = record.proposal.batch
-        elif isinstance(record, Committed):
+        elif isinstance(record, BatchCommitted):
             batch = record.batch if record.batch is not None else known[record.proof.digest]
             ordered[record.proof.sequence] = batch
     batches = [ordered[k] for k in sorted(ordered) if ordered[k].requests]
     assert len(batches) > 1
-    driven = Driven(Chain(POOL, Register(), cheap_verify))
+    driven = Driven(AbciApplication(POOL, Register(), cheap_verify))
     own = Service(Register(), POOL, 64, 128)
     for batch in batches:
         answer = driven.block(*(encode(request) for request in batch.requests))
         done, _ = own.execute(own.sequence + 1, batch)
-        results = [own.cached(one.client, one.number) for one in done]
+        results = [own.cached_results(one.client, one.number) for one in done]
         assert [r.data for r in answer.tx_results if r.code == OK] == [encode(r) for r in results]
     assert len(own.records) == 40
     live: Any = world.machine(node)
     assert driven.chain.service.state == live.service.state
     assert driven.chain.service.clients == live.service.clients
-    assert driven.chain.service.summary(driven.chain.service.moment()) == own.summary(own.moment())
+    assert driven.chain.service.summary(driven.chain.service.current_version()) == own.summary(
+        own.current_version()
+    )
 
 
 def test_a_block_without_requests_changes_nothing() -> None:
@@ -92,7 +96,7 @@ def test_a_block_is_executed_once_although_it_is_asked_for_twice() -> None:
     told = driven.ask("info")
     assert told.last_block_height == 1
     assert driven.ask("finalize_block", txs=block, height=2) == first
-    assert driven.chain.service.last(CLIENTS[0]) == 2
+    assert driven.chain.service.last_number(CLIENTS[0]) == 2
     driven.ask("commit")
     told = driven.ask("info")
     assert (told.last_block_height, told.last_block_app_hash) == (2, first.app_hash)
@@ -105,12 +109,12 @@ def test_a_block_at_another_height_is_rejected(height: int) -> None:
     driven.block(transaction(1))
     asked = abci.request("finalize_block", txs=[transaction(2)], height=height)
     assert abci.kind_of(driven.chain.handle(asked)) == "exception"
-    assert driven.chain.service.last(CLIENTS[0]) == 1
+    assert driven.chain.service.last_number(CLIENTS[0]) == 1
 
 
 def test_another_chain_is_rejected() -> None:
     """Votes contain the chain ID, which identifies the ledger."""
-    chain = Chain(GENESIS, CountingApplication())
+    chain = AbciApplication(GENESIS, CountingApplication())
     wrong = chain.handle(abci.request("init_chain", chain_id="veilgrid-0"))
     assert abci.kind_of(wrong) == "exception"
     right = chain.handle(abci.request("init_chain", chain_id=chain_id_of(GENESIS)))
@@ -154,9 +158,9 @@ def test_a_replayed_request_is_executed_once() -> None:
     one = transaction(1)
     assert driven.check(one) == OK
     driven.block(one)
-    assert driven.check(one) == NOT_NEXT
-    assert [result.code for result in driven.block(one, one).tx_results] == [NOT_NEXT] * 2
-    assert driven.check(transaction(18)) == NOT_NEXT
+    assert driven.check(one) == OUT_OF_ORDER
+    assert [result.code for result in driven.block(one, one).tx_results] == [OUT_OF_ORDER] * 2
+    assert driven.check(transaction(18)) == OUT_OF_ORDER
     assert driven.check(transaction(17)) == OK
 
 
@@ -194,7 +198,7 @@ def test_a_request_whose_predecessor_never_came_leaves_the_pool() -> None:
     lonely, first, second = transaction(5), transaction(1), transaction(2)
     assert [driven.check(one) for one in (lonely, second, first)] == [OK] * 3
     again = [driven.ask("check_tx", tx=one, type=RECHECK).code for one in (lonely, second, first)]
-    assert again == [NOT_NEXT, OK, OK]
+    assert again == [OUT_OF_ORDER, OK, OK]
     assert list(driven.ask("prepare_proposal", txs=[lonely], max_tx_bytes=1 << 20).txs) == []
     driven.block(first, second)
     assert driven.ask("check_tx", tx=transaction(3), type=RECHECK).code == OK
@@ -214,7 +218,7 @@ def test_an_engine_that_crashed_in_the_first_block_gets_the_same_genesis() -> No
 def test_a_block_as_long_as_any_genesis_allows_is_answered() -> None:
     """The proposer chooses the length: a block of 17 MiB must be rejected, and not ignored."""
     asked = abci.request("process_proposal", txs=[bytes(17 << 20)], height=1)
-    octets = abci.unframed(bytearray(abci.framed(asked)))
+    octets = abci.pop_frame(bytearray(abci.frame(asked)))
     assert octets is not None
-    answer = Chain(GENESIS, CountingApplication()).handle(abci.Request.FromString(octets))
+    answer = AbciApplication(GENESIS, CountingApplication()).handle(abci.Request.FromString(octets))
     assert answer.process_proposal.status == REJECT

@@ -1,4 +1,4 @@
-"""Confidence intervals and one-sided bounds for an aggregate [figures 3.4]."""
+"""Confidence intervals and one-sided bounds for an aggregate [analytics 3.4]."""
 
 import math
 from collections.abc import Sequence
@@ -12,8 +12,8 @@ from veilgrid.errors import Finding, InputError
 
 Side = Literal["upper", "lower"]
 
-LEVEL: Final = 0.95
-FLEET_LEVEL: Final = 0.99
+DEFAULT_CONFIDENCE: Final = 0.95
+DEFAULT_FLEET_CONFIDENCE: Final = 0.99
 """Default confidence level of a fleet's firm capacity."""
 
 
@@ -52,8 +52,12 @@ def check_confidence(confidence: float) -> None:
         raise InputError([Finding("--confidence", f"found {confidence}, expected 0.5 to below 1")])
 
 
-def estimate(
-    value: float, deviation: float | None, count: float, confidence: float, side: Side
+def estimate_with_interval(
+    value: float,
+    standard_deviation: float | None,
+    sample_size: float,
+    confidence: float,
+    side: Side,
 ) -> Estimate:
     """Return a value with its Student's t interval.
 
@@ -61,9 +65,9 @@ def estimate(
     ----------
     value
         The point estimate.
-    deviation
+    standard_deviation
         Standard deviation of one input's contribution; None for an exact value.
-    count
+    sample_size
         Effective sample size, see :func:`effective_sample_size`.
     confidence : 0.5..1
         Confidence level of the interval and of the one-sided bound.
@@ -71,15 +75,15 @@ def estimate(
         The adverse side: ``upper`` for load, ``lower`` for supply.
     """
     check_confidence(confidence)
-    if deviation is None or count <= 1:
+    if standard_deviation is None or sample_size <= 1:
         return Estimate(value, None, None, value)
-    standard_error = deviation / math.sqrt(count - 1)
-    two_sided = float(special.stdtrit(count - 1, (1 + confidence) / 2)) * standard_error
-    one_sided = float(special.stdtrit(count - 1, confidence)) * standard_error
+    standard_error = standard_deviation / math.sqrt(sample_size - 1)
+    two_sided = float(special.stdtrit(sample_size - 1, (1 + confidence) / 2)) * standard_error
+    one_sided = float(special.stdtrit(sample_size - 1, confidence)) * standard_error
     adjusted = value + one_sided if side == "upper" else value - one_sided
     return Estimate(value, standard_error, (value - two_sided, value + two_sided), adjusted)
 
 
-def deviation_of(spread: int, divisor: int) -> float:
+def decode_standard_deviation(variance_numerator: int, divisor: int) -> float:
     """Return the standard deviation from an opened variance numerator and its divisor."""
-    return math.sqrt(max(spread, 0) / divisor)
+    return math.sqrt(max(variance_numerator, 0) / divisor)

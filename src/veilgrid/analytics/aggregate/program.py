@@ -1,4 +1,4 @@
-"""The query for an aggregate without noise, and the program that its parties run [figures 3].
+"""The query for an aggregate without noise, and the program that its parties run [analytics 3].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A *layout* defines the named parts of a client's input vector and the
@@ -12,23 +12,23 @@ from functools import cached_property
 from typing import Any
 
 from veilgrid.analytics.aggregate.query import (
-    AggregateAnswer,
+    AggregateEstimate,
     AggregateSpec,
     RoundPlan,
     Source,
-    answer_steps,
-    decode_answer,
-    plan_of,
+    compute_aggregate,
+    decode_estimate,
+    plan_round,
 )
 from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.update import (
-    conduct_of,
+    compute_reliabilities,
+    decode_behaviours,
     encode_reputations,
-    reliabilities_of,
     update_reputations,
 )
-from veilgrid.analytics.reputation.weights import TrustSettings
-from veilgrid.mpc import Engine, Steps
+from veilgrid.analytics.reputation.weights import ReputationSettings
+from veilgrid.mpc import Engine, MpcCoroutine
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Layout
 
@@ -39,17 +39,17 @@ class AggregateRound:
 
     Attributes
     ----------
-    question
+    spec
         The statistic to compute.
-    settings
+    reputation_settings
         The parameters of the reputation system.
     reliabilities : (source,)
         Reliabilities from earlier rounds; if empty, each source's own is used.
     """
 
-    question: AggregateSpec
+    spec: AggregateSpec
     sources: tuple[Source, ...]
-    settings: TrustSettings = field(default_factory=TrustSettings)
+    reputation_settings: ReputationSettings = field(default_factory=ReputationSettings)
     reliabilities: tuple[float, ...] = ()
 
     def plan(self) -> RoundPlan:
@@ -58,7 +58,9 @@ class AggregateRound:
 
     @cached_property
     def _plan(self) -> RoundPlan:
-        return plan_of(self.question, self.sources, self.settings, self.reliabilities or None)
+        return plan_round(
+            self.spec, self.sources, self.reputation_settings, self.reliabilities or None
+        )
 
     @property
     def layout(self) -> Layout:
@@ -68,11 +70,11 @@ class AggregateRound:
     @property
     def count_min(self) -> int:
         """The number of valid readings without which nothing is revealed."""
-        return self._plan.question.count_min
+        return self._plan.spec.count_min
 
-    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
         """Compute and open the statistic."""
-        return answer_steps(mpc, batch, self._plan)
+        return compute_aggregate(mpc, batch, self._plan)
 
 
 class AggregateQuery:
@@ -83,14 +85,19 @@ class AggregateQuery:
     """
 
     def __init__(
-        self, question: AggregateSpec, sources: Sequence[Source], trust: TrustSettings | None = None
+        self,
+        spec: AggregateSpec,
+        sources: Sequence[Source],
+        reputation_settings: ReputationSettings | None = None,
     ) -> None:
         self._round = AggregateRound(
-            question=question, sources=tuple(sources), settings=trust or TrustSettings()
+            spec=spec,
+            sources=tuple(sources),
+            reputation_settings=reputation_settings or ReputationSettings(),
         )
         self._plan = self._round.plan()
         self.scale = self._plan.scale
-        self.remarks: list[str] = []
+        self.warnings: list[str] = []
         edges = self._plan.edges
         self.edges: tuple[int, ...] = () if edges is None else tuple(edges.tolist())
 
@@ -99,26 +106,30 @@ class AggregateQuery:
         """Return the layout of the vector that every source sends."""
         return self._plan.layout
 
-    def usual(self, row: int) -> float:
+    def typical_reading(self, row: int) -> float:
         """Return the typical value by which a source divides its reading; 1 without baselines."""
-        return 1.0 if self._plan.usual is None else float(self._plan.usual[row])
+        return (
+            1.0 if self._plan.typical_readings is None else float(self._plan.typical_readings[row])
+        )
 
     def next_round(self, reputations: Reputations, _session: bytes = b"") -> AggregateRound:
         """Return the public parameters of a round, with reliabilities from the reputations."""
-        if not self._round.question.is_watched:
+        if not self._round.spec.tracks_reputation:
             return self._round
         initial = [source.reliability for source in self._round.sources]
-        current = reliabilities_of(self._plan.names, reputations, self._round.settings, initial)
+        current = compute_reliabilities(
+            self._plan.names, reputations, self._round.reputation_settings, initial
+        )
         return replace(self._round, reliabilities=tuple(current))
 
-    def answer(
+    def decode_result(
         self, result: Mapping[str, Any], reputations: Reputations
-    ) -> tuple[AggregateAnswer, dict[str, Any]]:
+    ) -> tuple[AggregateEstimate, dict[str, Any]]:
         """Return the estimate and its JSON fields, with updated reputations if they are tracked."""
-        estimate = decode_answer(self.next_round(reputations).plan(), result)
+        estimate = decode_estimate(self.next_round(reputations).plan(), result)
         fields = estimate.to_fields(len(result["counted"]))
-        if not self._round.question.is_watched:
+        if not self._round.spec.tracks_reputation:
             return estimate, fields
-        behaviours = conduct_of(self._plan.names, result)
-        updated = update_reputations(reputations, behaviours, self._round.settings)
+        behaviours = decode_behaviours(self._plan.names, result)
+        updated = update_reputations(reputations, behaviours, self._round.reputation_settings)
         return estimate, {"standings": encode_reputations(updated), **fields}

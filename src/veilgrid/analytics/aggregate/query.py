@@ -1,4 +1,4 @@
-"""An aggregate query: its parameters, input encoding, MPC program and decoding [figures 3].
+"""An aggregate query: its parameters, input encoding, MPC program and decoding [analytics 3].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A *layout* defines the named parts of a client's input vector and the
@@ -20,30 +20,30 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.analytics.aggregate.confidence import (
-    LEVEL,
+    DEFAULT_CONFIDENCE,
     Side,
     check_confidence,
-    deviation_of,
+    decode_standard_deviation,
     effective_sample_size,
-    estimate,
+    estimate_with_interval,
 )
 from veilgrid.analytics.aggregate.robust import (
     Histogram,
     SharedStatistic,
+    build_histogram,
+    choose_bin_edges,
     classify_deviations,
-    edges_for,
     encode_values,
-    exact_between,
+    exact_mean_between,
     exact_quantiles,
     histogram_layout,
-    histogram_of,
+    histogram_quantiles,
     mean_between,
     number_layout,
-    quantiles_of,
 )
-from veilgrid.analytics.reputation.weights import TrustSettings, weights_for
+from veilgrid.analytics.reputation.weights import ReputationSettings, compute_weights
 from veilgrid.errors import Finding, InputError, InvariantError
-from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.batch import BulkBatch, Mask
 from veilgrid.mpc.inputs.layout import Integers, Layout
 
@@ -57,22 +57,22 @@ FUNCTIONS: Final = (
     "cvar",
     "variance",
 )
-EXACT_MAX: Final = 256
+EXACT_SOURCES_MAX: Final = 256
 """Largest number of sources for exact order statistics; above it, a histogram is used."""
 
-TRIM: Final = 0.3
+DEFAULT_TRIM: Final = 0.3
 """Fraction of the weight trimmed at each end, and thus the breakdown point of the trimmed mean."""
 
-RATIO_TRIM: Final = 0.4
+DEFAULT_RATIO_TRIM: Final = 0.4
 """The trim for ratios to baselines. Their weights are proportional to size, so 30 % of the devices
 may hold more than 30 % of the weight."""
 
-_LINEAR: Final = ("sum", "mean", "weighted-mean", "variance")
-_LEVELS: Final = ("median", "quantile")
-_RATIOS: Final = ("sum", "mean", "trimmed-mean")
-_FINE: Final = 1000
+_LINEAR_FUNCTIONS: Final = ("sum", "mean", "weighted-mean", "variance")
+_QUANTILE_FUNCTIONS: Final = ("median", "quantile")
+_RATIO_FUNCTIONS: Final = ("sum", "mean", "trimmed-mean")
+_UNIT_WEIGHT_SCALE: Final = 1000
 _HISTOGRAM_BITS: Final = 24
-_RATIO_STEPS: Final = 1_000_000
+_INTERPOLATION_SCALE: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Source:
         Its expected reading.
     reliability : 0..1 or None
         An externally supplied reliability; None if unknown.
-    usual : > 0 or None
+    typical_reading : > 0 or None
         Its typical reading, which is the median at comparable times; None means the baseline.
         Readings are divided by it, and the average ratio is multiplied by the baselines [figures
         3.5].
@@ -99,7 +99,7 @@ class Source:
     upper: float
     baseline: float | None = None
     reliability: float | None = None
-    usual: float | None = None
+    typical_reading: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +120,7 @@ class AggregateSpec:
         Confidence level of the interval and of the one-sided bound.
     count_min
         Number of valid inputs without which nothing is revealed.
-    is_watched
+    tracks_reputation
         Whether each source's deviation class (near, moderately far or far from the median) is
         revealed to update its reputation.
     tolerance : >= 0
@@ -133,9 +133,9 @@ class AggregateSpec:
     level: float | None = None
     trim: float | None = None
     side: Side = "upper"
-    confidence: float = LEVEL
+    confidence: float = DEFAULT_CONFIDENCE
     count_min: int = 2
-    is_watched: bool = False
+    tracks_reputation: bool = False
     tolerance: float = 0.0
     method: Literal["exact", "histogram"] | None = None
 
@@ -178,15 +178,15 @@ class RoundPlan:
         Histogram bin edges in fixed-point units.
     weights : (source,)
         Integer weights.
-    sizes : (source,) or None
+    baselines : (source,) or None
         The baselines if ratios are averaged, otherwise None.
-    usual : (source,) or None
+    typical_readings : (source,) or None
         The values by which readings are divided if ratios are averaged.
     method
         ``linear``, ``exact`` or ``histogram``.
     """
 
-    question: AggregateSpec
+    spec: AggregateSpec
     names: tuple[str, ...]
     scale: float
     lower: Integers
@@ -194,8 +194,8 @@ class RoundPlan:
     edges: Integers | None
     layout: Layout
     weights: Integers
-    sizes: npt.NDArray[np.float64] | None
-    usual: npt.NDArray[np.float64] | None
+    baselines: npt.NDArray[np.float64] | None
+    typical_readings: npt.NDArray[np.float64] | None
     method: str
 
     def encode(
@@ -206,16 +206,18 @@ class RoundPlan:
         ``rows`` are the indices of the sources; None means all of them, in order.
         """
         readings = np.asarray(values, np.float64)
-        layout = self.layout if rows is None else self.layout.of_rows(rows)
-        if self.usual is not None:
-            readings = readings / (self.usual if rows is None else self.usual[rows])
+        layout = self.layout if rows is None else self.layout.for_rows(rows)
+        if self.typical_readings is not None:
+            readings = readings / (
+                self.typical_readings if rows is None else self.typical_readings[rows]
+            )
         fixed_point = np.clip(
             np.nan_to_num(readings * self.scale, nan=2.0**52), -(2.0**52), 2.0**52
         )
         return encode_values(layout, np.rint(fixed_point).astype(np.int64), self.edges)
 
     @property
-    def bins(self) -> Integers:
+    def histogram_edges(self) -> Integers:
         """The histogram's bin edges; valid only if the plan uses a histogram."""
         if self.edges is None:
             raise InvariantError("violated: a histogram has bins")
@@ -224,21 +226,21 @@ class RoundPlan:
     @property
     def trim(self) -> float:
         """Fraction of the weight trimmed at each end."""
-        default = TRIM if self.sizes is None else RATIO_TRIM
-        return default if self.question.trim is None else self.question.trim
+        default = DEFAULT_TRIM if self.baselines is None else DEFAULT_RATIO_TRIM
+        return default if self.spec.trim is None else self.spec.trim
 
 
-def plan_of(
-    question: AggregateSpec,
+def plan_round(
+    spec: AggregateSpec,
     sources: Sequence[Source],
-    settings: TrustSettings,
+    settings: ReputationSettings,
     reliabilities: Sequence[float] | None = None,
 ) -> RoundPlan:
     """Choose the encoding, the method and the weights of a round.
 
     Parameters
     ----------
-    question
+    spec
         The statistic to compute.
     sources
         The sources, in order. Baselines are used only if every source has one.
@@ -252,46 +254,46 @@ def plan_of(
     InputError
         The bounds are too large for the fixed-point format, or there are too few sources.
     """
-    if len(sources) < question.count_min:
-        problem = f"{len(sources)} are usable, at least {question.count_min} are needed"
+    if len(sources) < spec.count_min:
+        problem = f"{len(sources)} are usable, at least {spec.count_min} are needed"
         raise InputError([Finding("readings", problem)])
     has_baselines = all(source.baseline is not None for source in sources)
-    is_ratio = has_baselines and question.function in _RATIOS
+    is_ratio = has_baselines and spec.function in _RATIO_FUNCTIONS
     baselines, typical_readings = None, None
     if is_ratio:
         baselines = np.array([source.baseline for source in sources], np.float64)
         typical_readings = np.array(
-            [source.usual or source.baseline for source in sources], np.float64
+            [source.typical_reading or source.baseline for source in sources], np.float64
         )
-    method = _method(question, len(sources), is_ratio)
+    method = _choose_method(spec, len(sources), is_ratio)
     lower = np.array([source.lower for source in sources], np.float64)
     upper = np.array([source.upper for source in sources], np.float64)
     if typical_readings is not None:
         lower, upper = lower / typical_readings, upper / typical_readings
-    scale = _scale(lower, upper, _bits(method, len(sources)))
+    scale = _choose_scale(lower, upper, _value_bits(method, len(sources)))
     low, high = np.rint(lower * scale).astype(np.int64), np.rint(upper * scale).astype(np.int64)
-    needs_bins = method != "linear" or question.is_watched
-    edges = edges_for(low, high) if needs_bins else None
+    needs_bins = method != "linear" or spec.tracks_reputation
+    edges = choose_bin_edges(low, high) if needs_bins else None
     layout = number_layout(low, high) if edges is None else histogram_layout(low, high, edges)
-    is_weighted = question.function in ("weighted-mean", "trimmed-mean") or is_ratio
+    is_weighted = spec.function in ("weighted-mean", "trimmed-mean") or is_ratio
     has_reliabilities = reliabilities is not None or any(
         source.reliability is not None for source in sources
     )
-    is_weighted |= has_reliabilities and question.function not in ("sum", "mean", "variance")
+    is_weighted |= has_reliabilities and spec.function not in ("sum", "mean", "variance")
     weights = np.ones(len(sources), np.int64)
     if is_weighted:
         source_reliabilities = reliabilities or [
             1.0 if source.reliability is None else source.reliability for source in sources
         ]
         baseline_list = None if baselines is None else baselines.tolist()
-        weights = weights_for(
+        weights = compute_weights(
             [source.tier for source in sources], source_reliabilities, settings, baseline_list
         )
         if (weights == weights[0]).all():
             weights = np.ones(len(sources), np.int64)
     names = tuple(source.name for source in sources)
     return RoundPlan(
-        question,
+        spec,
         names,
         scale,
         low,
@@ -305,20 +307,22 @@ def plan_of(
     )
 
 
-def _method(question: AggregateSpec, count: int, is_ratio: bool) -> str:
-    if question.function in _LINEAR and not is_ratio:
+def _choose_method(spec: AggregateSpec, count: int, is_ratio: bool) -> str:
+    if spec.function in _LINEAR_FUNCTIONS and not is_ratio:
         return "linear"
-    return question.method or ("exact" if count <= EXACT_MAX else "histogram")
+    return spec.method or ("exact" if count <= EXACT_SOURCES_MAX else "histogram")
 
 
-def _bits(method: str, count: int) -> int:
+def _value_bits(method: str, count: int) -> int:
     """Return how many bits a value may take so that no sum of weighted squares is too large."""
     if method == "histogram":
         return _HISTOGRAM_BITS
     return min(40, 49 - max(count - 1, 1).bit_length())
 
 
-def _scale(lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits: int) -> float:
+def _choose_scale(
+    lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits: int
+) -> float:
     """Return the largest power of ten, up to a million, at which the bounds fit the bits.
 
     Only a histogram, whose bins are coarse anyway, may use a scale below one.
@@ -334,128 +338,138 @@ def _scale(lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits:
 # -- the MPC program -----------------------------------------------------------------------------
 
 
-def answer_steps(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> Steps[dict[str, Any]]:
+def compute_aggregate(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> MpcCoroutine[dict[str, Any]]:
     """Compute and open the statistic, and the deviation classes if they are tracked."""
     accepted = batch.is_counted | batch.is_replaced
     weights = np.where(accepted, plan.weights, 0)
     statistic = yield from _compute_statistic(mpc, batch, plan, weights)
-    opened = [statistic.parts]
-    if plan.question.is_watched:
-        opened.append((yield from _conduct(mpc, batch, plan, weights)))
+    opened = [statistic.numerators]
+    if plan.spec.tracks_reputation:
+        opened.append((yield from _classify_sources(mpc, batch, plan, weights)))
     numbers = yield from mpc.open(concatenate(opened))
     result = pack_result(statistic, numbers, np.flatnonzero(batch.is_counted).tolist(), batch.flags)
     return result | {"replaced": np.flatnonzero(batch.is_replaced).tolist()}
 
 
 def pack_result(
-    figure: SharedStatistic,
-    numbers: Sequence[int],
-    counted: Sequence[int],
+    statistic: SharedStatistic,
+    opened: Sequence[int],
+    accepted: Sequence[int],
     flags: Mapping[str, str],
 ) -> dict[str, Any]:
-    """Return the opened values in the form that :func:`decode_answer` decodes."""
-    size = len(figure.parts)
+    """Return the opened values in the form that :func:`decode_estimate` decodes."""
+    size = len(statistic.numerators)
     return {
-        "numbers": [str(value) for value in numbers[:size]],
-        "divisor": str(figure.divisor),
-        "spread_divisor": str(figure.spread_divisor),
-        "centre": figure.centre,
-        "conduct": numbers[size:],
-        "counted": counted,
+        "numbers": [str(value) for value in opened[:size]],
+        "divisor": str(statistic.divisor),
+        "spread_divisor": str(statistic.variance_divisor),
+        "centre": statistic.centre,
+        "conduct": opened[size:],
+        "counted": accepted,
         "replaced": [],
         "flags": flags,
     }
 
 
-def _conduct(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Steps[Shares]:
-    histogram = histogram_of(batch, plan.bins, weights)
-    narrowest_bin = int(np.diff(plan.bins).min())
-    tolerance = max(math.ceil(plan.question.tolerance * plan.scale), narrowest_bin)
+def _classify_sources(
+    mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
+) -> MpcCoroutine[Shares]:
+    histogram = build_histogram(batch, plan.histogram_edges, weights)
+    narrowest_bin = int(np.diff(plan.histogram_edges).min())
+    tolerance = max(math.ceil(plan.spec.tolerance * plan.scale), narrowest_bin)
     return (yield from classify_deviations(mpc, batch, histogram, tolerance))
 
 
 def _compute_statistic(
     mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
-) -> Steps[SharedStatistic]:
+) -> MpcCoroutine[SharedStatistic]:
     if plan.method == "linear":
-        return (yield from _linear(mpc, batch, plan, weights))
+        return (yield from _linear_statistic(mpc, batch, plan, weights))
     if plan.method == "histogram":
-        histogram = histogram_of(batch, plan.bins, weights)
+        histogram = build_histogram(batch, plan.histogram_edges, weights)
         return (yield from histogram_statistic(mpc, histogram, plan, weights))
-    if plan.question.function in _LEVELS:
-        return (yield from _quantiles(mpc, batch, plan, weights))
-    weight_scale, low, high = _cuts(plan, weights)
+    if plan.spec.function in _QUANTILE_FUNCTIONS:
+        return (yield from _exact_quantile_statistic(mpc, batch, plan, weights))
+    weight_scale, low, high = _compute_cuts(plan, weights)
     rows = np.flatnonzero(weights > 0)
     value = batch.number("value")[rows]
     scaled_weights = [int(weight) * weight_scale for weight in weights[rows]]
-    return (yield from exact_between(mpc, value, int(plan.lower.min()), scaled_weights, low, high))
+    return (
+        yield from exact_mean_between(mpc, value, int(plan.lower.min()), scaled_weights, low, high)
+    )
 
 
 def histogram_statistic(
     mpc: Mpc, histogram: Histogram, plan: RoundPlan, weights: Integers
-) -> Steps[SharedStatistic]:
+) -> MpcCoroutine[SharedStatistic]:
     """Compute the statistic from a histogram; rejected sources have a weight of zero."""
-    if plan.question.function in _LEVELS:
-        levels = _levels(plan.question, effective_sample_size(weights.tolist()))
-        return (yield from quantiles_of(mpc, histogram.times(_fineness(plan)), levels))
-    weight_scale, low, high = _cuts(plan, weights)
-    return (yield from mean_between(mpc, histogram.times(weight_scale), low, high))
+    if plan.spec.function in _QUANTILE_FUNCTIONS:
+        levels = _quantile_levels(plan.spec, effective_sample_size(weights.tolist()))
+        return (
+            yield from histogram_quantiles(
+                mpc, histogram.scale_weights(_weight_scale(plan)), levels
+            )
+        )
+    weight_scale, low, high = _compute_cuts(plan, weights)
+    return (yield from mean_between(mpc, histogram.scale_weights(weight_scale), low, high))
 
 
-def _fineness(plan: RoundPlan) -> int:
+def _weight_scale(plan: RoundPlan) -> int:
     """Return the factor for the weights that lets a cut fall inside one input's weight."""
-    return _FINE if plan.weights.max() == 1 else 1
+    return _UNIT_WEIGHT_SCALE if plan.weights.max() == 1 else 1
 
 
-def _cuts(plan: RoundPlan, weights: Integers) -> tuple[int, int, int]:
+def _compute_cuts(plan: RoundPlan, weights: Integers) -> tuple[int, int, int]:
     """Return the factor for the weights and the cumulative weights that bound the mean."""
     total_weight = int(weights.sum())
-    if plan.question.function != "cvar":
+    if plan.spec.function != "cvar":
         cut = min(int(plan.trim * total_weight), (total_weight - 1) // 2)
         return 1, cut, total_weight - cut
-    weight_scale = _fineness(plan)
+    weight_scale = _weight_scale(plan)
     total_weight *= weight_scale
-    cut = min(int(plan.question.cvar_level * total_weight), total_weight - 1)
+    cut = min(int(plan.spec.cvar_level * total_weight), total_weight - 1)
     return (
         (weight_scale, cut, total_weight)
-        if plan.question.side == "upper"
+        if plan.spec.side == "upper"
         else (weight_scale, 0, total_weight - cut)
     )
 
 
-def _linear(
+def _linear_statistic(
     mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
-) -> Steps[SharedStatistic]:
+) -> MpcCoroutine[SharedStatistic]:
     value, total_weight = batch.number("value"), int(weights.sum())
-    if plan.question.function == "sum":
+    if plan.spec.function == "sum":
         return SharedStatistic(value.sum(), 1, 1, 0)
     weight_list = [int(weight) for weight in weights]
     return (
-        yield from exact_between(mpc, value, int(plan.lower.min()), weight_list, 0, total_weight)
+        yield from exact_mean_between(
+            mpc, value, int(plan.lower.min()), weight_list, 0, total_weight
+        )
     )
 
 
-def _levels(question: AggregateSpec, count: float) -> list[float]:
+def _quantile_levels(spec: AggregateSpec, sample_size: float) -> list[float]:
     """Return the quantile's level and the levels of its rank-based confidence bounds."""
     from scipy import special
 
-    level = 0.5 if question.function == "median" or question.level is None else question.level
-    half_width = float(special.ndtri((1 + question.confidence) / 2))
-    half_width *= math.sqrt(level * (1 - level) / max(count, 1))
-    one_sided = float(special.ndtri(question.confidence)) * math.sqrt(
-        level * (1 - level) / max(count, 1)
+    level = 0.5 if spec.function == "median" or spec.level is None else spec.level
+    half_width = float(special.ndtri((1 + spec.confidence) / 2))
+    half_width *= math.sqrt(level * (1 - level) / max(sample_size, 1))
+    one_sided = float(special.ndtri(spec.confidence)) * math.sqrt(
+        level * (1 - level) / max(sample_size, 1)
     )
-    adjusted = level + one_sided if question.side == "upper" else level - one_sided
+    adjusted = level + one_sided if spec.side == "upper" else level - one_sided
     return [
         min(max(candidate, 0.0), 1.0)
         for candidate in (level, level - half_width, level + half_width, adjusted)
     ]
 
 
-def _quantiles(
+def _exact_quantile_statistic(
     mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
-) -> Steps[SharedStatistic]:
-    levels = _levels(plan.question, effective_sample_size(weights.tolist()))
+) -> MpcCoroutine[SharedStatistic]:
+    levels = _quantile_levels(plan.spec, effective_sample_size(weights.tolist()))
     rows = np.flatnonzero(weights > 0)
     value, lower = batch.number("value")[rows], int(plan.lower.min())
     weight_list = [int(weight) for weight in weights[rows]]
@@ -465,25 +479,25 @@ def _quantiles(
             min(max(math.ceil(level * total_weight - 1e-9), 1), total_weight) for level in levels
         ]
         selected = yield from exact_quantiles(mpc, value, lower, weight_list, ranks)
-        return SharedStatistic(selected * _RATIO_STEPS, _RATIO_STEPS, 1, 0)
+        return SharedStatistic(selected * _INTERPOLATION_SCALE, _INTERPOLATION_SCALE, 1, 0)
     # Interpolate linearly between adjacent ranks, as spreadsheets and NumPy do.
     positions = [level * (total_weight - 1) for level in levels]
     ranks = [min(math.floor(rank) + 1 + k, total_weight) for rank in positions for k in (0, 1)]
     selected = yield from exact_quantiles(mpc, value, lower, weight_list, ranks)
     interpolated = []
     for k, rank in enumerate(positions):
-        fraction = round((rank - math.floor(rank)) * _RATIO_STEPS)
+        fraction = round((rank - math.floor(rank)) * _INTERPOLATION_SCALE)
         interpolated.append(
-            selected[2 * k] * (_RATIO_STEPS - fraction) + selected[2 * k + 1] * fraction
+            selected[2 * k] * (_INTERPOLATION_SCALE - fraction) + selected[2 * k + 1] * fraction
         )
-    return SharedStatistic(concatenate(interpolated), _RATIO_STEPS, 1, 0)
+    return SharedStatistic(concatenate(interpolated), _INTERPOLATION_SCALE, 1, 0)
 
 
 # -- decoding ------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
-class AggregateAnswer:
+class AggregateEstimate:
     """A decoded aggregate with its uncertainty.
 
     Attributes
@@ -494,7 +508,7 @@ class AggregateAnswer:
         The confidence interval; None if the value is exact or no interval is defined.
     risk_adjusted
         The one-sided confidence bound on the adverse side.
-    reach : (lowest, highest)
+    feasible_range : (lowest, highest)
         The range of values that the sources' bounds allow.
     influence
         The largest fraction of the range by which one source can move the value.
@@ -503,7 +517,7 @@ class AggregateAnswer:
     value: float
     interval: tuple[float, float] | None
     risk_adjusted: float
-    reach: tuple[float, float]
+    feasible_range: tuple[float, float]
     influence: float
 
     def to_fields(self, accepted: int) -> dict[str, Any]:
@@ -516,9 +530,9 @@ class AggregateAnswer:
         }
 
 
-def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
+def decode_estimate(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateEstimate:
     """Decode the values that the committee opened."""
-    spec = plan.question
+    spec = plan.spec
     accepted: Mask = np.zeros(len(plan.names), bool)
     accepted[[*result["counted"], *result["replaced"]]] = True
     weights = np.where(accepted, plan.weights, 0)
@@ -529,28 +543,30 @@ def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer
     influence = float(weights.max() / weights.sum())
     if spec.function in ("median", "quantile"):
         low, high = sorted(values[1:3])
-        return AggregateAnswer(values[0], (low, high), values[3], feasible_range, influence)
+        return AggregateEstimate(values[0], (low, high), values[3], feasible_range, influence)
     if plan.method == "linear" and spec.function == "sum":
-        return AggregateAnswer(values[0], None, values[0], feasible_range, influence)
-    deviation = deviation_of(numbers[1], int(result["spread_divisor"])) / plan.scale
+        return AggregateEstimate(values[0], None, values[0], feasible_range, influence)
+    deviation = decode_standard_deviation(numbers[1], int(result["spread_divisor"])) / plan.scale
     sample_size = effective_sample_size(weights.tolist())
     if spec.function == "variance":
         size = int(accepted.sum())
         variance = deviation**2 * size / max(size - 1, 1)
-        return _variance(variance, size, spec, feasible_range, influence)
+        return _variance_estimate(variance, size, spec, feasible_range, influence)
     if spec.function == "cvar":
         influence = min(influence / (1 - spec.cvar_level), 1.0)
     elif plan.method != "linear":
         influence = min(influence / (1 - 2 * plan.trim), 1.0)
-    estimated = estimate(values[0], deviation, sample_size, spec.confidence, spec.side)
+    estimated = estimate_with_interval(
+        values[0], deviation, sample_size, spec.confidence, spec.side
+    )
     factor = 1.0
-    if plan.sizes is not None:
-        factor = float(plan.sizes.sum()) / (1 if spec.function == "sum" else len(plan.names))
+    if plan.baselines is not None:
+        factor = float(plan.baselines.sum()) / (1 if spec.function == "sum" else len(plan.names))
     interval = estimated.interval and (
         estimated.interval[0] * factor,
         estimated.interval[1] * factor,
     )
-    return AggregateAnswer(
+    return AggregateEstimate(
         estimated.value * factor,
         interval,
         estimated.risk_adjusted * factor,
@@ -559,34 +575,34 @@ def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer
     )
 
 
-def _variance(
+def _variance_estimate(
     variance: float,
     size: int,
-    question: AggregateSpec,
-    reach: tuple[float, float],
+    spec: AggregateSpec,
+    feasible_range: tuple[float, float],
     influence: float,
-) -> AggregateAnswer:
+) -> AggregateEstimate:
     """Return the variance with the interval that holds for normal readings."""
     from scipy import special
 
     degrees_of_freedom = max(size - 1, 1)
-    tail = (1 - question.confidence) / 2
+    tail = (1 - spec.confidence) / 2
     low = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, tail))
     high = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, 1 - tail))
-    tail_level = 1 - question.confidence if question.side == "lower" else question.confidence
+    tail_level = 1 - spec.confidence if spec.side == "lower" else spec.confidence
     adjusted = variance * degrees_of_freedom / float(special.chdtri(degrees_of_freedom, tail_level))
-    return AggregateAnswer(variance, (low, high), adjusted, reach, influence)
+    return AggregateEstimate(variance, (low, high), adjusted, feasible_range, influence)
 
 
-def _feasible_range(plan: RoundPlan, counted: Mask) -> tuple[float, float]:
+def _feasible_range(plan: RoundPlan, accepted: Mask) -> tuple[float, float]:
     """Return the range of values that the accepted sources' bounds allow."""
-    low, high = plan.lower[counted] / plan.scale, plan.upper[counted] / plan.scale
-    if plan.question.function == "variance":
+    low, high = plan.lower[accepted] / plan.scale, plan.upper[accepted] / plan.scale
+    if plan.spec.function == "variance":
         return 0.0, float((high.max() - low.min()) ** 2)
-    if plan.sizes is not None:
-        factor = 1.0 if plan.question.function == "sum" else 1 / len(plan.names)
-        total = float(plan.sizes.sum()) * factor
+    if plan.baselines is not None:
+        factor = 1.0 if plan.spec.function == "sum" else 1 / len(plan.names)
+        total = float(plan.baselines.sum()) * factor
         return float(low.min()) * total, float(high.max()) * total
-    if plan.question.function == "sum":
+    if plan.spec.function == "sum":
         return float(low.sum()), float(high.sum())
     return float(low.min()), float(high.max())

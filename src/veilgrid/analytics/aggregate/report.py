@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
+from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import REJECTION_REASONS
@@ -11,8 +11,8 @@ from veilgrid.mpc.session.run_local import SecureResult
 
 
 def build_report(
-    question: AggregateSpec,
-    estimate: AggregateAnswer,
+    spec: AggregateSpec,
+    estimate: AggregateEstimate,
     config: CommitteeConfig,
     *,
     method: str,
@@ -23,10 +23,10 @@ def build_report(
 ) -> dict[str, Any]:
     """Return the keys that exact, regional, noisy and continual aggregates have in common."""
     return {
-        "function": question.function,
+        "function": spec.function,
         **estimate.to_fields(accepted),
-        "confidence": question.confidence,
-        "side": question.side,
+        "confidence": spec.confidence,
+        "side": spec.side,
         "rejected": list(rejected),
         "method": method,
         "influence": estimate.influence,
@@ -39,7 +39,12 @@ def build_report(
 
 def describe_cost(run: SecureResult) -> dict[str, Any]:
     """Return the JSON fields for the time, traffic and execution mode of a round."""
-    return {"seconds": run.seconds, "bytes": run.octets, "mode": run.mode, "excluded": run.excluded}
+    return {
+        "seconds": run.seconds,
+        "bytes": run.bytes_sent,
+        "mode": run.mode,
+        "excluded": run.excluded,
+    }
 
 
 def list_rejected(readings: Readings, flags: Mapping[str, str]) -> list[dict[str, str]]:

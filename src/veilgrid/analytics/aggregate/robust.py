@@ -1,4 +1,4 @@
-"""MPC programs for weighted means, trimmed means, tail means and quantiles [figures 3].
+"""MPC programs for weighted means, trimmed means, tail means and quantiles [analytics 3].
 
 Each program is a generator over ``mpc``, which is an :class:`~veilgrid.mpc.Engine` on shares or a
 :class:`~veilgrid.mpc.Plain` on cleartext, so the same code is the protocol and its test oracle. The
@@ -22,27 +22,42 @@ from typing import Final
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import Mpc, Shares, Steps, by_rank, clip, concatenate, together
-from veilgrid.mpc.field.prime import running_sums
+from veilgrid.mpc import (
+    Mpc,
+    MpcCoroutine,
+    Shares,
+    clip,
+    concatenate,
+    order_statistics,
+    run_concurrently,
+)
+from veilgrid.mpc.field.prime import prefix_sums
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled
+from veilgrid.mpc.inputs.layout import (
+    Integers,
+    Layout,
+    LinearEquation,
+    Number,
+    OneHot,
+    ScaledOneHot,
+)
 
-BINS: Final = 64
-_STEPS: Final = 16
+BIN_COUNT: Final = 64
+_SUBDIVISIONS: Final = 16
 """The number of equal parts into which a bin is divided to locate a cut."""
-_OUTER: Final = 4
+_OUTER_BINS: Final = 4
 """The number of geometrically growing bins on each side of the uniform ones."""
-_UNIT: Final = 4 * _STEPS
+_POINT_SCALE: Final = 4 * _SUBDIVISIONS
 # Coefficients (a, b) of a point at (a * subdivision + b) / 64 of a bin's width.
-_AT: Final = (4, 2)  # The middle of the subdivision with the sign change.
-_HALF_BELOW: Final = (2, 1)  # Half way from the lower edge to there.
-_HALF_ABOVE: Final = (2, 1 + 2 * _STEPS)  # Half way from there to the upper edge.
+_AT_CROSSING: Final = (4, 2)  # The middle of the subdivision with the sign change.
+_MIDPOINT_BELOW: Final = (2, 1)  # Half way from the lower edge to there.
+_MIDPOINT_ABOVE: Final = (2, 1 + 2 * _SUBDIVISIONS)  # Half way from there to the upper edge.
 
 
 # -- what sources send ---------------------------------------------------------------------------
 
 
-def edges_for(lower: Integers, upper: Integers, bins: int = BINS) -> Integers:
+def choose_bin_edges(lower: Integers, upper: Integers, bins: int = BIN_COUNT) -> Integers:
     """Return bin edges that cover all bounds and are dense where most bounds lie.
 
     Parameters
@@ -62,18 +77,18 @@ def edges_for(lower: Integers, upper: Integers, bins: int = BINS) -> Integers:
     if 4 * (high - low) >= last - first:
         width = max(-(-(last - first) // bins), 1)
         return first + width * np.arange(bins + 1, dtype=np.int64)
-    inner_count = bins - 2 * _OUTER
+    inner_count = bins - 2 * _OUTER_BINS
     width = max(-(-(high - low) // inner_count), 1)
     inner_edges = low + width * np.arange(inner_count + 1, dtype=np.int64)
-    below = inner_edges[0] - _reaches(int(inner_edges[0]) - first, width)[::-1]
-    above = inner_edges[-1] + _reaches(last - int(inner_edges[-1]), width)
+    below = inner_edges[0] - _outer_distances(int(inner_edges[0]) - first, width)[::-1]
+    above = inner_edges[-1] + _outer_distances(last - int(inner_edges[-1]), width)
     return np.concatenate([below, inner_edges, above])
 
 
-def _reaches(distance: int, width: int) -> Integers:
+def _outer_distances(distance: int, width: int) -> Integers:
     """Return geometrically growing distances, the last of which is at least ``distance``."""
-    ratio = max(distance / width, 2.0**_OUTER) ** (1 / _OUTER)
-    distances: Integers = np.ceil(width * ratio ** np.arange(1, _OUTER + 1)).astype(np.int64)
+    ratio = max(distance / width, 2.0**_OUTER_BINS) ** (1 / _OUTER_BINS)
+    distances: Integers = np.ceil(width * ratio ** np.arange(1, _OUTER_BINS + 1)).astype(np.int64)
     distances[-1] = max(int(distances[-1]), distance)
     return distances
 
@@ -84,33 +99,33 @@ def number_layout(lower: Integers, upper: Integers) -> Layout:
 
 
 def histogram_layout(lower: Integers, upper: Integers, edges: Integers) -> Layout:
-    """Return the layout of a value with its bin and its offset in the bin [figures 3.1]."""
+    """Return the layout of a value with its bin and its offset in the bin [analytics 3.1]."""
     widths = np.diff(edges)
     largest = int(widths.max()) - 1
     parts = (
         Number("value", lower, upper),
         Number("offset", 0, largest),
         OneHot("bin", len(widths)),
-        Scaled("part", "bin", "offset"),
+        ScaledOneHot("part", "bin", "offset"),
     )
-    value_equation = Equal((("value", 1), ("offset", -1), ("bin", -edges[:-1])))
+    value_equation = LinearEquation((("value", 1), ("offset", -1), ("bin", -edges[:-1])))
     if widths.min() == widths.max():
         return Layout(parts, (value_equation,))
-    slack_equation = Equal((("offset", 1), ("room", 1), ("bin", 1 - widths)))
+    slack_equation = LinearEquation((("offset", 1), ("room", 1), ("bin", 1 - widths)))
     return Layout((*parts, Number("room", 0, largest)), (value_equation, slack_equation))
 
 
 def encode_values(
-    layout: Layout, values: Integers, edges: Integers | None = None, **more: Integers
+    layout: Layout, values: Integers, edges: Integers | None = None, **other_parts: Integers
 ) -> Integers:
     """Encode values as (source, element); one outside its bounds gives an invalid input."""
     if edges is None:
-        return layout.encode({"value": values, **more})
+        return layout.encode({"value": values, **other_parts})
     bin_index = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
     offset = values - edges[bin_index]
     slack = np.diff(edges)[bin_index] - 1 - offset
     return layout.encode(
-        {"value": values, "bin": bin_index, "offset": offset, "room": slack, **more}
+        {"value": values, "bin": bin_index, "offset": offset, "room": slack, **other_parts}
     )
 
 
@@ -125,30 +140,36 @@ class Histogram:
     ----------
     counts, sums : (bin,)
         The weight in each bin, and the weighted sum of (value - centre).
-    parts : (bin,)
+    offset_sums : (bin,)
         The weighted sum of (value - lower edge).
     edges : (bin + 1,)
         Bin edges relative to ``centre``.
-    mass
+    total_weight
         The sum of all weights.
     """
 
     counts: Shares
     sums: Shares
-    parts: Shares
+    offset_sums: Shares
     edges: Integers
     centre: int
-    mass: int
+    total_weight: int
 
-    def times(self, factor: int) -> "Histogram":
+    def scale_weights(self, factor: int) -> "Histogram":
         """Scale all weights, so that a cut can fall inside a single source's weight."""
         if factor == 1:
             return self
-        counts, sums, offset_sums = self.counts * factor, self.sums * factor, self.parts * factor
-        return Histogram(counts, sums, offset_sums, self.edges, self.centre, self.mass * factor)
+        counts, sums, offset_sums = (
+            self.counts * factor,
+            self.sums * factor,
+            self.offset_sums * factor,
+        )
+        return Histogram(
+            counts, sums, offset_sums, self.edges, self.centre, self.total_weight * factor
+        )
 
 
-def histogram_of(batch: BulkBatch, edges: Integers, weights: Integers) -> Histogram:
+def build_histogram(batch: BulkBatch, edges: Integers, weights: Integers) -> Histogram:
     """Return the histogram of the accepted sources; this needs no communication."""
     accepted_weights = np.where(batch.is_counted | batch.is_replaced, weights, 0)
     centre = int(edges[len(edges) // 2])
@@ -165,7 +186,12 @@ def histogram_of(batch: BulkBatch, edges: Integers, weights: Integers) -> Histog
     total_weight = int(accepted_weights.sum())
     largest = int(np.abs(centred_edges).max())
     return Histogram(
-        counts, sums.claim(total_weight * largest), offset_sums, centred_edges, centre, total_weight
+        counts,
+        sums.with_bound(total_weight * largest),
+        offset_sums,
+        centred_edges,
+        centre,
+        total_weight,
     )
 
 
@@ -175,85 +201,93 @@ class Crossing:
 
     Attributes
     ----------
-    chosen, below : (row * bin)
+    is_crossing_bin, is_before : (row * bin)
         Indicators of the bin with the sign change, and of all bins before it.
-    height, depth : (row,)
+    excess, deficit : (row,)
         The value at that bin's lower edge, and minus the value at its upper edge.
-    fraction : (row,)
+    subdivision : (row,)
         The position of the sign change within the bin, in sixteenths, rounded down.
     """
 
-    chosen: Shares
-    below: Shares
-    height: Shares
-    depth: Shares
-    fraction: Shares
+    is_crossing_bin: Shares
+    is_before: Shares
+    excess: Shares
+    deficit: Shares
+    subdivision: Shares
 
 
-def find_crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
-    """Find where each row of decreasing values at the bin edges changes sign [figures 3.2].
+def find_crossing(mpc: Mpc, edge_values: Shares, bins: int) -> MpcCoroutine[Crossing]:
+    """Find where each row of decreasing values at the bin edges changes sign [analytics 3.2].
 
-    ``levels`` is (row * (bin + 1)). The first counts as not negative and the last as negative.
+    ``edge_values`` is (row * (bin + 1)). The first counts as not negative and the last as negative.
     """
-    rows = len(levels) // (bins + 1)
-    indices = np.arange(len(levels)).reshape(rows, bins + 1)
-    sign = yield from mpc.is_negative(levels[indices[:, 1:-1].reshape(-1)])
+    rows = len(edge_values) // (bins + 1)
+    indices = np.arange(len(edge_values)).reshape(rows, bins + 1)
+    sign = yield from mpc.is_negative(edge_values[indices[:, 1:-1].reshape(-1)])
     zero, one = mpc.constant([0]), mpc.constant([1])
     signs: list[Shares] = []
     for row in range(rows):
         signs += [zero, sign[row * (bins - 1) : (row + 1) * (bins - 1)], one]
     negative = concatenate(signs)
     upper, lower = negative[indices[:, 1:].reshape(-1)], negative[indices[:, :-1].reshape(-1)]
-    is_crossing_bin = (upper - lower).claim(1)
+    is_crossing_bin = (upper - lower).with_bound(1)
     edge_pairs = concatenate(
-        [levels[indices[:, :-1].reshape(-1)], levels[indices[:, 1:].reshape(-1)]]
+        [edge_values[indices[:, :-1].reshape(-1)], edge_values[indices[:, 1:].reshape(-1)]]
     )
-    selected = yield from mpc.inner(
+    selected = yield from mpc.inner_product(
         concatenate([is_crossing_bin, is_crossing_bin]), edge_pairs, bins
     )
-    excess = selected[:rows].claim(levels.bound)
-    deficit = (-selected[rows:]).claim(levels.bound)
+    excess = selected[:rows].with_bound(edge_values.bound)
+    deficit = (-selected[rows:]).with_bound(edge_values.bound)
     drop = excess + deficit
-    multipliers = list(range(1, _STEPS)) * rows
-    differences = (excess * _STEPS).repeat(_STEPS - 1) - drop.repeat(_STEPS - 1) * multipliers
+    multipliers = list(range(1, _SUBDIVISIONS)) * rows
+    differences = (excess * _SUBDIVISIONS).repeat(_SUBDIVISIONS - 1) - drop.repeat(
+        _SUBDIVISIONS - 1
+    ) * multipliers
     is_past = yield from mpc.is_negative(differences)
-    subdivision = (_STEPS - 1) - is_past.sum(_STEPS - 1)
+    subdivision = (_SUBDIVISIONS - 1) - is_past.sum(_SUBDIVISIONS - 1)
     return Crossing(
-        is_crossing_bin, (1 - upper).claim(1), excess, deficit, subdivision.claim(_STEPS)
+        is_crossing_bin,
+        (1 - upper).with_bound(1),
+        excess,
+        deficit,
+        subdivision.with_bound(_SUBDIVISIONS),
     )
 
 
-def _at_masses(mpc: Mpc, histogram: Histogram, masses: Sequence[int]) -> Steps[Crossing]:
+def _locate_cuts(mpc: Mpc, histogram: Histogram, cuts: Sequence[int]) -> MpcCoroutine[Crossing]:
     """Find the bins in which the cumulative weight reaches each of the given cuts."""
-    invariant(all(0 <= cut < histogram.mass for cut in masses), "a cut is below the total weight")
-    running_sum = mpc.wrap(running_sums(histogram.counts.data), histogram.mass)
+    invariant(
+        all(0 <= cut < histogram.total_weight for cut in cuts), "a cut is below the total weight"
+    )
+    running_sum = mpc.wrap(prefix_sums(histogram.counts.data), histogram.total_weight)
     cumulative = concatenate([mpc.constant([0]), running_sum])
-    edge_values = concatenate([cut - cumulative for cut in masses]).claim(histogram.mass)
+    edge_values = concatenate([cut - cumulative for cut in cuts]).with_bound(histogram.total_weight)
     return (yield from find_crossing(mpc, edge_values, len(histogram.counts)))
 
 
 def _interpolate(
-    mpc: Mpc, histogram: Histogram, position: Crossing, numerators: Integers
-) -> Steps[Shares]:
+    mpc: Mpc, histogram: Histogram, crossing: Crossing, coefficients: Integers
+) -> MpcCoroutine[Shares]:
     """Return points in the selected bins, in 64ths of a fixed-point unit.
 
     For a row with the coefficients (a, b) and its sign change in the k-th sixteenth of a bin, the
     point lies (a * k + b) / 64 of the bin's width above the lower edge.
     """
     bins = len(histogram.counts)
-    edges = _table(position.chosen, histogram.edges[:-1], bins)
-    widths = _table(position.chosen, np.diff(histogram.edges), bins)
-    fractions = position.fraction * numerators[:, 0].tolist() + numerators[:, 1].tolist()
-    offsets = yield from mpc.multiply(widths, fractions.claim(_UNIT))
-    return edges * _UNIT + offsets
+    edges = _look_up(crossing.is_crossing_bin, histogram.edges[:-1], bins)
+    widths = _look_up(crossing.is_crossing_bin, np.diff(histogram.edges), bins)
+    fractions = crossing.subdivision * coefficients[:, 0].tolist() + coefficients[:, 1].tolist()
+    offsets = yield from mpc.multiply(widths, fractions.with_bound(_POINT_SCALE))
+    return edges * _POINT_SCALE + offsets
 
 
-def _table(chosen: Shares, table: Integers, bins: int) -> Shares:
+def _look_up(one_hot: Shares, table: Integers, bins: int) -> Shares:
     """Look up a public table at the secret index that each row selects."""
-    rows = len(chosen) // bins
+    rows = len(one_hot) // bins
     entries = [int(value) for value in table]
     largest = max(abs(value) for value in entries)
-    return (chosen * (entries * rows)).sum(bins).claim(largest)
+    return (one_hot * (entries * rows)).sum(bins).with_bound(largest)
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,81 +296,92 @@ class SharedStatistic:
 
     Attributes
     ----------
-    parts
+    numerators
         Shares of the statistic's numerator and, if there is one, the variance's numerator.
-    divisor, spread_divisor
+    divisor, variance_divisor
         The public denominators of the two.
     centre
         An offset to add to the statistic.
     """
 
-    parts: Shares
+    numerators: Shares
     divisor: int
-    spread_divisor: int
+    variance_divisor: int
     centre: int
 
 
-def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[SharedStatistic]:
-    """Return the mean of the weight between the cuts ``low`` and ``high`` [figures 3.3].
+def mean_between(
+    mpc: Mpc, histogram: Histogram, low: int, high: int
+) -> MpcCoroutine[SharedStatistic]:
+    """Return the mean of the weight between the cuts ``low`` and ``high`` [analytics 3.3].
 
     Cuts at 0 and at the total weight give the mean, symmetric cuts give the trimmed mean, and a
     single cut gives the mean of a tail.
     """
-    invariant(0 <= low < high <= histogram.mass, "some weight lies between the cuts")
-    total_weight = histogram.mass
+    invariant(0 <= low < high <= histogram.total_weight, "some weight lies between the cuts")
+    total_weight = histogram.total_weight
     cuts = [cut for cut in (low, high) if 0 < cut < total_weight]
-    total = histogram.sums.sum() * _UNIT
+    total = histogram.sums.sum() * _POINT_SCALE
     if not cuts:
-        variance_numerator = yield from _spread(mpc, histogram, None, None)
+        variance_numerator = yield from _variance_numerator(mpc, histogram, None, None)
         numerators = concatenate([total, variance_numerator])
-        return SharedStatistic(numerators, _UNIT * total_weight, total_weight**2, histogram.centre)
-    crossing = yield from _at_masses(mpc, histogram, cuts)
+        return SharedStatistic(
+            numerators, _POINT_SCALE * total_weight, total_weight**2, histogram.centre
+        )
+    crossing = yield from _locate_cuts(mpc, histogram, cuts)
     # A single cut keeps the tail beyond it; two cuts drop the tails.
     is_below = [low == 0] if len(cuts) == 1 else [True, False]
-    first, last = _row(crossing, 0, histogram), _row(crossing, len(cuts) - 1, histogram)
-    tails, variance_numerator = yield from together(
-        _tails(mpc, histogram, crossing, is_below),
-        _spread(mpc, histogram, first if low > 0 else None, last if high < total_weight else None),
+    first, last = (
+        _crossing_indicators(crossing, 0, histogram),
+        _crossing_indicators(crossing, len(cuts) - 1, histogram),
+    )
+    tails, variance_numerator = yield from run_concurrently(
+        _tail_sums(mpc, histogram, crossing, is_below),
+        _variance_numerator(
+            mpc, histogram, first if low > 0 else None, last if high < total_weight else None
+        ),
     )
     numerator = tails if len(cuts) == 1 else total - tails.sum()
-    divisor = _UNIT * (high - low)
-    bound = 4 * _UNIT * total_weight * max(int(np.abs(histogram.edges).max()), 1)
-    numerators = concatenate([numerator.claim(bound), variance_numerator])
+    divisor = _POINT_SCALE * (high - low)
+    bound = 4 * _POINT_SCALE * total_weight * max(int(np.abs(histogram.edges).max()), 1)
+    numerators = concatenate([numerator.with_bound(bound), variance_numerator])
     return SharedStatistic(numerators, divisor, (high - low) ** 2, histogram.centre)
 
 
-def _row(position: Crossing, row: int, histogram: Histogram) -> tuple[Shares, Shares]:
+def _crossing_indicators(
+    crossing: Crossing, row: int, histogram: Histogram
+) -> tuple[Shares, Shares]:
     """Return one cut's indicators of the crossing bin and of the bins before it."""
     bins = len(histogram.counts)
     part = slice(row * bins, (row + 1) * bins)
-    return position.chosen[part], position.below[part]
+    return crossing.is_crossing_bin[part], crossing.is_before[part]
 
 
-def _tails(
-    mpc: Mpc, histogram: Histogram, position: Crossing, is_below: Sequence[bool]
-) -> Steps[Shares]:
+def _tail_sums(
+    mpc: Mpc, histogram: Histogram, crossing: Crossing, is_below: Sequence[bool]
+) -> MpcCoroutine[Shares]:
     """Return for each cut the sum of values below it, or above it, in 64ths."""
     bins = len(histogram.counts)
-    coefficients = np.array([_HALF_BELOW if below else _HALF_ABOVE for below in is_below])
-    points = yield from _interpolate(mpc, histogram, position, coefficients)
+    coefficients = np.array([_MIDPOINT_BELOW if below else _MIDPOINT_ABOVE for below in is_below])
+    points = yield from _interpolate(mpc, histogram, crossing, coefficients)
     rows, weights = [], []
     for index, below in enumerate(is_below):
-        is_crossing_bin, before = _row(position, index, histogram)
-        rows.append(before if below else (1 - before - is_crossing_bin).claim(1))
-        weights.append(position.height[index] if below else position.depth[index])
+        is_crossing_bin, before = _crossing_indicators(crossing, index, histogram)
+        rows.append(before if below else (1 - before - is_crossing_bin).with_bound(1))
+        weights.append(crossing.excess[index] if below else crossing.deficit[index])
     partial_bin_sums = yield from mpc.multiply(concatenate(weights), points)
-    full_bin_sums = yield from mpc.inner(
+    full_bin_sums = yield from mpc.inner_product(
         concatenate(rows), histogram.sums.tile(len(is_below)), bins
     )
-    return full_bin_sums * _UNIT + partial_bin_sums
+    return full_bin_sums * _POINT_SCALE + partial_bin_sums
 
 
-def _spread(
+def _variance_numerator(
     mpc: Mpc,
     histogram: Histogram,
     low: tuple[Shares, Shares] | None,
     high: tuple[Shares, Shares] | None,
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return total weight * sum of squares - squared sum, winsorised at bin edges.
 
     Squares within a bin are taken at their largest, so the variance is never underestimated.
@@ -344,63 +389,69 @@ def _spread(
     bins, edges = len(histogram.counts), histogram.edges
     ones = mpc.constant([1] * bins)
     inside = ones if high is None else high[0] + high[1]
-    inside = (inside if low is None else inside - low[1]).claim(1)
+    inside = (inside if low is None else inside - low[1]).with_bound(1)
     lower = [int(edge) for edge in edges[:-1]]
     slopes = [2 * int(edge) + int(width) for edge, width in zip(lower, np.diff(edges), strict=True)]
-    squares = histogram.counts * [edge**2 for edge in lower] + histogram.parts * slopes
+    squares = histogram.counts * [edge**2 for edge in lower] + histogram.offset_sums * slopes
     largest = int(np.abs(edges).max())
     left, right = [inside, inside], [histogram.sums, squares]
     points: list[Shares] = []
     for row, table, is_low in ((low, edges[:-1], True), (high, edges[1:], False)):
         if row is not None:
             outside = row[1] if is_low else ones - row[0] - row[1]
-            left.append(outside.claim(1))
+            left.append(outside.with_bound(1))
             right.append(histogram.counts)
-            points += [_table(row[0], table, bins), _table(row[0], table**2, bins)]
-    products = yield from mpc.inner(concatenate(left), concatenate(right), bins)
+            points += [_look_up(row[0], table, bins), _look_up(row[0], table**2, bins)]
+    products = yield from mpc.inner_product(concatenate(left), concatenate(right), bins)
     value_sum, square_sum = products[0], products[1]
     if points:
         weights = [products[2 + k // 2] for k in range(len(points))]
         clipped_terms = yield from mpc.multiply(concatenate(weights), concatenate(points))
         for k in range(0, len(points), 2):
             value_sum, square_sum = value_sum + clipped_terms[k], square_sum + clipped_terms[k + 1]
-    value_sum = value_sum.claim(histogram.mass * largest)
-    square_sum = square_sum.claim(histogram.mass * largest**2 * 2)
-    square = yield from mpc.inner(value_sum, value_sum)
-    return square_sum * histogram.mass - square
+    value_sum = value_sum.with_bound(histogram.total_weight * largest)
+    square_sum = square_sum.with_bound(histogram.total_weight * largest**2 * 2)
+    square = yield from mpc.inner_product(value_sum, value_sum)
+    return square_sum * histogram.total_weight - square
 
 
-def quantiles_of(mpc: Mpc, histogram: Histogram, levels: Sequence[float]) -> Steps[SharedStatistic]:
+def histogram_quantiles(
+    mpc: Mpc, histogram: Histogram, levels: Sequence[float]
+) -> MpcCoroutine[SharedStatistic]:
     """Return quantiles, to a sixteenth of a bin."""
-    cuts = [min(int(level * histogram.mass), histogram.mass - 1) for level in levels]
-    crossing = yield from _at_masses(mpc, histogram, cuts)
+    cuts = [
+        min(int(level * histogram.total_weight), histogram.total_weight - 1) for level in levels
+    ]
+    crossing = yield from _locate_cuts(mpc, histogram, cuts)
     points = yield from _interpolate(
-        mpc, histogram, crossing, np.array([_AT] * len(crossing.height))
+        mpc, histogram, crossing, np.array([_AT_CROSSING] * len(crossing.excess))
     )
-    return SharedStatistic(points, _UNIT, 1, histogram.centre)
+    return SharedStatistic(points, _POINT_SCALE, 1, histogram.centre)
 
 
 def classify_deviations(
     mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int
-) -> Steps[Shares]:
-    """Classify each source as 0 (near the median), 1 (moderately far) or 2 (far) [figures 3.6].
+) -> MpcCoroutine[Shares]:
+    """Classify each source as 0 (near the median), 1 (moderately far) or 2 (far) [analytics 3.6].
 
     The thresholds are 2 and 4 robust standard deviations, estimated from the quartiles and at least
     ``tolerance``. This takes one multiplication per source; only bins are compared.
     """
     bins = len(histogram.counts)
-    total_weight = histogram.mass
-    crossing = yield from _at_masses(
+    total_weight = histogram.total_weight
+    crossing = yield from _locate_cuts(
         mpc, histogram, [total_weight // 4, total_weight // 2, 3 * total_weight // 4]
     )
-    points = yield from _interpolate(mpc, histogram, crossing, np.array([_AT] * 3))
+    points = yield from _interpolate(mpc, histogram, crossing, np.array([_AT_CROSSING] * 3))
     # Quartiles of a normal distribution are 1.349 standard deviations apart.
     raw_deviation = (points[2] - points[0]) * 741
-    deviation_min = _UNIT * tolerance * 1000
+    deviation_min = _POINT_SCALE * tolerance * 1000
     is_narrow = yield from mpc.is_negative(raw_deviation - deviation_min)
     correction = yield from mpc.multiply(is_narrow, deviation_min - raw_deviation)
-    deviation = (raw_deviation + correction).claim(raw_deviation.bound + deviation_min)
-    bin_centres = [int(edge) for edge in _UNIT // 2 * (histogram.edges[:-1] + histogram.edges[1:])]
+    deviation = (raw_deviation + correction).with_bound(raw_deviation.bound + deviation_min)
+    bin_centres = [
+        int(edge) for edge in _POINT_SCALE // 2 * (histogram.edges[:-1] + histogram.edges[1:])
+    ]
     distances = (mpc.constant(bin_centres) - points[1]) * 1000
     margins = []
     for multiple in (2, 4):
@@ -411,8 +462,10 @@ def classify_deviations(
         classes = classes + is_beyond[k * bins : (k + 1) * bins]
     rows = batch.rows("bin")
     source_count = len(batch.names)
-    source_classes = yield from mpc.inner(rows, classes.claim(2).tile(source_count), bins)
-    return source_classes.claim(2)
+    source_classes = yield from mpc.inner_product(
+        rows, classes.with_bound(2).tile(source_count), bins
+    )
+    return source_classes.with_bound(2)
 
 
 # -- few inputs: exact ---------------------------------------------------------------------------
@@ -420,18 +473,20 @@ def classify_deviations(
 
 def exact_quantiles(
     mpc: Mpc, x: Shares, lower: int, weights: Sequence[int], ranks: Sequence[int]
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return the values at given cumulative weights, without sorting; x >= ``lower``."""
     shifted = x - lower
     bits = max((x.bound - lower).bit_length(), 1)
     weight_list = None if all(weight == 1 for weight in weights) else [int(w) for w in weights]
-    selected = yield from by_rank(mpc, shifted.claim(2**bits - 1), list(ranks), bits, weight_list)
-    return (selected + lower).claim(x.bound)
+    selected = yield from order_statistics(
+        mpc, shifted.with_bound(2**bits - 1), list(ranks), bits, weight_list
+    )
+    return (selected + lower).with_bound(x.bound)
 
 
-def exact_between(
+def exact_mean_between(
     mpc: Mpc, x: Shares, lower: int, weights: Sequence[int], low: int, high: int
-) -> Steps[SharedStatistic]:
+) -> MpcCoroutine[SharedStatistic]:
     """Return the mean of the weight between two cuts exactly, and its variance.
 
     The values are clipped to the two quantiles, whose public multiples are then subtracted.
@@ -445,12 +500,12 @@ def exact_between(
         quantiles = yield from exact_quantiles(mpc, x, lower, weights, ranks)
         clipped = yield from clip(mpc, x, quantiles[0], quantiles[1])
     weighted = clipped * [int(weight) for weight in weights]
-    value_sum = clipped.weighted_sum([int(weight) for weight in weights]).claim(
+    value_sum = clipped.weighted_sum([int(weight) for weight in weights]).with_bound(
         total_weight * x.bound
     )
-    squares = yield from mpc.inner(weighted, clipped)
-    square = yield from mpc.inner(value_sum, value_sum)
-    variance_numerator = squares.claim(total_weight * x.bound**2) * total_weight - square
+    squares = yield from mpc.inner_product(weighted, clipped)
+    square = yield from mpc.inner_product(value_sum, value_sum)
+    variance_numerator = squares.with_bound(total_weight * x.bound**2) * total_weight - square
     numerator = value_sum
     if quantiles is not None:
         numerator = value_sum - quantiles[0] * low - quantiles[1] * (total_weight - high)

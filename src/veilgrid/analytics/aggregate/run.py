@@ -1,4 +1,4 @@
-"""Run one aggregation round on a local committee and update the reputations [figures 3].
+"""Run one aggregation round on a local committee and update the reputations [analytics 3].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *behaviour class* says how far its reading was from the median,
@@ -18,10 +18,10 @@ from veilgrid.analytics.aggregate.program import (
     AggregateRound,
 )
 from veilgrid.analytics.aggregate.query import (
-    AggregateAnswer,
+    AggregateEstimate,
     AggregateSpec,
     RoundPlan,
-    decode_answer,
+    decode_estimate,
 )
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
@@ -29,8 +29,8 @@ from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode,
 from veilgrid.analytics.local_committee import CommitteeConfig, Gateways, run_round
 from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.store import RoundHistory
-from veilgrid.analytics.reputation.update import conduct_of, update_reputations
-from veilgrid.analytics.reputation.weights import Conduct, TrustSettings
+from veilgrid.analytics.reputation.update import decode_behaviours, update_reputations
+from veilgrid.analytics.reputation.weights import Behaviour, ReputationSettings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
@@ -38,10 +38,10 @@ from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.session.run_local import SecureResult
 
 _JSON_NAMES: Final = {
-    Conduct.OFF: "off",
-    Conduct.FAR: "far",
-    Conduct.INVALID: "invalid",
-    Conduct.MISSING: "missing",
+    Behaviour.MODERATE_DEVIATION: "off",
+    Behaviour.LARGE_DEVIATION: "far",
+    Behaviour.INVALID: "invalid",
+    Behaviour.MISSING: "missing",
 }
 
 
@@ -50,15 +50,15 @@ class AggregateRun:
     """The outcome of a round: its JSON object, the estimate in it and the public plan."""
 
     report: dict[str, Any]
-    estimate: AggregateAnswer
+    estimate: AggregateEstimate
     plan: RoundPlan
 
 
 def aggregate_readings(
     readings: Readings,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     config: CommitteeConfig,
-    trust: TrustSettings | None = None,
+    reputation_settings: ReputationSettings | None = None,
     history: RoundHistory | None = None,
     progress: ProgressCallback = no_progress,
 ) -> AggregateRun:
@@ -69,24 +69,24 @@ def aggregate_readings(
     RunAborted
         The parties ended without a result.
     """
-    trust = trust or TrustSettings()
-    reputations = history.standings() if history else {}
-    question = replace(question, is_watched=history is not None)
-    query = AggregateQuery(question, readings.sources, trust)
+    reputation_settings = reputation_settings or ReputationSettings()
+    reputations = history.reputations() if history else {}
+    spec = replace(spec, tracks_reputation=history is not None)
+    query = AggregateQuery(spec, readings.sources, reputation_settings)
     round_ = query.next_round(reputations)
     plan = round_.plan()
-    round_number = history.reserve(question.function) if history else None
+    round_number = history.reserve(spec.function) if history else None
     try:
         run = _run_parties(round_, readings, config, progress)
     except VeilgridError:
         if history and round_number:
             history.fail(round_number)
         raise
-    estimate, _ = query.answer(run.result, reputations)
-    report = _report(plan, estimate, readings, config, run.result, run)
+    estimate, _ = query.decode_result(run.result, reputations)
+    report = _build_run_report(plan, estimate, readings, config, run.result, run)
     if history and round_number:
-        behaviours = conduct_of(plan.names, run.result)
-        reputations = update_reputations(reputations, behaviours, trust)
+        behaviours = decode_behaviours(plan.names, run.result)
+        reputations = update_reputations(reputations, behaviours, reputation_settings)
         weight_shares = dict(
             zip(plan.names, (plan.weights / plan.weights.sum()).tolist(), strict=True)
         )
@@ -127,10 +127,10 @@ def _encode_rows(plan: RoundPlan, values: Floats, rows: Integers) -> Integers:
 
 def aggregate_by_region(
     readings: Readings,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     config: CommitteeConfig,
-    way: RegionMode,
-    trust: TrustSettings | None = None,
+    mode: RegionMode,
+    reputation_settings: ReputationSettings | None = None,
 ) -> tuple[AggregateRun, HierarchyRun]:
     """Aggregate each region first and then across regions; also return the cost of each stage.
 
@@ -141,27 +141,31 @@ def aggregate_by_region(
     RunAborted
         A committee ended without a result.
     """
-    regional = run_hierarchy(readings, question, way, config, trust or TrustSettings())
-    estimate = decode_answer(regional.plan, regional.result)
-    report = _report(regional.plan, estimate, readings, config, regional.result, regional.top)
+    regional = run_hierarchy(
+        readings, spec, mode, config, reputation_settings or ReputationSettings()
+    )
+    estimate = decode_estimate(regional.plan, regional.result)
+    report = _build_run_report(
+        regional.plan, estimate, readings, config, regional.result, regional.main_round
+    )
     report |= {
         "regions": regional.to_fields(),
         "seconds": regional.seconds,
-        "bytes": regional.octets,
+        "bytes": regional.byte_count,
     }
     return AggregateRun(report, estimate, regional.plan), regional
 
 
-def _report(
+def _build_run_report(
     plan: RoundPlan,
-    estimate: AggregateAnswer,
+    estimate: AggregateEstimate,
     readings: Readings,
     config: CommitteeConfig,
     result: Mapping[str, Any],
     run: SecureResult,
 ) -> dict[str, Any]:
     return build_report(
-        plan.question,
+        plan.spec,
         estimate,
         config,
         method=_describe_method(plan),
@@ -174,13 +178,13 @@ def _report(
 def _describe_method(plan: RoundPlan) -> str:
     if plan.method == "linear":
         return "linear"
-    text = f"{plan.method}, ratios to baselines" if plan.sizes is not None else plan.method
-    is_trimmed = plan.sizes is not None or plan.question.function == "trimmed-mean"
+    text = f"{plan.method}, ratios to baselines" if plan.baselines is not None else plan.method
+    is_trimmed = plan.baselines is not None or plan.spec.function == "trimmed-mean"
     return f"{text}, {plan.trim:.0%} trimmed at each end" if is_trimmed else text
 
 
 def _list_deviations(
-    conducts: Mapping[str, Conduct], reputations: Reputations
+    behaviours: Mapping[str, Behaviour], reputations: Reputations
 ) -> list[dict[str, Any]]:
     """List the sources that were not near the median, with their updated reputation."""
     return [
@@ -191,6 +195,6 @@ def _list_deviations(
             "brier": reputations[name].brier,
             "crps": reputations[name].crps,
         }
-        for name, behaviour in conducts.items()
-        if behaviour != Conduct.NEAR
+        for name, behaviour in behaviours.items()
+        if behaviour != Behaviour.NEAR_MEDIAN
     ]

@@ -1,4 +1,4 @@
-"""Run ``aggregate --regions``: first each region, then the main committee [figures 4].
+"""Run ``aggregate --regions``: first each region, then the main committee [analytics 4].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A *flat* round has no regions. In the JSON output, ``way`` is the mode of
@@ -14,27 +14,27 @@ import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.hierarchy import (
-    SUMMED,
+    LINEAR_FUNCTIONS,
     CrossRegionalRound,
     RegionRound,
-    inputs_of,
-    is_summed,
+    encode_region_inputs,
     summarise_histogram,
     summarise_sums,
-    sums_of,
+    uses_sums,
+    weighted_sums,
 )
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import AggregateSpec, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.local_committee import CommitteeConfig, run_round
-from veilgrid.analytics.reputation.weights import TrustSettings
+from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.session.run_local import Committee, SecureResult
 
 RegionMode = Literal["clear", "committee"]
-_SIGNATURE: Final = 64
-_SEEN: Final = {
+_SIGNATURE_BYTES: Final = 64
+_DISCLOSURE: Final = {
     "clear": "each gateway sees its sources' readings; the main committee sees the result",
     "committee": "each regional committee sees its sums; the main committee sees the result",
 }
@@ -48,21 +48,21 @@ class RegionSums:
     ----------
     rows
         Indices of the accepted sources.
-    flags
+    rejections
         The reason for each rejected source.
-    first, second
+    weighted_sum, sum_of_squares
         Weighted sums of the readings and of their squares, in fixed-point units.
-    octets
+    byte_count
         Bytes exchanged with the region's sources and within its committee.
     """
 
     region: str
     rows: tuple[int, ...]
-    flags: dict[str, str]
-    first: int
-    second: int
+    rejections: dict[str, str]
+    weighted_sum: int
+    sum_of_squares: int
     seconds: float
-    octets: int
+    byte_count: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,55 +75,55 @@ class HierarchyRun:
         The plan of the equivalent round without regions.
     result
         The revealed values, in the form of a flat round's.
-    parts
+    regions
         The contribution of each region.
-    top
+    main_round
         The cross-regional round.
     """
 
     plan: RoundPlan
     result: dict[str, Any]
-    parts: tuple[RegionSums, ...]
-    top: SecureResult
-    way: RegionMode
+    regions: tuple[RegionSums, ...]
+    main_round: SecureResult
+    mode: RegionMode
 
     @property
     def seconds(self) -> float:
         """Time until the result is available, assuming that regions run in parallel."""
-        return max(region.seconds for region in self.parts) + self.top.seconds
+        return max(region.seconds for region in self.regions) + self.main_round.seconds
 
     @property
-    def octets(self) -> int:
+    def byte_count(self) -> int:
         """Total number of bytes sent."""
-        return sum(region.octets for region in self.parts) + self.top.octets
+        return sum(region.byte_count for region in self.regions) + self.main_round.bytes_sent
 
     def to_fields(self) -> dict[str, Any]:
         """Return the JSON field ``regions``, which contains no regional sums."""
         return {
-            "way": self.way,
-            "seen": _SEEN[self.way],
-            "seconds": max(region.seconds for region in self.parts),
-            "bytes": sum(region.octets for region in self.parts),
-            "cross_seconds": self.top.seconds,
-            "cross_bytes": self.top.octets,
+            "way": self.mode,
+            "seen": _DISCLOSURE[self.mode],
+            "seconds": max(region.seconds for region in self.regions),
+            "bytes": sum(region.byte_count for region in self.regions),
+            "cross_seconds": self.main_round.seconds,
+            "cross_bytes": self.main_round.bytes_sent,
             "each": [
                 {
                     "region": region.region,
                     "accepted": len(region.rows),
                     "seconds": region.seconds,
-                    "bytes": region.octets,
+                    "bytes": region.byte_count,
                 }
-                for region in self.parts
+                for region in self.regions
             ],
         }
 
 
 def run_hierarchy(
     readings: Readings,
-    question: AggregateSpec,
-    way: RegionMode,
+    spec: AggregateSpec,
+    mode: RegionMode,
     config: CommitteeConfig,
-    trust: TrustSettings,
+    reputation_settings: ReputationSettings,
 ) -> HierarchyRun:
     """Aggregate each region and then combine the regions.
 
@@ -140,17 +140,19 @@ def run_hierarchy(
         A committee ended without a result.
     """
     names = sorted(set(readings.regions))
-    effective_spec = question
-    if question.function not in SUMMED or any(entry.baseline for entry in readings.sources):
-        effective_spec = replace(question, method="histogram")
-    round_ = AggregateRound(question=effective_spec, sources=readings.sources, settings=trust)
+    effective_spec = spec
+    if spec.function not in LINEAR_FUNCTIONS or any(entry.baseline for entry in readings.sources):
+        effective_spec = replace(spec, method="histogram")
+    round_ = AggregateRound(
+        spec=effective_spec, sources=readings.sources, reputation_settings=reputation_settings
+    )
     plan = round_.plan()
-    _check_regions(readings, names, plan, way)
+    _check_regions(readings, names, plan, mode)
     fixed_point_values = _to_fixed_point(plan, readings)
     region_sums = []
     for index, name in enumerate(names):
         rows = [row for row, region in enumerate(readings.regions) if region == name]
-        if way == "clear":
+        if mode == "clear":
             region_sums.append(_sum_in_gateway(name, rows, plan, readings, fixed_point_values))
         else:
             committee = config.create(b"region", index + 1)
@@ -170,13 +172,13 @@ def run_hierarchy(
         if entry.region in main_round.result["flags"]
     }
     result["flags"] = {
-        name: reason for entry in region_sums for name, reason in entry.flags.items()
+        name: reason for entry in region_sums for name, reason in entry.rejections.items()
     } | dropped_sources
-    return HierarchyRun(plan, result, tuple(region_sums), main_round, way)
+    return HierarchyRun(plan, result, tuple(region_sums), main_round, mode)
 
 
 def _check_regions(
-    readings: Readings, names: Sequence[str], plan: RoundPlan, way: RegionMode
+    readings: Readings, names: Sequence[str], plan: RoundPlan, mode: RegionMode
 ) -> None:
     findings = []
     if len(readings.regions) != len(readings.sources):
@@ -184,15 +186,15 @@ def _check_regions(
         findings.append(Finding("--regions", problem, "add it to the file"))
     elif len(names) < 2:
         findings.append(Finding("--regions", f"found {len(names)} region, at least two are needed"))
-    if way == "committee" and not is_summed(plan):
+    if mode == "committee" and not uses_sums(plan):
         problem = (
-            f"{plan.question.function} of these readings needs each region's histogram, which the "
+            f"{plan.spec.function} of these readings needs each region's histogram, which the "
             "region's committee would have to reveal"
         )
         advice = "use --regions clear, or leave --regions out"
         findings.append(Finding("--regions committee", problem, advice))
-    if way == "committee":
-        sources_min = max(plan.question.count_min, 2)
+    if mode == "committee":
+        sources_min = max(plan.spec.count_min, 2)
         findings += [
             Finding(
                 f"region {name}",
@@ -209,8 +211,8 @@ def _check_regions(
 def _to_fixed_point(plan: RoundPlan, readings: Readings) -> Integers:
     """Return the readings in fixed point; a missing one becomes a value outside all bounds."""
     values = np.array([np.nan if value is None else value for value in readings.values], np.float64)
-    if plan.usual is not None:
-        values = values / plan.usual
+    if plan.typical_readings is not None:
+        values = values / plan.typical_readings
     fixed_point_values = np.clip(
         np.nan_to_num(values * plan.scale, nan=2.0**52), -(2.0**52), 2.0**52
     )
@@ -218,7 +220,11 @@ def _to_fixed_point(plan: RoundPlan, readings: Readings) -> Integers:
 
 
 def _sum_in_gateway(
-    name: str, rows: Sequence[int], plan: RoundPlan, readings: Readings, steps: Integers
+    name: str,
+    rows: Sequence[int],
+    plan: RoundPlan,
+    readings: Readings,
+    fixed_point_values: Integers,
 ) -> RegionSums:
     """Check and sum a region's readings in cleartext, as its gateway does."""
     started = time.perf_counter()
@@ -228,12 +234,12 @@ def _sum_in_gateway(
         if value is None:
             rejections[plan.names[row]] = "missing"
             continue
-        byte_count += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE
-        if plan.lower[row] <= steps[row] <= plan.upper[row]:
+        byte_count += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE_BYTES
+        if plan.lower[row] <= fixed_point_values[row] <= plan.upper[row]:
             accepted.append(row)
         else:
             rejections[plan.names[row]] = "outside"
-    weighted_sum, sum_of_squares = sums_of(plan, accepted, steps)
+    weighted_sum, sum_of_squares = weighted_sums(plan, accepted, fixed_point_values)
     seconds = time.perf_counter() - started
     return RegionSums(
         name, tuple(accepted), rejections, weighted_sum, sum_of_squares, seconds, byte_count
@@ -260,24 +266,30 @@ def _sum_in_committee(
     accepted = tuple(rows[position] for position in run.result["counted"])
     rejections = dict(run.result["flags"])
     return RegionSums(
-        name, accepted, rejections, numbers[0], sum(numbers[1:]), run.seconds, run.octets
+        name, accepted, rejections, numbers[0], sum(numbers[1:]), run.seconds, run.bytes_sent
     )
 
 
 def _run_main_committee(
     parameters: CrossRegionalRound,
-    parts: Sequence[RegionSums],
-    steps: Integers,
+    region_sums: Sequence[RegionSums],
+    fixed_point_values: Integers,
     config: CommitteeConfig,
 ) -> SecureResult:
     """Run the main committee, whose clients are the regions."""
-    if len(parts) < 2:
-        problem = f"{len(parts)} region has a reading within bounds, at least two are needed"
+    if len(region_sums) < 2:
+        problem = f"{len(region_sums)} region has a reading within bounds, at least two are needed"
         raise InputError([Finding("--regions", problem)])
-    if is_summed(parameters.plan()):
-        summaries = [summarise_sums(parameters, region.first, region.second) for region in parts]
+    if uses_sums(parameters.plan()):
+        summaries = [
+            summarise_sums(parameters, region.weighted_sum, region.sum_of_squares)
+            for region in region_sums
+        ]
     else:
-        summaries = [summarise_histogram(parameters, region.rows, steps) for region in parts]
-    encoded = inputs_of(parameters, summaries)
+        summaries = [
+            summarise_histogram(parameters, region.rows, fixed_point_values)
+            for region in region_sums
+        ]
+    encoded = encode_region_inputs(parameters, summaries)
     inputs = {name: row.tolist() for name, row in zip(parameters.regions, encoded, strict=True)}
     return run_round(parameters, config.create(b"regions", 0), inputs, processes=config.processes)

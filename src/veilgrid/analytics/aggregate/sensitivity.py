@@ -1,4 +1,4 @@
-"""Sensitivity of an aggregate to single sources and to the weighting parameters [figures 8].
+"""Sensitivity of an aggregate to single sources and to the weighting parameters [analytics 8].
 
 A history is replayed in cleartext, with each round's weights computed from the earlier rounds as in
 :mod:`veilgrid.analytics.reputation.weights`. The replay yields the influence of each source and the
@@ -16,23 +16,23 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.analytics.aggregate.query import TRIM
-from veilgrid.analytics.reputation.update import reliabilities_of, update_reputations
+from veilgrid.analytics.aggregate.query import DEFAULT_TRIM
+from veilgrid.analytics.reputation.update import compute_reliabilities, update_reputations
 from veilgrid.analytics.reputation.weights import (
     TIERS,
-    Conduct,
+    Behaviour,
     Reputation,
-    TrustSettings,
+    ReputationSettings,
+    compute_weights,
     influence_cap,
-    weights_for,
 )
 from veilgrid.errors import Finding, InputError, SetupError, invariant
 
 Floats = npt.NDArray[np.float64]
 Mask = npt.NDArray[np.bool_]
 
-BINS: Final = 64
-SAMPLES: Final = 64
+BIN_COUNT: Final = 64
+DEFAULT_SAMPLES: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,19 +52,19 @@ class Weighting:
         Limit on one source's share of the weight; at least 3 over the number of sources.
     """
 
-    trim: float = TRIM
+    trim: float = DEFAULT_TRIM
     tiers: float = 4.0
     decay: float = 0.97
     cap: float = 0.02
 
-    def settings(self) -> TrustSettings:
+    def to_settings(self) -> ReputationSettings:
         """Return the corresponding reputation settings."""
         fraction = (self.tiers - 1) / (max(TIERS.values()) - 1)
         tiers = {name: 1 + (weight - 1) * fraction for name, weight in TIERS.items()}
-        return TrustSettings(tiers=tiers, memory=self.decay, cap=self.cap)
+        return ReputationSettings(tiers=tiers, memory=self.decay, cap=self.cap)
 
 
-RANGES: Final = {
+PARAMETER_RANGES: Final = {
     "trim": (0.0, 0.45),
     "tiers": (1.0, 4.0),
     "decay": (0.8, 0.995),
@@ -86,7 +86,7 @@ class ReadingHistory:
     values : (round, source)
         The readings; 0 where one is missing.
     is_present : (round, source)
-    labels : (round,)
+    round_numbers : (round,)
         The round numbers used in the file.
     """
 
@@ -97,11 +97,11 @@ class ReadingHistory:
     baseline: Floats | None
     values: Floats
     is_present: Mask
-    labels: tuple[int, ...]
+    round_numbers: tuple[int, ...]
 
     def __post_init__(self) -> None:
         """Check shapes."""
-        shape = (len(self.labels), len(self.names))
+        shape = (len(self.round_numbers), len(self.names))
         shapes_agree = self.values.shape == self.is_present.shape == shape
         invariant(
             shapes_agree and len(self.tiers) == shape[1],
@@ -128,17 +128,17 @@ class Replay:
 
     Attributes
     ----------
-    figures : (round,)
+    aggregates : (round,)
         The aggregate of each round.
     weights : (round, source)
         Shares of the total weight; 0 for a source that was not counted.
-    is_answered : (round,)
+    has_result : (round,)
         Whether the round had enough valid readings.
     """
 
-    figures: Floats
+    aggregates: Floats
     weights: Floats
-    is_answered: Mask
+    has_result: Mask
 
 
 def trimmed_mean(values: Floats, weights: Floats, trim: float) -> float:
@@ -180,23 +180,23 @@ def classify_deviations(values: Floats, weights: Floats, floor: float) -> npt.ND
     return classes
 
 
-def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> Replay:
+def replay(history: ReadingHistory, weighting: Weighting, count_min: int = 2) -> Replay:
     """Replay all rounds, computing each round's weights from the rounds before it."""
-    settings = weighting.settings()
+    settings = weighting.to_settings()
     reputations: dict[str, Reputation] = {}
-    is_valid, baselines = rounds.is_valid, rounds.baseline
-    readings = rounds.values if baselines is None else rounds.values / baselines
-    span = _span_of_readings(rounds)
-    aggregates = np.zeros(len(rounds.labels))
-    weight_shares = np.zeros(rounds.values.shape)
+    is_valid, baselines = history.is_valid, history.baseline
+    readings = history.values if baselines is None else history.values / baselines
+    span = _span_of_readings(history)
+    aggregates = np.zeros(len(history.round_numbers))
+    weight_shares = np.zeros(history.values.shape)
     has_result = is_valid.sum(axis=1) >= count_min
-    update_cache: dict[tuple[Reputation, Conduct], Reputation] = {}
-    for k in range(len(rounds.labels)):
-        reliabilities = reliabilities_of(
-            rounds.names, reputations, settings, [None] * len(rounds.names)
+    update_cache: dict[tuple[Reputation, Behaviour], Reputation] = {}
+    for k in range(len(history.round_numbers)):
+        reliabilities = compute_reliabilities(
+            history.names, reputations, settings, [None] * len(history.names)
         )
         baseline_list = None if baselines is None else baselines.tolist()
-        weights = weights_for(rounds.tiers, reliabilities, settings, baseline_list).astype(
+        weights = compute_weights(history.tiers, reliabilities, settings, baseline_list).astype(
             np.float64
         )
         weights = np.where(is_valid[k], weights, 0.0)
@@ -204,12 +204,14 @@ def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> 
         if has_result[k]:
             weight_shares[k] = weights / weights.sum()
             aggregates[k] = trimmed_mean(readings[k, valid], weights[valid], weighting.trim)
-        classes = np.full(len(rounds.names), int(Conduct.INVALID))
-        classes[~rounds.is_present[k]] = int(Conduct.MISSING)
+        classes = np.full(len(history.names), int(Behaviour.INVALID))
+        classes[~history.is_present[k]] = int(Behaviour.MISSING)
         if valid.size:
-            classes[valid] = classify_deviations(readings[k, valid], weights[valid], span / BINS)
+            classes[valid] = classify_deviations(
+                readings[k, valid], weights[valid], span / BIN_COUNT
+            )
         reputations = _update_reputations(
-            rounds.names, reputations, classes, settings, update_cache
+            history.names, reputations, classes, settings, update_cache
         )
     if baselines is not None:
         aggregates = aggregates * float(baselines.mean())
@@ -220,36 +222,38 @@ def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> 
 class ReplayBatch:
     """A batch of parameter sets with which one worker replays a history."""
 
-    rounds: ReadingHistory
-    choices: tuple[Weighting, ...]
+    history: ReadingHistory
+    weightings: tuple[Weighting, ...]
     count_min: int
 
 
 def replay_batch(batch: ReplayBatch) -> list[Replay]:
     """Replay the history with each parameter set of a batch; this can run on a remote worker."""
-    return [replay(batch.rounds, weighting, batch.count_min) for weighting in batch.choices]
+    return [replay(batch.history, weighting, batch.count_min) for weighting in batch.weightings]
 
 
-def _span_of_readings(rounds: ReadingHistory) -> float:
-    if rounds.baseline is None:
-        return rounds.span
-    return float((rounds.upper / rounds.baseline).max() - (rounds.lower / rounds.baseline).min())
+def _span_of_readings(history: ReadingHistory) -> float:
+    if history.baseline is None:
+        return history.span
+    return float(
+        (history.upper / history.baseline).max() - (history.lower / history.baseline).min()
+    )
 
 
 def _update_reputations(
     names: Sequence[str],
-    standings: dict[str, Reputation],
-    levels: npt.NDArray[np.int64],
-    settings: TrustSettings,
-    known: dict[tuple[Reputation, Conduct], Reputation],
+    reputations: dict[str, Reputation],
+    classes: npt.NDArray[np.int64],
+    settings: ReputationSettings,
+    update_cache: dict[tuple[Reputation, Behaviour], Reputation],
 ) -> dict[str, Reputation]:
     """Return all reputations after a round, computing identical updates only once."""
     updated = {}
-    for name, class_number in zip(names, levels.tolist(), strict=True):
-        key = (standings.get(name, Reputation()), Conduct(class_number))
-        if key not in known:
-            known[key] = update_reputations({name: key[0]}, {name: key[1]}, settings)[name]
-        updated[name] = known[key]
+    for name, class_number in zip(names, classes.tolist(), strict=True):
+        key = (reputations.get(name, Reputation()), Behaviour(class_number))
+        if key not in update_cache:
+            update_cache[key] = update_reputations({name: key[0]}, {name: key[1]}, settings)[name]
+        updated[name] = update_cache[key]
     return updated
 
 
@@ -277,23 +281,23 @@ class Influence:
     share: float
 
 
-def influences(
-    rounds: ReadingHistory, replayed: Replay, weighting: Weighting, last: int = 50
+def compute_influences(
+    history: ReadingHistory, replayed: Replay, weighting: Weighting, round_count: int = 50
 ) -> list[Influence]:
     """Return the influence of every source over the last rounds, the largest first.
 
     The weights do not change, because they were fixed before each round.
     """
-    count = len(rounds.names)
+    count = len(history.names)
     left_out, worst = np.zeros(count), np.zeros(count)
-    baselines = np.ones(count) if rounds.baseline is None else rounds.baseline
-    lower, upper = rounds.lower / baselines, rounds.upper / baselines
-    span = max(_span_of_readings(rounds), 1e-300)
-    recent_rounds = np.flatnonzero(replayed.is_answered)[-last:]
+    baselines = np.ones(count) if history.baseline is None else history.baseline
+    lower, upper = history.lower / baselines, history.upper / baselines
+    span = max(_span_of_readings(history), 1e-300)
+    recent_rounds = np.flatnonzero(replayed.has_result)[-round_count:]
     for k in recent_rounds.tolist():
-        valid = np.flatnonzero(rounds.is_valid[k])
+        valid = np.flatnonzero(history.is_valid[k])
         values, weights = (
-            (rounds.values[k] / baselines)[valid],
+            (history.values[k] / baselines)[valid],
             _to_integer_weights(replayed.weights[k, valid]),
         )
         unperturbed = trimmed_mean(values, weights, weighting.trim)
@@ -309,19 +313,19 @@ def influences(
     weight_shares = replayed.weights[recent_rounds].max(axis=0, initial=0.0)
     results = [
         Influence(name, float(left_out[k]), float(worst[k]), float(weight_shares[k]))
-        for k, name in enumerate(rounds.names)
+        for k, name in enumerate(history.names)
     ]
     return sorted(results, key=lambda influence: -influence.worst)
 
 
-def _to_integer_weights(shares: Floats) -> Floats:
+def _to_integer_weights(weight_shares: Floats) -> Floats:
     """Convert weight shares back to integer weights, on which the cuts are made."""
-    weights: Floats = np.maximum(np.rint(shares / shares.max() * 4096), 1.0)
+    weights: Floats = np.maximum(np.rint(weight_shares / weight_shares.max() * 4096), 1.0)
     return weights
 
 
-def warnings_of(
-    rounds: ReadingHistory,
+def influence_warnings(
+    history: ReadingHistory,
     replayed: Replay,
     ranked: Sequence[Influence],
     weighting: Weighting,
@@ -331,7 +335,7 @@ def warnings_of(
 ) -> list[str]:
     """Return warnings where one source could shift, block or decide a result."""
     warnings = []
-    limit = influence_cap(len(rounds.names), weighting.settings())
+    limit = influence_cap(len(history.names), weighting.to_settings())
     excessive = [influence for influence in ranked if influence.worst > limit]
     if excessive:
         first = excessive[0]
@@ -340,23 +344,23 @@ def warnings_of(
             f"{first.source}{others} could move a result by {first.worst:.1%} of the range, more "
             f"than the cap of {limit:.1%}; trim more, lower the cap, or add sources"
         )
-    counts = rounds.is_valid.sum(axis=1)
-    marginal_rounds = [rounds.labels[k] for k in np.flatnonzero(counts == count_min)]
+    counts = history.is_valid.sum(axis=1)
+    marginal_rounds = [history.round_numbers[k] for k in np.flatnonzero(counts == count_min)]
     if marginal_rounds:
         warnings.append(
             f"round {marginal_rounds[-1]} had just {count_min} valid readings; any one source "
             "missing would have stopped it"
         )
-    failed_rounds = [rounds.labels[k] for k in np.flatnonzero(counts < count_min)]
+    failed_rounds = [history.round_numbers[k] for k in np.flatnonzero(counts < count_min)]
     if failed_rounds:
         warnings.append(
             f"round {failed_rounds[-1]} had fewer than {count_min} valid readings and no result"
         )
     if rating is not None and ranked:
-        shift_max = ranked[0].worst * rounds.span
-        is_near_rating = np.abs(replayed.figures - rating) <= shift_max
+        shift_max = ranked[0].worst * history.span
+        is_near_rating = np.abs(replayed.aggregates - rating) <= shift_max
         decisive_rounds = [
-            rounds.labels[k] for k in np.flatnonzero(is_near_rating & replayed.is_answered)
+            history.round_numbers[k] for k in np.flatnonzero(is_near_rating & replayed.has_result)
         ]
         if decisive_rounds:
             warnings.append(
@@ -391,14 +395,14 @@ class SobolIndex:
     total_confidence: float
 
 
-def problem() -> dict[str, object]:
+def salib_problem() -> dict[str, object]:
     """Return the parameters and their ranges in SALib's format."""
-    bounds = [list(RANGES[name]) for name in RANGES]
-    return {"num_vars": len(RANGES), "names": list(RANGES), "bounds": bounds}
+    bounds = [list(PARAMETER_RANGES[name]) for name in PARAMETER_RANGES]
+    return {"num_vars": len(PARAMETER_RANGES), "names": list(PARAMETER_RANGES), "bounds": bounds}
 
 
-def weightings(samples: int, seed: int) -> list[Weighting]:
-    """Sample the parameter sets to replay, in the order that :func:`indices` expects.
+def sample_weightings(samples: int, seed: int) -> list[Weighting]:
+    """Sample the parameter sets to replay, in the order that :func:`sobol_indices` expects.
 
     Parameters
     ----------
@@ -422,24 +426,24 @@ def weightings(samples: int, seed: int) -> list[Weighting]:
         raise SetupError(
             "Sobol indices need SALib; install it with: pip install 'veilgrid[privacy]'"
         ) from None
-    sampled = sobol.sample(problem(), samples, calc_second_order=False, seed=seed + 1)
+    sampled = sobol.sample(salib_problem(), samples, calc_second_order=False, seed=seed + 1)
     names = [parameter.name for parameter in fields(Weighting)]
-    invariant(names == list(RANGES), "columns are the fields of a weighting")
+    invariant(names == list(PARAMETER_RANGES), "columns are the fields of a weighting")
     return [Weighting(**dict(zip(names, row, strict=True))) for row in sampled.tolist()]
 
 
-def indices(outputs: Floats, seed: int) -> list[SobolIndex]:
-    """Return the Sobol indices of outputs of :func:`weightings` [Saltelli 2010].
+def sobol_indices(outputs: Floats, seed: int) -> list[SobolIndex]:
+    """Return the Sobol indices of outputs of :func:`sample_weightings` [Saltelli 2010].
 
     All are 0 where the output does not change at all.
     """
     if float(np.ptp(outputs)) <= 1e-12 * max(float(np.abs(outputs).max()), 1e-300):
-        return [SobolIndex(name, 0.0, 0.0, 0.0, 0.0) for name in RANGES]
+        return [SobolIndex(name, 0.0, 0.0, 0.0, 0.0) for name in PARAMETER_RANGES]
     from SALib.analyze import sobol
 
     # SALib treats a seed of 0 as no seed.
-    analysis = sobol.analyze(problem(), outputs, calc_second_order=False, seed=seed + 1)
+    analysis = sobol.analyze(salib_problem(), outputs, calc_second_order=False, seed=seed + 1)
     return [
         SobolIndex(name, *(float(analysis[key][k]) for key in ("S1", "ST", "S1_conf", "ST_conf")))
-        for k, name in enumerate(RANGES)
+        for k, name in enumerate(PARAMETER_RANGES)
     ]

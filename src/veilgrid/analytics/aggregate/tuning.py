@@ -1,4 +1,4 @@
-"""Tune the weighting parameters on labelled rounds and validate on held-out ones [figures 8].
+"""Tune the weighting parameters on labelled rounds and validate on held-out ones [analytics 8].
 
 The rounds are split by time. Parameter sets are compared on the earlier rounds, and the best one is
 recommended only if it also beats the current parameters on the later rounds.
@@ -19,7 +19,7 @@ from veilgrid.errors import Finding, InputError, invariant
 
 Indices = npt.NDArray[np.int64]
 
-HELD_OUT: Final = 0.3
+DEFAULT_HELD_OUT: Final = 0.3
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -28,35 +28,37 @@ class RoundLabels:
 
     Attributes
     ----------
-    truths : by round
+    true_values : by round
         The true value, if it was measured independently.
-    bad : by round
+    faulty_sources : by round
         The sources that were faulty or dishonest.
     """
 
-    truths: Mapping[int, float]
-    bad: Mapping[int, frozenset[str]]
+    true_values: Mapping[int, float]
+    faulty_sources: Mapping[int, frozenset[str]]
 
 
-def targets(rounds: ReadingHistory, events: RoundLabels) -> tuple[Indices, Floats]:
+def labelled_targets(history: ReadingHistory, labels: RoundLabels) -> tuple[Indices, Floats]:
     """Return the indices of the labelled rounds and their true values.
 
     If only the faulty sources are known, the true value is the plain mean of the other valid
     readings.
     """
     indices, true_values = [], []
-    baselines = rounds.baseline
-    for k, round_number in enumerate(rounds.labels):
-        if round_number in events.truths:
+    baselines = history.baseline
+    for k, round_number in enumerate(history.round_numbers):
+        if round_number in labels.true_values:
             indices.append(k)
-            true_values.append(events.truths[round_number])
-        elif round_number in events.bad:
-            is_honest = np.array([name not in events.bad[round_number] for name in rounds.names])
-            accepted = is_honest & rounds.is_valid[k]
+            true_values.append(labels.true_values[round_number])
+        elif round_number in labels.faulty_sources:
+            is_honest = np.array(
+                [name not in labels.faulty_sources[round_number] for name in history.names]
+            )
+            accepted = is_honest & history.is_valid[k]
             if not accepted.any():
                 continue
             indices.append(k)
-            values = rounds.values[k, accepted]
+            values = history.values[k, accepted]
             scale = (
                 1.0 if baselines is None else float(baselines.mean() / baselines[accepted].mean())
             )
@@ -64,10 +66,10 @@ def targets(rounds: ReadingHistory, events: RoundLabels) -> tuple[Indices, Float
     return np.array(indices, np.int64), np.array(true_values, np.float64)
 
 
-def errors_of(replayed: Replay, indices: Indices, truths: Floats) -> Floats:
+def relative_errors(replayed: Replay, indices: Indices, true_values: Floats) -> Floats:
     """Return errors relative to the mean size of the true values, (labelled round,)."""
-    scale = max(float(np.abs(truths).mean()), 1e-300)
-    errors: Floats = np.abs(replayed.figures[indices] - truths) / scale
+    scale = max(float(np.abs(true_values).mean()), 1e-300)
+    errors: Floats = np.abs(replayed.aggregates[indices] - true_values) / scale
     return errors
 
 
@@ -100,19 +102,19 @@ class TuningResult:
 
 
 def tune(
-    rounds: ReadingHistory,
-    events: RoundLabels,
-    tried: Sequence[tuple[Weighting, Replay]],
+    history: ReadingHistory,
+    labels: RoundLabels,
+    candidates: Sequence[tuple[Weighting, Replay]],
     default: tuple[Weighting, Replay],
-    held_out: float = HELD_OUT,
+    held_out: float = DEFAULT_HELD_OUT,
 ) -> TuningResult:
     """Choose among replayed weightings.
 
     Parameters
     ----------
-    rounds, events
+    history, labels
         The history of readings and its labels.
-    tried
+    candidates
         Weightings with their replays; weights of a round never depend on later rounds, so a
         replay of all rounds may be scored on the earlier ones alone.
     default
@@ -127,8 +129,8 @@ def tune(
     """
     if not 0.1 <= held_out <= 0.9:
         raise InputError([Finding("--held-out", f"found {held_out:g}, expected 0.1..0.9")])
-    invariant(len(tried) > 0, "there is at least one candidate")
-    indices, true_values = targets(rounds, events)
+    invariant(len(candidates) > 0, "there is at least one candidate")
+    indices, true_values = labelled_targets(history, labels)
     held_out_count = max(round(held_out * indices.size), 1)
     training_count = indices.size - held_out_count
     if training_count < 3 or held_out_count < 2:
@@ -136,12 +138,12 @@ def tune(
         raise InputError([Finding("EVENTS", problem, "label more rounds, or leave it out")])
 
     def score(replayed: Replay) -> tuple[float, float]:
-        errors = errors_of(replayed, indices, true_values)
+        errors = relative_errors(replayed, indices, true_values)
         return float(errors[:training_count].mean()), float(errors[training_count:].mean())
 
     default_errors = score(default[1])
     best, best_errors = default[0], default_errors
-    for weighting, replayed in tried:
+    for weighting, replayed in candidates:
         errors = score(replayed)
         if errors[0] < best_errors[0]:
             best, best_errors = weighting, errors

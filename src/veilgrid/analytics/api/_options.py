@@ -17,16 +17,16 @@ from typing import Final, Literal
 
 from veilgrid.analytics.aggregate.confidence import Side
 from veilgrid.analytics.aggregate.query import AggregateSpec
-from veilgrid.analytics.dp.continual_program import PER_DAY
-from veilgrid.analytics.dp.mechanisms import MODES, Guarantee, delta_default
+from veilgrid.analytics.dp.continual_program import INTERVALS_PER_DAY
+from veilgrid.analytics.dp.mechanisms import MODES, Guarantee, default_delta
 from veilgrid.analytics.dp.run import PrivacySettings
 from veilgrid.analytics.dp.run_continual import FeedRequest
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.reputation.weights import TrustSettings
+from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.session import threshold
 
-_LINEAR: Final = ("sum", "mean", "weighted-mean")
+_LINEAR_FUNCTIONS: Final = ("sum", "mean", "weighted-mean")
 
 
 def check_choice(option: str, value: object, choices: Sequence[str | None]) -> list[Finding]:
@@ -44,7 +44,7 @@ def check_seed(seed: int | None) -> list[Finding]:
 
 
 @contextmanager
-def collect(errors: list[Finding]) -> Iterator[None]:
+def collect_errors(errors: list[Finding]) -> Iterator[None]:
     """Append the findings of an :class:`InputError` to ``errors`` instead of raising it."""
     try:
         yield
@@ -56,9 +56,9 @@ def collect(errors: list[Finding]) -> Iterator[None]:
 class AggregateRequest:
     """The validated arguments of :func:`~veilgrid.aggregate`."""
 
-    question: AggregateSpec
+    spec: AggregateSpec
     config: CommitteeConfig
-    trust: TrustSettings
+    reputation_settings: ReputationSettings
     privacy: PrivacySettings | None
     feed: FeedRequest | None
 
@@ -110,7 +110,7 @@ class AggregateOptions:
     def validate(self) -> AggregateRequest:
         """Return the request, or raise an :class:`InputError` that lists the invalid arguments."""
         errors: list[Finding] = []
-        with collect(errors):
+        with collect_errors(errors):
             spec = AggregateSpec(
                 function=self.function,
                 level=self.level,
@@ -121,20 +121,20 @@ class AggregateOptions:
                 tolerance=self.tolerance,
                 method=self.method,
             )
-        with collect(errors):
-            config = self._committee()
-        with collect(errors):
-            reputation_settings = TrustSettings(tiers=_parse_tiers(self.tiers))
+        with collect_errors(errors):
+            config = self._validate_committee()
+        with collect_errors(errors):
+            reputation_settings = ReputationSettings(tiers=_parse_tiers(self.tiers))
         errors += self._check_combinations()
-        with collect(errors):
-            privacy = self._privacy()
-            feed = self._feed(privacy)
+        with collect_errors(errors):
+            privacy = self._validate_privacy()
+            feed = self._validate_feed(privacy)
         if errors:
             raise InputError(errors)
         return AggregateRequest(spec, config, reputation_settings, privacy, feed)
 
-    def _committee(self) -> CommitteeConfig:
-        kind = "sum" if self.function in _LINEAR else "median"
+    def _validate_committee(self) -> CommitteeConfig:
+        kind = "sum" if self.function in _LINEAR_FUNCTIONS else "median"
         degree = (
             threshold.default_degree(self.parties, kind) if self.degree is None else self.degree
         )
@@ -178,7 +178,7 @@ class AggregateOptions:
             if getattr(self, name) is not None
         ]
 
-    def _privacy(self) -> PrivacySettings | None:
+    def _validate_privacy(self) -> PrivacySettings | None:
         if self.epsilon is None:
             dependent = ("delta", "budget", "day", "daily_epsilon", "noise", "releases")
             if errors := self._require("epsilon", dependent):
@@ -192,9 +192,9 @@ class AggregateOptions:
             problem = "reveals each source's deviation from the median, which noise does not cover"
             errors.append(Finding("--history", problem, "omit it with --epsilon"))
         releases = 1 if self.releases is None else self.releases
-        with collect(errors):
+        with collect_errors(errors):
             Guarantee(
-                self.epsilon, delta_default(1) if self.delta is None else self.delta, releases
+                self.epsilon, default_delta(1) if self.delta is None else self.delta, releases
             )
         if errors:
             raise InputError(errors)
@@ -208,7 +208,7 @@ class AggregateOptions:
             daily_epsilon=self.daily_epsilon,
         )
 
-    def _feed(self, privacy: PrivacySettings | None) -> FeedRequest | None:
+    def _validate_feed(self, privacy: PrivacySettings | None) -> FeedRequest | None:
         if self.feed is None:
             if errors := self._require("feed", ("per_day",)):
                 raise InputError(errors)
@@ -239,12 +239,14 @@ class AggregateOptions:
                 )
         if errors or privacy is None:
             raise InputError(errors)
-        return FeedRequest(privacy=privacy, intervals=self.feed, per_day=self.per_day or PER_DAY)
+        return FeedRequest(
+            privacy=privacy, intervals=self.feed, per_day=self.per_day or INTERVALS_PER_DAY
+        )
 
 
 def _parse_tiers(argument: Mapping[str, float] | str | None) -> dict[str, float]:
     """Return the weight of each tier, from a mapping or from text such as ``tso=4,dso=3``."""
-    tiers = dict(TrustSettings().tiers)
+    tiers = dict(ReputationSettings().tiers)
     if isinstance(argument, Mapping):
         entries = [f"{name}={weight}" for name, weight in argument.items()]
     else:

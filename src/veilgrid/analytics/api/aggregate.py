@@ -1,4 +1,4 @@
-"""``veilgrid.aggregate``: a private statistic of a table of readings [figures 3].
+"""``veilgrid.aggregate``: a private statistic of a table of readings [analytics 3].
 
 A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
 (TSO, DSO, aggregator or household), which sets its base weight. The column ``baseline`` is its
@@ -137,7 +137,7 @@ def aggregate(
         seed=seed,
     )
     request = options.validate()
-    spec, config, reputation_settings = request.question, request.config, request.trust
+    spec, config, reputation_settings = request.spec, request.config, request.reputation_settings
     source = open_table(readings, "readings", observer.progress)
     source.check_size(INPUTS_MAX, "sources")
     table, unit, warnings = read_readings(
@@ -161,7 +161,7 @@ def aggregate(
             else:
                 run, _ = aggregate_by_region(table, spec, config, regions, reputation_settings)
             weight_shares = (
-                [(past.number, past.shares) for past in store.rounds() if past.shares]
+                [(past.number, past.weight_shares) for past in store.rounds() if past.weight_shares]
                 if store
                 else []
             )

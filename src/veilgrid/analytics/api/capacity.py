@@ -1,14 +1,14 @@
-"""``veilgrid.capacity``: the firm capacity of a fleet whose devices may fail [figures 5].
+"""``veilgrid.capacity``: the firm capacity of a fleet whose devices may fail [analytics 5].
 
 The JSON key ``remarks`` holds the warnings about the input.
 """
 
-from veilgrid.analytics.aggregate.confidence import FLEET_LEVEL
+from veilgrid.analytics.aggregate.confidence import DEFAULT_FLEET_CONFIDENCE
 from veilgrid.analytics.api._options import check_seed
 from veilgrid.analytics.api.observer import Observer
 from veilgrid.analytics.api.results import CapacityResult
-from veilgrid.analytics.capacity.program import EXACT_MAX
-from veilgrid.analytics.capacity.query import APPROXIMATED_MIN
+from veilgrid.analytics.capacity.program import EXACT_DEVICES_MAX
+from veilgrid.analytics.capacity.query import SADDLEPOINT_DEVICES_MIN
 from veilgrid.analytics.capacity.run import compute_capacity
 from veilgrid.analytics.inputs.fleet import read_fleet
 from veilgrid.analytics.inputs.table import INPUTS_MAX, TableLike, open_table
@@ -18,7 +18,7 @@ from veilgrid.errors import Finding, InputError
 def capacity(
     fleet: TableLike,
     *,
-    confidence: float = FLEET_LEVEL,
+    confidence: float = DEFAULT_FLEET_CONFIDENCE,
     scenarios: "TableLike | None" = None,
     step_kw: float | None = None,
     seed: int | None = None,
@@ -66,8 +66,10 @@ def capacity(
     table, warnings = read_fleet(
         source, None if scenarios is None else open_table(scenarios, "scenarios")
     )
-    if EXACT_MAX < len(table.devices) < APPROXIMATED_MIN:
-        problem = f"has fewer than {APPROXIMATED_MIN} devices, so capacity_kw is a rough estimate"
+    if EXACT_DEVICES_MAX < len(table.devices) < SADDLEPOINT_DEVICES_MIN:
+        problem = (
+            f"has fewer than {SADDLEPOINT_DEVICES_MIN} devices, so capacity_kw is a rough estimate"
+        )
         advice = "it is exact if there are only a few device sizes; certified_kw is always valid"
         warnings.append(Finding(source.name, problem, advice))
     warning_texts = observer.report_warnings(warnings)

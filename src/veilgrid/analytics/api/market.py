@@ -1,4 +1,4 @@
-"""``veilgrid.clear_market``: a double auction on secret-shared orders [figures 6].
+"""``veilgrid.clear_market``: a double auction on secret-shared orders [analytics 6].
 
 A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
 is able to trade. The JSON key ``remarks`` holds the warnings about the input.
@@ -9,16 +9,16 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.analytics.api._options import check_choice, check_seed, collect
+from veilgrid.analytics.api._options import check_choice, check_seed, collect_errors
 from veilgrid.analytics.api.observer import Observer
 from veilgrid.analytics.api.results import MarketResult, MarketUnits
 from veilgrid.analytics.inputs.orders import read_orders, read_transfers
 from veilgrid.analytics.inputs.table import ORDERS_MAX, TableInput, TableLike, open_table
+from veilgrid.analytics.market.flag_orders_cleartext import flag_payment_cycles
 from veilgrid.analytics.market.orders import Orders
 from veilgrid.analytics.market.run import clear_round, flags_to_json
 from veilgrid.analytics.market.run_series import clear_rounds
 from veilgrid.analytics.market.store import MarketHistory
-from veilgrid.analytics.market.surveillance_cleartext import payment_cycles
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -102,7 +102,7 @@ def clear_market(
 
             report = clear_on_network(orders, network, interval + index, rule, round_seed)
         if index == len(books) - 1:
-            report["flags"] += flags_to_json(payment_cycles(payments))
+            report["flags"] += flags_to_json(flag_payment_cycles(payments))
         return report
 
     if len(books) == 1 and history is None:
@@ -133,7 +133,7 @@ def _read_rounds(
     errors = [] if sources else [Finding("bids", "is empty", "give at least one table")]
     warnings: list[Finding] = []
     for source in sources:
-        with collect(errors):
+        with collect_errors(errors):
             source.check_size(ORDERS_MAX, "orders")
             orders, table_units, table_warnings = read_orders(
                 source, with_bus=with_bus, skips_bad_rows=skip_bad_rows

@@ -65,7 +65,7 @@ class RejectedSource:
 
 
 @dataclass(frozen=True, slots=True)
-class SourceConduct:
+class SourceDeviation:
     """A source that was not near the median, with its reliability and forecast scores.
 
     ``conduct`` is ``off`` (beyond 2 robust standard deviations), ``far`` (beyond 4), ``invalid`` or
@@ -233,7 +233,7 @@ class AggregateResult(QueryResult):
     loading: float | None = None
     electrical_check: PlausibilityCheck | None = None
     round: int | None = None
-    conduct: tuple[SourceConduct, ...] = ()
+    conduct: tuple[SourceDeviation, ...] = ()
     plot_data: AggregatePlotData | None = field(default=None, repr=False, compare=False)
 
 

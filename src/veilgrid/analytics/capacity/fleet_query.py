@@ -1,4 +1,4 @@
-"""The firm capacity of a fleet, for the committee service [figures 5].
+"""The firm capacity of a fleet, for the committee service [analytics 5].
 
 A device reports its available power like any other reading, as a value with its bin and its offset
 in the bin. The bounds and failure probabilities of all devices are public.
@@ -18,24 +18,24 @@ import numpy as np
 from veilgrid.analytics.aggregate.robust import histogram_layout
 from veilgrid.analytics.capacity.program import (
     BIN_COUNT,
-    EXACT_MAX,
-    FILL_STEPS,
+    EXACT_DEVICES_MAX,
+    OFFSET_SCALE,
     Bins,
     FailureModel,
 )
-from veilgrid.analytics.capacity.query import CapacityQuery, method_for
+from veilgrid.analytics.capacity.query import CapacityQuery, choose_method
 from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.mpc import Engine, Steps
+from veilgrid.mpc import Engine, MpcCoroutine
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
 
-GROUP_MIN: Final = 5
+GROUP_SIZE_MIN: Final = 5
 """Minimum number of devices in a small fleet that share their failure probabilities."""
-_WIDTH: Final = 2**14
+_BIN_WIDTH: Final = 2**14
 """Width of a uniform bin in fixed-point units."""
-_DIGITS: Final = 9
+_SIGNIFICANT_DIGITS: Final = 9
 """Significant digits on which numerical libraries agree, so that all parties sign the same text."""
 
 
@@ -47,7 +47,7 @@ class Fleet:
     ----------
     lower_kw, upper_kw : (device,)
         The bounds of each device's reported capacity.
-    scenarios, history
+    scenarios, failure_model
         The names of the scenarios and the failure model.
     step_kw
         A value of which all capacities are multiples; 0 if there is none.
@@ -57,7 +57,7 @@ class Fleet:
     lower_kw: Floats
     upper_kw: Floats
     scenarios: tuple[str, ...]
-    history: FailureModel
+    failure_model: FailureModel
     step_kw: float = 0.0
 
     def __post_init__(self) -> None:
@@ -79,9 +79,11 @@ class FleetCapacity(CapacityQuery):
     """
 
     def __init__(self, fleet: Fleet, confidence: float, count_min: int) -> None:
-        is_exact = method_for(len(fleet.names)) == "counts"
-        failure_model = group_failure_probabilities(fleet.history) if is_exact else fleet.history
-        scale, edges = _edges_of(fleet, is_exact=is_exact)
+        is_exact = choose_method(len(fleet.names)) == "counts"
+        failure_model = (
+            group_failure_probabilities(fleet.failure_model) if is_exact else fleet.failure_model
+        )
+        scale, edges = _choose_edges(fleet, is_exact=is_exact)
         lower, upper = (
             np.rint(bound * scale).astype(np.int64) for bound in (fleet.lower_kw, fleet.upper_kw)
         )
@@ -91,23 +93,25 @@ class FleetCapacity(CapacityQuery):
             confidence,
             Bins((edges[:-1] / scale).astype(np.float64), fleet.step_kw),
             histogram_layout(lower, upper, edges),
-            fill=("part", FILL_STEPS // _WIDTH),
+            offset_part=("part", OFFSET_SCALE // _BIN_WIDTH),
             count_min=count_min,
         )
         self.scale, self.edges = scale, tuple(edges.tolist())
-        self.remarks: list[str] = []
+        self.warnings: list[str] = []
         if is_exact:
-            self.remarks.append(
-                f"with at most {EXACT_MAX} devices, the result reveals how many have which size; "
+            self.warnings.append(
+                f"with at most {EXACT_DEVICES_MAX} devices, the result "
+                "reveals how many have which size; "
                 "somebody who knows the devices may be able to guess their owners"
             )
-        if (failure_model.failure != fleet.history.failure).any():
-            self.remarks.append(
-                f"failure probabilities shared by fewer than {GROUP_MIN} devices are raised to "
+        if (failure_model.failure != fleet.failure_model.failure).any():
+            self.warnings.append(
+                "failure probabilities shared by fewer than "
+                f"{GROUP_SIZE_MIN} devices are raised to "
                 "those of similar devices, so that no device can be identified by them"
             )
 
-    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
+    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
         """Return 1: capacities are not divided by a typical value."""
         return 1.0
 
@@ -115,7 +119,7 @@ class FleetCapacity(CapacityQuery):
         """Return the query itself, because every round is the same."""
         return self
 
-    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
         """Compute the capacity and round it, so that all parties sign the same output."""
         fields = yield from super().evaluate(mpc, batch)
         return {
@@ -124,7 +128,7 @@ class FleetCapacity(CapacityQuery):
             "devices": int(batch.is_counted.sum()),
         }
 
-    def answer(
+    def decode_result(
         self,
         result: Mapping[str, Any],
         reputations: Reputations,  # noqa: ARG002 - devices are not weighted
@@ -138,33 +142,33 @@ class FleetCapacity(CapacityQuery):
 def _round_floats(value: Any) -> Any:
     """Round every float in a JSON value to the digits that all processors agree on."""
     if isinstance(value, float):
-        return float(f"{value:.{_DIGITS}g}")
+        return float(f"{value:.{_SIGNIFICANT_DIGITS}g}")
     if isinstance(value, dict):
         return {key: _round_floats(item) for key, item in value.items()}
     return [_round_floats(item) for item in value] if isinstance(value, list) else value
 
 
-def group_failure_probabilities(history: FailureModel) -> FailureModel:
-    """Raise failure probabilities until at least :data:`GROUP_MIN` devices share each set.
+def group_failure_probabilities(failure_model: FailureModel) -> FailureModel:
+    """Raise failure probabilities until at least :data:`GROUP_SIZE_MIN` devices share each set.
 
     For a small fleet, the device counts per size and failure probability are revealed, so a device
     with a unique probability could be identified.
     """
-    failure = history.failure
+    failure = failure_model.failure
     order = np.lexsort(failure[::-1])
     changes = np.any(np.diff(failure[:, order], axis=1) != 0, axis=0)
     starts = [0]
     for index in np.flatnonzero(changes) + 1:
-        if index - starts[-1] >= GROUP_MIN and len(order) - index >= GROUP_MIN:
+        if index - starts[-1] >= GROUP_SIZE_MIN and len(order) - index >= GROUP_SIZE_MIN:
             starts.append(int(index))
     shared = np.empty_like(failure)
     for start, end in pairwise([*starts, len(order)]):
         rows = order[start:end]
         shared[:, rows] = failure[:, rows].max(axis=1, keepdims=True)
-    return FailureModel(history.weights, shared)
+    return FailureModel(failure_model.weights, shared)
 
 
-def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
+def _choose_edges(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
     """Return the fixed-point units per kW and the bin edges; a bin counts as its lower edge.
 
     The last bin begins at the largest possible capacity.
@@ -176,11 +180,11 @@ def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
             problem = f"is {fleet.step_kw:g} with capacities from {low:g} to {high:g} kW"
             advice = f"at most {BIN_COUNT - 1} steps, or leave it out"
             raise InputError([Finding("--step", problem, advice)])
-        return _WIDTH / fleet.step_kw, _WIDTH * np.arange(first, last + 2, dtype=np.int64)
+        return _BIN_WIDTH / fleet.step_kw, _BIN_WIDTH * np.arange(first, last + 2, dtype=np.int64)
     count = BIN_COUNT if high > low else 2
-    scale = _WIDTH * (count - 2) / (high - low) if high > low else _WIDTH / high
+    scale = _BIN_WIDTH * (count - 2) / (high - low) if high > low else _BIN_WIDTH / high
     first = int(np.rint(low * scale))
-    uniform_edges = first + _WIDTH * np.arange(count, dtype=np.int64)
+    uniform_edges = first + _BIN_WIDTH * np.arange(count, dtype=np.int64)
     if not is_exact:
         return scale, uniform_edges
     # In a small fleet, every bound of a device is also a bin edge.

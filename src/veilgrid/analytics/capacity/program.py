@@ -1,4 +1,4 @@
-"""MPC programs for the firm capacity of a fleet whose devices may fail [figures 5].
+"""MPC programs for the firm capacity of a fleet whose devices may fail [analytics 5].
 
 A device sends a one-hot vector over public capacity bins and its offset within the bin. Every
 summed quantity, in particular the cumulant generating function (CGF), is a public linear
@@ -19,35 +19,35 @@ from typing import Final
 import numpy as np
 
 from veilgrid.analytics.capacity.tail_bounds import (
-    LogMoments,
+    CgfValues,
     Moments,
     Tail,
-    bound_points_of,
     chernoff_bound,
+    choose_bound_points,
+    choose_cgf_points,
     exact_tail,
-    points_of,
-    tail_of,
+    saddlepoint_tail,
 )
-from veilgrid.coordination.deterministic_float import coarse, exponential, logarithm
+from veilgrid.coordination.deterministic_float import exponential, logarithm, round_to_32_bits
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, Scaled
-from veilgrid.mpc.rounds import Steps
-from veilgrid.mpc.shares import Shares, concatenate, public_matrix
+from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, ScaledOneHot
+from veilgrid.mpc.rounds import MpcCoroutine
+from veilgrid.mpc.shares import Shares, apply_public_matrix, concatenate
 
 BIN_COUNT: Final = 64
 CLASS_COUNT_MAX: Final = 64
 SCENARIO_COUNT_MAX: Final = 16
-EXACT_MAX: Final = 64
+EXACT_DEVICES_MAX: Final = 64
 """Largest fleet whose distribution is computed exactly, by convolution."""
 
-FILL_STEPS: Final = 2**20
+OFFSET_SCALE: Final = 2**20
 """Resolution of the offset within a bin; capacities are rounded down to it."""
 
-_CLASS_STEPS: Final = 2**16
-_SCALE: Final = 2**36
+_MIXTURE_SCALE: Final = 2**16
+_TABLE_SCALE: Final = 2**36
 
 
 # -- what is public ------------------------------------------------------------------------------
@@ -69,7 +69,7 @@ class Bins:
     step_kw: float = 0.0
 
     @property
-    def top_kw(self) -> float:
+    def max_kw(self) -> float:
         """Largest capacity that fits."""
         return float(self.edges_kw[-1])
 
@@ -77,9 +77,9 @@ class Bins:
         """Return the layout of a device's input."""
         return Layout(
             (
-                Number("part", 0, FILL_STEPS - 1),
+                Number("part", 0, OFFSET_SCALE - 1),
                 OneHot("bin", len(self.edges_kw)),
-                Scaled("fill", "bin", "part"),
+                ScaledOneHot("fill", "bin", "part"),
             )
         )
 
@@ -93,10 +93,10 @@ class Bins:
         """
         capacities = np.asarray(capacities_kw, np.float64)
         invalid = np.flatnonzero(
-            ~(np.isfinite(capacities) & (capacities >= 0) & (capacities <= self.top_kw))
+            ~(np.isfinite(capacities) & (capacities >= 0) & (capacities <= self.max_kw))
         )
         if invalid.size:
-            expected = f"expected 0..{self.top_kw:g} kW"
+            expected = f"expected 0..{self.max_kw:g} kW"
             errors = [
                 Finding(f"device {i}", f"found {capacities[i]:g} kW", expected) for i in invalid
             ]
@@ -104,25 +104,25 @@ class Bins:
         bins = np.searchsorted(self.edges_kw, capacities, side="right") - 1
         edges = np.append(self.edges_kw, self.edges_kw[-1] + 1.0)
         fractions = (capacities - self.edges_kw[bins]) / (edges[bins + 1] - self.edges_kw[bins])
-        offsets = np.clip(np.floor(fractions * FILL_STEPS), 0, FILL_STEPS - 1).astype(np.int64)
+        offsets = np.clip(np.floor(fractions * OFFSET_SCALE), 0, OFFSET_SCALE - 1).astype(np.int64)
         return self.layout().encode({"bin": bins, "part": offsets})
 
 
-def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
+def make_bins(low_kw: float, max_kw: float, step_kw: float = 0.0) -> Bins:
     """Return bins for capacities between public bounds.
 
     With a step that gives at most 64 multiples, bins are those; otherwise edges grow by a
     constant factor from ``low_kw``.
     """
-    invariant(0 <= low_kw <= top_kw and top_kw > 0, "the capacity bounds are ordered and not all 0")
-    count = round(top_kw / step_kw) if step_kw else 0
-    if 0 < count <= BIN_COUNT and abs(count * step_kw - top_kw) < 1e-9 * top_kw:
+    invariant(0 <= low_kw <= max_kw and max_kw > 0, "the capacity bounds are ordered and not all 0")
+    count = round(max_kw / step_kw) if step_kw else 0
+    if 0 < count <= BIN_COUNT and abs(count * step_kw - max_kw) < 1e-9 * max_kw:
         return Bins((np.arange(count + 1) * step_kw).astype(np.float64), step_kw)
-    low = max(low_kw, 1e-6 * top_kw)
-    if low > 0.999 * top_kw:
-        low = 0.5 * top_kw
-    edges = coarse(np.geomspace(low, top_kw, BIN_COUNT - 1))
-    edges[0], edges[-1] = low, top_kw
+    low = max(low_kw, 1e-6 * max_kw)
+    if low > 0.999 * max_kw:
+        low = 0.5 * max_kw
+    edges = round_to_32_bits(np.geomspace(low, max_kw, BIN_COUNT - 1))
+    edges[0], edges[-1] = low, max_kw
     return Bins(np.concatenate([[0.0], edges]).astype(np.float64))
 
 
@@ -150,36 +150,36 @@ class FailureModel:
             bool(((self.failure >= 0) & (self.failure <= 1)).all()), "probabilities lie in 0..1"
         )
 
-    def classes(self) -> "list[Classes]":
+    def classes(self) -> "list[FailureClasses]":
         """Return the classes of failure probability under each scenario."""
-        return [_classes(row) for row in self.failure]
+        return [_classify_failures(row) for row in self.failure]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Classes:
+class FailureClasses:
     """Failure probabilities, represented as mixtures of two adjacent public values.
 
     Attributes
     ----------
-    levels : (class,), increasing
-    below : (device,)
+    probabilities : (class,), increasing
+    lower_class : (device,)
         The class at or below the device's probability.
-    above_weight : (device,), 0..65536
+    upper_weight : (device,), 0..65536
         The weight of the next class in the mixture.
     """
 
-    levels: Floats
-    below: Integers
-    above_weight: Integers
+    probabilities: Floats
+    lower_class: Integers
+    upper_weight: Integers
 
 
-def _classes(failure: Floats) -> Classes:
+def _classify_failures(failure: Floats) -> FailureClasses:
     probabilities = np.unique(failure)
     if len(probabilities) > CLASS_COUNT_MAX:
         interior = probabilities[(probabilities > 0) & (probabilities < 1)]
         log_odds = np.log(interior / (1 - interior))
         spaced = np.linspace(log_odds.min(), log_odds.max(), CLASS_COUNT_MAX - 2)
-        grid = coarse(1 / (1 + np.exp(-spaced)))
+        grid = round_to_32_bits(1 / (1 + np.exp(-spaced)))
         grid[0], grid[-1] = interior.min(), interior.max()
         extremes = probabilities[(probabilities == 0) | (probabilities == 1)]
         probabilities = np.unique(np.concatenate([grid, extremes]))
@@ -191,43 +191,49 @@ def _classes(failure: Floats) -> Classes:
         upper_class > lower_class, probabilities[upper_class] - probabilities[lower_class], 1.0
     )
     # Rounded up: a device counts as failing a little too often, never too rarely.
-    weight = np.ceil((failure - probabilities[lower_class]) / width * _CLASS_STEPS).astype(np.int64)
-    return Classes(probabilities, lower_class.astype(np.int64), np.clip(weight, 0, _CLASS_STEPS))
+    weight = np.ceil((failure - probabilities[lower_class]) / width * _MIXTURE_SCALE).astype(
+        np.int64
+    )
+    return FailureClasses(
+        probabilities, lower_class.astype(np.int64), np.clip(weight, 0, _MIXTURE_SCALE)
+    )
 
 
 # -- sums over devices -----------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Tally:
+class FleetSums:
     """Secret-shared device counts and sums of offsets, per failure class and capacity bin.
 
     Attributes
     ----------
-    counts, fills : one per scenario, (class * bin)
+    counts, offset_sums : one per scenario, (class * bin)
         In units of 1/65536 of a device.
     """
 
     counts: tuple[Shares, ...]
-    fills: tuple[Shares, ...]
+    offset_sums: tuple[Shares, ...]
 
-    def plus(self, other: "Tally", factor: int = 1) -> "Tally":
+    def plus(self, other: "FleetSums", factor: int = 1) -> "FleetSums":
         """Return these sums plus ``factor`` times the other sums."""
 
         def added(left: tuple[Shares, ...], right: tuple[Shares, ...]) -> tuple[Shares, ...]:
             pairs = zip(left, right, strict=True)
-            return tuple((a + b * factor).claim(a.bound) for a, b in pairs)
+            return tuple((a + b * factor).with_bound(a.bound) for a, b in pairs)
 
-        return Tally(added(self.counts, other.counts), added(self.fills, other.fills))
+        return FleetSums(
+            added(self.counts, other.counts), added(self.offset_sums, other.offset_sums)
+        )
 
 
-def tally(
+def sum_inputs(
     batch: BulkBatch,
-    classes: Sequence[Classes],
+    classes: Sequence[FailureClasses],
     rows: Integers,
-    capacity: int,
-    fill: tuple[str, int] = ("fill", 1),
-) -> Tally:
+    device_count_max: int,
+    offset_part: tuple[str, int] = ("fill", 1),
+) -> FleetSums:
     """Sum the inputs by failure class; this needs no communication.
 
     Parameters
@@ -238,60 +244,60 @@ def tally(
         The failure classes of all devices in the fleet.
     rows : (client of the batch,)
         The device index of each client.
-    capacity
+    device_count_max
         The maximum number of devices, which bounds the sums.
-    fill
+    offset_part
         The part of the layout with a device's offset in its bin, and the factor that scales
-        it to :data:`FILL_STEPS` per bin.
+        it to :data:`OFFSET_SCALE` per bin.
     """
     block_sums = [
-        _tally_block(block, classes, rows[block_rows], capacity, fill)
+        _sum_block(block, classes, rows[block_rows], device_count_max, offset_part)
         for block_rows, block in batch.parts()
     ]
     counts, offset_sums = (
-        tuple(reduce(add, sums).claim(bound) for sums in zip(*blocks, strict=True))
+        tuple(reduce(add, sums).with_bound(bound) for sums in zip(*blocks, strict=True))
         for blocks, bound in zip(
             zip(*block_sums, strict=True),
-            (capacity * _CLASS_STEPS, capacity * _CLASS_STEPS * FILL_STEPS),
+            (device_count_max * _MIXTURE_SCALE, device_count_max * _MIXTURE_SCALE * OFFSET_SCALE),
             strict=True,
         )
     )
-    return Tally(counts, offset_sums)
+    return FleetSums(counts, offset_sums)
 
 
-def _tally_block(
+def _sum_block(
     batch: BulkBatch,
-    classes: Sequence[Classes],
+    classes: Sequence[FailureClasses],
     rows: Integers,
-    capacity: int,
-    inside: tuple[str, int],
+    device_count_max: int,
+    offset_part: tuple[str, int],
 ) -> tuple[list[Shares], list[Shares]]:
     """Return the counts and offset sums by class for a batch whose shares are stored."""
     counts, offset_sums = [], []
     for failure_classes in classes:
-        lower_class, weight = failure_classes.below[rows], failure_classes.above_weight[rows]
+        lower_class, weight = failure_classes.lower_class[rows], failure_classes.upper_weight[rows]
         class_counts, class_offsets = [], []
-        for class_index in range(len(failure_classes.levels)):
-            class_weights = np.where(lower_class == class_index, _CLASS_STEPS - weight, 0)
+        for class_index in range(len(failure_classes.probabilities)):
+            class_weights = np.where(lower_class == class_index, _MIXTURE_SCALE - weight, 0)
             class_weights = class_weights + np.where(lower_class + 1 == class_index, weight, 0)
             class_counts.append(batch.column_sums("bin", class_weights))
-            class_offsets.append(batch.column_sums(inside[0], class_weights) * inside[1])
-        bound = capacity * _CLASS_STEPS
-        counts.append(concatenate(class_counts).claim(bound))
-        offset_sums.append(concatenate(class_offsets).claim(bound * FILL_STEPS))
+            class_offsets.append(batch.column_sums(offset_part[0], class_weights) * offset_part[1])
+        bound = device_count_max * _MIXTURE_SCALE
+        counts.append(concatenate(class_counts).with_bound(bound))
+        offset_sums.append(concatenate(class_offsets).with_bound(bound * OFFSET_SCALE))
     return counts, offset_sums
 
 
 # -- cumulant generating functions -----------------------------------------------------------------
 
 
-def log_moments(levels: Floats, capacities: Floats, points: Floats) -> tuple[Floats, ...]:
+def cgf_tables(probabilities: Floats, capacities: Floats, points: Floats) -> tuple[Floats, ...]:
     """Return a device's CGF and its first two derivatives, each as (point, class, bin).
 
     ``K(s) = log(p + (1 - p) exp(s c))`` for capacity ``c`` that is lost with probability ``p``.
     The tables are applied to shares, so they must be identical at all parties.
     """
-    p = levels[None, :, None]
+    p = probabilities[None, :, None]
     available_term = (1 - p) * exponential(points[:, None, None] * capacities[None, None, :])
     tilted_probability = available_term / (p + available_term)
     return (
@@ -301,22 +307,24 @@ def log_moments(levels: Floats, capacities: Floats, points: Floats) -> tuple[Flo
     )
 
 
-def _apply_tables(tables: Floats, counts: Shares, fills: Shares, *, up: bool = False) -> Shares:
+def _apply_tables(
+    tables: Floats, counts: Shares, offset_sums: Shares, *, round_up: bool = False
+) -> Shares:
     """Apply functions of capacity (function, class, bin), linear within bins, to the sums."""
-    scaled = tables * _SCALE
-    integers = (np.ceil(scaled) if up else np.rint(scaled)).astype(np.int64)
+    scaled = tables * _TABLE_SCALE
+    integers = (np.ceil(scaled) if round_up else np.rint(scaled)).astype(np.int64)
     slopes = np.zeros_like(integers)
     slopes[:, :, :-1] = integers[:, :, 1:] - integers[:, :, :-1]
     shape = (len(integers), -1)
-    at_lower_edges = public_matrix(integers.reshape(shape), counts)
-    return at_lower_edges * FILL_STEPS + public_matrix(slopes.reshape(shape), fills)
+    at_lower_edges = apply_public_matrix(integers.reshape(shape), counts)
+    return at_lower_edges * OFFSET_SCALE + apply_public_matrix(slopes.reshape(shape), offset_sums)
 
 
-def _open_sums(mpc: Mpc, parts: Sequence[Shares], height: int) -> Steps[Floats]:
+def _open_sums(mpc: Mpc, parts: Sequence[Shares], function_count: int) -> MpcCoroutine[Floats]:
     """Open functions of every scenario: (scenario, function)."""
     numbers = yield from mpc.open(concatenate(parts))
-    units = float(_SCALE) * FILL_STEPS * _CLASS_STEPS
-    return np.array([number / units for number in numbers]).reshape(len(parts), height)
+    units = float(_TABLE_SCALE) * OFFSET_SCALE * _MIXTURE_SCALE
+    return np.array([number / units for number in numbers]).reshape(len(parts), function_count)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -346,60 +354,62 @@ class Capacity:
 
 def saddlepoint_capacity(
     mpc: Mpc,
-    sums: Tally,
+    sums: FleetSums,
     bins: Bins,
-    history: FailureModel,
-    classes: Sequence[Classes],
+    failure_model: FailureModel,
+    classes: Sequence[FailureClasses],
     confidence: float,
     levels: Sequence[float] = (),
-) -> Steps[Capacity]:
+) -> MpcCoroutine[Capacity]:
     """Estimate the firm capacity by the saddlepoint approximation.
 
     The program first opens each scenario's sums of capacity, mean and variance. It then opens the
     CGF with two derivatives, and the values for the certified bound, at points derived from
     them.
     """
-    sizes, shortfall_probability = bins.edges_kw / bins.top_kw, 1.0 - confidence
+    sizes, shortfall_probability = bins.edges_kw / bins.max_kw, 1.0 - confidence
     zero = np.zeros(1)
     moment_sums = []
-    for counts, offset_sums, failure_classes in zip(sums.counts, sums.fills, classes, strict=True):
-        _, mean, variance = log_moments(failure_classes.levels, sizes, zero)
+    for counts, offset_sums, failure_classes in zip(
+        sums.counts, sums.offset_sums, classes, strict=True
+    ):
+        _, mean, variance = cgf_tables(failure_classes.probabilities, sizes, zero)
         installed = np.broadcast_to(sizes, mean.shape)
         moment_sums.append(
             _apply_tables(np.concatenate([installed, mean, variance]), counts, offset_sums)
         )
     opened = yield from _open_sums(mpc, moment_sums, 3)
     moments = Moments(opened[:, 1], np.maximum(opened[:, 2], 0.0))
-    points = points_of(moments)
-    bound_points = bound_points_of(moments, history.weights, shortfall_probability)
+    points = choose_cgf_points(moments)
+    bound_points = choose_bound_points(moments, failure_model.weights, shortfall_probability)
     parts, mixture_errors = [], []
     for j, failure_classes in enumerate(classes):
-        tables = log_moments(failure_classes.levels, sizes, points[j])
-        central = _apply_tables(np.concatenate(tables), sums.counts[j], sums.fills[j])
-        values, _, _ = log_moments(failure_classes.levels, sizes, -bound_points)
-        upper = _apply_tables(values, sums.counts[j], sums.fills[j], up=True)
+        tables = cgf_tables(failure_classes.probabilities, sizes, points[j])
+        central = _apply_tables(np.concatenate(tables), sums.counts[j], sums.offset_sums[j])
+        values, _, _ = cgf_tables(failure_classes.probabilities, sizes, -bound_points)
+        upper = _apply_tables(values, sums.counts[j], sums.offset_sums[j], round_up=True)
         parts.append(concatenate([central, upper]))
-        mixture_errors.append(_mixing_gaps(failure_classes, values))
+        mixture_errors.append(_mixture_error_bounds(failure_classes, values))
     width = points.shape[1]
     opened_cgf = yield from _open_sums(mpc, parts, 3 * width + len(bound_points))
-    cgf = LogMoments(points, *(opened_cgf[:, k * width : (k + 1) * width] for k in range(3)))
+    cgf = CgfValues(points, *(opened_cgf[:, k * width : (k + 1) * width] for k in range(3)))
     certified = chernoff_bound(
         bound_points,
         opened_cgf[:, 3 * width :] + np.stack(mixture_errors),
-        history.weights,
+        failure_model.weights,
         shortfall_probability,
     )
-    tail = tail_of(
+    tail = saddlepoint_tail(
         cgf,
-        history.weights,
+        failure_model.weights,
         shortfall_probability,
         installed=float(opened[0, 0]),
-        floor=certified,
-        step=bins.step_kw / bins.top_kw,
+        certified=certified,
+        step=bins.step_kw / bins.max_kw,
         levels=levels,
     )
-    unit = bins.top_kw
-    mean_kw = float(history.weights @ moments.mean) * unit
+    unit = bins.max_kw
+    mean_kw = float(failure_model.weights @ moments.mean) * unit
     return Capacity(
         mean_kw,
         tail.quantile * unit,
@@ -414,35 +424,37 @@ def saddlepoint_capacity(
 
 def exact_capacity(
     mpc: Mpc,
-    sums: Tally,
+    sums: FleetSums,
     bins: Bins,
-    history: FailureModel,
-    classes: Sequence[Classes],
+    failure_model: FailureModel,
+    classes: Sequence[FailureClasses],
     confidence: float,
     levels: Sequence[float] = (),
-) -> Steps[Capacity]:
+) -> MpcCoroutine[Capacity]:
     """Open a small fleet's device counts per size and compute its capacity exactly.
 
-    This is for at most :data:`EXACT_MAX` devices whose capacities are bin edges. The saddlepoint
-    approximation is inaccurate there, and the CGF would reveal as much as the counts.
+    This is for at most :data:`EXACT_DEVICES_MAX` devices whose capacities are bin edges. The
+    saddlepoint approximation is inaccurate there, and the CGF would reveal as much as the counts.
     """
     numbers = yield from mpc.open(concatenate(sums.counts))
     width, start, tables = len(bins.edges_kw), 0, []
     for failure_classes in classes:
-        size = len(failure_classes.levels) * width
-        counts = np.array(numbers[start : start + size], np.float64) / _CLASS_STEPS
+        size = len(failure_classes.probabilities) * width
+        counts = np.array(numbers[start : start + size], np.float64) / _MIXTURE_SCALE
         tables.append(np.rint(counts).reshape(-1, width))
         start += size
-    sizes = bins.edges_kw / bins.top_kw
-    probabilities = [failure_classes.levels for failure_classes in classes]
+    sizes = bins.edges_kw / bins.max_kw
+    probabilities = [failure_classes.probabilities for failure_classes in classes]
     pairs = list(zip(probabilities, tables, strict=True))
     mean = np.array([float((1 - p) @ table @ sizes) for p, table in pairs])
     variance = np.array([float((p * (1 - p)) @ table @ sizes**2) for p, table in pairs])
     shortfall_probability = 1.0 - confidence
-    tail = exact_tail(sizes, probabilities, tables, history.weights, shortfall_probability, levels)
-    unit = bins.top_kw
+    tail = exact_tail(
+        sizes, probabilities, tables, failure_model.weights, shortfall_probability, levels
+    )
+    unit = bins.max_kw
     return Capacity(
-        float(history.weights @ mean) * unit,
+        float(failure_model.weights @ mean) * unit,
         tail.quantile * unit,
         tail.certified * unit,
         tail.shortfall_mean * unit,
@@ -453,19 +465,19 @@ def exact_capacity(
     )
 
 
-def _mixing_gaps(failure_classes: Classes, values: Floats) -> Floats:
+def _mixture_error_bounds(failure_classes: FailureClasses, values: Floats) -> Floats:
     """Return by how much mixing two classes may understate the CGF: (point,).
 
     The CGF is concave in the failure probability, so a mixture lies below it. The largest error
     over all bins is added once for every device that is a mixture.
     """
     mixed = np.flatnonzero(
-        (failure_classes.above_weight > 0) & (failure_classes.above_weight < _CLASS_STEPS)
+        (failure_classes.upper_weight > 0) & (failure_classes.upper_weight < _MIXTURE_SCALE)
     )
     if not mixed.size:
         return np.zeros(values.shape[0])
     low, high = values[:, :-1], values[:, 1:]
-    class_widths = np.diff(failure_classes.levels)[None, :, None]
+    class_widths = np.diff(failure_classes.probabilities)[None, :, None]
     slope_low = (
         np.expm1(high - low) / class_widths
     )  # Derivative at the lower class, of log(A + B p).
@@ -474,7 +486,7 @@ def _mixing_gaps(failure_classes: Classes, values: Floats) -> Floats:
         maximiser = 1.0 / chord - 1.0 / slope_low
         errors = np.log1p(slope_low * maximiser) - chord * maximiser
     worst = np.nan_to_num(np.maximum(errors, 0.0)).max(axis=2)
-    counts = np.bincount(failure_classes.below[mixed], minlength=len(failure_classes.levels) - 1)[
-        : worst.shape[1]
-    ]
+    counts = np.bincount(
+        failure_classes.lower_class[mixed], minlength=len(failure_classes.probabilities) - 1
+    )[: worst.shape[1]]
     return np.asarray(worst @ counts * (1 + 1e-6))

@@ -1,4 +1,4 @@
-"""The query for the firm capacity of a fleet: its program and its JSON fields [figures 5].
+"""The query for the firm capacity of a fleet: its program and its JSON fields [analytics 5].
 
 A *scenario* is a common shock, with its own failure probabilities. A *layout* defines the named
 parts of a client's input vector and the constraints that the parties check on shares. The method
@@ -11,34 +11,34 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.capacity.program import (
-    EXACT_MAX,
+    EXACT_DEVICES_MAX,
     Bins,
     Capacity,
     FailureModel,
     exact_capacity,
     saddlepoint_capacity,
-    tally,
+    sum_inputs,
 )
 from veilgrid.analytics.capacity.tail_bounds import normal_quantile
-from veilgrid.mpc import Engine, Steps
+from veilgrid.mpc import Engine, MpcCoroutine
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Layout
 
 BASE_SCENARIO: Final = "usual"
 """Name of the scenario without a common shock."""
 
-LEVELS: Final = tuple(
+QUANTILE_LEVELS: Final = tuple(
     np.round(np.concatenate([[0.001, 0.002, 0.005], np.linspace(0.01, 0.99, 99)]), 3)
 )
 """Probabilities of the reported quantiles."""
 
-APPROXIMATED_MIN: Final = 100
+SADDLEPOINT_DEVICES_MIN: Final = 100
 """Number of devices from which the saddlepoint approximation is accurate."""
 
 
-def method_for(device_count: int) -> str:
+def choose_method(device_count: int) -> str:
     """Return the method used for a fleet of this size."""
-    return "counts" if device_count <= EXACT_MAX else "saddlepoint"
+    return "counts" if device_count <= EXACT_DEVICES_MAX else "saddlepoint"
 
 
 class CapacityQuery:
@@ -60,56 +60,72 @@ class CapacityQuery:
 
     def __init__(
         self,
-        history: FailureModel,
+        failure_model: FailureModel,
         scenarios: Sequence[str],
         confidence: float,
         bins: Bins,
         layout: Layout,
         *,
-        fill: tuple[str, int] = ("fill", 1),
+        offset_part: tuple[str, int] = ("fill", 1),
         count_min: int = 1,
     ) -> None:
-        self._history, self._scenarios, self._confidence = history, scenarios, confidence
-        self._bins, self._fill, self.count_min = bins, fill, count_min
-        self._count = history.failure.shape[1]
-        self._classes = history.classes()
-        self.method = method_for(self._count)
+        self._failure_model, self._scenarios, self._confidence = (
+            failure_model,
+            scenarios,
+            confidence,
+        )
+        self._bins, self._offset_part, self.count_min = bins, offset_part, count_min
+        self._device_count = failure_model.failure.shape[1]
+        self._classes = failure_model.classes()
+        self.method = choose_method(self._device_count)
         self.layout = layout
 
-    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
         """Compute the capacity from validated inputs and return its JSON fields, in kW."""
-        sums = tally(batch, self._classes, np.arange(self._count), self._count, self._fill)
+        sums = sum_inputs(
+            batch,
+            self._classes,
+            np.arange(self._device_count),
+            self._device_count,
+            self._offset_part,
+        )
         method = exact_capacity if self.method == "counts" else saddlepoint_capacity
         capacity = yield from method(
-            mpc, sums, self._bins, self._history, self._classes, self._confidence, LEVELS
+            mpc,
+            sums,
+            self._bins,
+            self._failure_model,
+            self._classes,
+            self._confidence,
+            QUANTILE_LEVELS,
         )
-        return _to_fields(capacity, self._history, self._scenarios, self._confidence)
+        return _to_fields(capacity, self._failure_model, self._scenarios, self._confidence)
 
 
 def _to_fields(
-    answer: Capacity, history: FailureModel, scenarios: Sequence[str], confidence: float
+    capacity: Capacity, failure_model: FailureModel, scenarios: Sequence[str], confidence: float
 ) -> dict[str, Any]:
-    normal = normal_quantile(answer.moments, history.weights, 1 - confidence)
+    normal = normal_quantile(capacity.moments, failure_model.weights, 1 - confidence)
     return {
-        "mean_kw": answer.mean_kw,
-        "capacity_kw": answer.capacity_kw,
-        "certified_kw": answer.certified_kw,
-        "cvar_kw": answer.cvar_kw,
+        "mean_kw": capacity.mean_kw,
+        "capacity_kw": capacity.capacity_kw,
+        "certified_kw": capacity.certified_kw,
+        "cvar_kw": capacity.cvar_kw,
         "confidence": confidence,
-        "installed_kw": answer.installed_kw,
-        "normal_kw": normal * answer.unit_kw,
+        "installed_kw": capacity.installed_kw,
+        "normal_kw": normal * capacity.unit_kw,
         "scenarios": [
             {
                 "scenario": name,
                 "probability": float(weight),
-                "mean_kw": float(mean) * answer.unit_kw,
+                "mean_kw": float(mean) * capacity.unit_kw,
             }
             for name, weight, mean in zip(
-                scenarios, history.weights, answer.moments.mean, strict=True
+                scenarios, failure_model.weights, capacity.moments.mean, strict=True
             )
         ],
         "quantiles": [
-            {"probability": float(level), "kw": float(value) * answer.unit_kw}
-            for level, value in zip(answer.tail.levels, answer.tail.quantiles, strict=True)
+            {"probability": float(level), "kw": float(value) * capacity.unit_kw}
+            for level, value in zip(capacity.tail.levels, capacity.tail.quantiles, strict=True)
         ],
     }

@@ -1,4 +1,4 @@
-"""Compute the firm capacity of a fleet once, on a local committee [figures 5]."""
+"""Compute the firm capacity of a fleet once, on a local committee [analytics 5]."""
 
 import math
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.capacity.program import EXACT_MAX, Bins, FailureModel, bins_of
+from veilgrid.analytics.capacity.program import EXACT_DEVICES_MAX, Bins, FailureModel, make_bins
 from veilgrid.analytics.capacity.query import CapacityQuery
 from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.grid.network import Floats
@@ -26,7 +26,7 @@ class FleetTable:
     devices: list[str]
     capacities_kw: Floats
     scenarios: list[str]
-    history: FailureModel
+    failure_model: FailureModel
 
 
 def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
@@ -36,8 +36,8 @@ def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
     """
     positive = capacities_kw[capacities_kw > 0]
     if not positive.size:
-        return bins_of(1.0, 1.0, 1.0)
-    if len(capacities_kw) <= EXACT_MAX:
+        return make_bins(1.0, 1.0, 1.0)
+    if len(capacities_kw) <= EXACT_DEVICES_MAX:
         return Bins(np.unique(np.concatenate([[0.0], positive])))
     low, high = float(positive.min()), float(positive.max())
     if step_kw is None:
@@ -47,7 +47,7 @@ def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
         )
         fits = are_integers and float(milliwatts.max()) < 2**53
         step_kw = math.gcd(*(int(unit) for unit in milliwatts)) / 1e6 if fits else 0.0
-    return bins_of(low, high, step_kw or 0.0)
+    return make_bins(low, high, step_kw or 0.0)
 
 
 def compute_capacity(
@@ -60,7 +60,7 @@ def compute_capacity(
 ) -> dict[str, Any]:
     """Run the capacity query and return the JSON object of ``veilgrid capacity``."""
     bins = public_bins(fleet.capacities_kw, step_kw)
-    query = CapacityQuery(fleet.history, fleet.scenarios, confidence, bins, bins.layout())
+    query = CapacityQuery(fleet.failure_model, fleet.scenarios, confidence, bins, bins.layout())
     run = bulk_round(
         b"capacity",
         query.layout,
@@ -68,7 +68,7 @@ def compute_capacity(
         lambda rows: bins.encode(fleet.capacities_kw[rows]),
         query.evaluate,
         seed=seed,
-        told=progress,
+        progress=progress,
     )
     return {
         **run.result,
@@ -81,5 +81,5 @@ def compute_capacity(
         "degree": DEGREE,
         "seconds": run.seconds,
         "intake_seconds": run.intake_seconds,
-        "bytes": run.octets,
+        "bytes": run.bytes_sent,
     }

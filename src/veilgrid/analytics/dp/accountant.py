@@ -1,4 +1,4 @@
-"""A privacy loss distribution (PLD) accountant for composed releases [figures 7.4].
+"""A privacy loss distribution (PLD) accountant for composed releases [analytics 7.4].
 
 The privacy loss of a release is the log-likelihood ratio of its outcome under two neighbouring
 inputs. Loss distributions compose by convolution, so many releases cost less than the sum of their
@@ -20,18 +20,18 @@ from veilgrid.errors import Finding, InputError, invariant
 
 Floats = npt.NDArray[np.float64]
 
-TAIL: Final = 1e-15
+TAIL_MASS: Final = 1e-15
 """Probability that may be cut off a distribution; it counts as infinite loss."""
 
-_ROUNDING: Final = 1e-13  # rounding error of the fast Fourier transform
-_STEP: Final = 1e-3
-_WHOLE: Final = 1 << 18  # distributions up to this length are not truncated
+_FFT_ERROR: Final = 1e-13  # rounding error of the fast Fourier transform
+_GRID_STEP: Final = 1e-3
+_UNTRUNCATED_MAX: Final = 1 << 18  # distributions up to this length are not truncated
 _SIZE_MAX: Final = 1 << 22
 _ORDERS: Final = np.geomspace(0.05, 2000.0, 60)
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class LossDistribution:
     """A discrete privacy loss distribution, symmetric in the two neighbouring inputs.
 
     Attributes
@@ -40,14 +40,14 @@ class Loss:
         The loss with index ``k`` is ``start + k * step``.
     masses : (k,)
         The probability of each loss.
-    unlimited
+    infinity_mass
         The probability of an infinite loss.
     """
 
     start: float
     step: float
     masses: Floats
-    unlimited: float = 0.0
+    infinity_mass: float = 0.0
 
     def losses(self) -> Floats:
         """Return the finite losses, (k,)."""
@@ -56,11 +56,11 @@ class Loss:
     def delta(self, epsilon: float) -> float:
         """Return the least delta with which ``epsilon`` holds."""
         gaps = -np.expm1(np.minimum(epsilon - self.losses(), 0.0))
-        return min(self.unlimited + float(np.dot(gaps, self.masses)), 1.0)
+        return min(self.infinity_mass + float(np.dot(gaps, self.masses)), 1.0)
 
     def epsilon(self, delta: float) -> float:
         """Return the least epsilon, at least 0, that holds with ``delta``; infinite if none."""
-        if self.unlimited >= delta:
+        if self.infinity_mass >= delta:
             return math.inf
         if self.delta(0.0) <= delta:
             return 0.0
@@ -70,15 +70,15 @@ class Loss:
             low, high = (middle, high) if self.delta(middle) > delta else (low, middle)
         return high
 
-    def regrid(self, step: float) -> "Loss":
+    def regrid(self, step: float) -> "LossDistribution":
         """Return the distribution on multiples of ``step``, each loss rounded up."""
         bins = np.ceil(self.losses() / step - 1e-9).astype(np.int64)
         first = int(bins[0])
         masses = np.bincount(bins - first, self.masses).astype(np.float64)
-        return Loss(first * step, step, masses, self.unlimited)
+        return LossDistribution(first * step, step, masses, self.infinity_mass)
 
 
-def gaussian_loss(sigma: float, sensitivity: int) -> Loss:
+def gaussian_loss(sigma: float, sensitivity: int) -> LossDistribution:
     """Return the loss of one discrete Gaussian release.
 
     Parameters
@@ -90,7 +90,7 @@ def gaussian_loss(sigma: float, sensitivity: int) -> Loss:
 
     Returns
     -------
-    Loss
+    LossDistribution
         Exact except for the truncated tails, because the loss is linear in the noise.
     """
     radius = int(9.0 * sigma + 2)
@@ -98,10 +98,10 @@ def gaussian_loss(sigma: float, sensitivity: int) -> Loss:
     masses = np.exp(-(values.astype(np.float64) ** 2) / (2 * sigma**2))
     slope = sensitivity / sigma**2
     start = slope * -radius + sensitivity**2 / (2 * sigma**2)
-    return Loss(start, slope, masses / masses.sum(), TAIL)
+    return LossDistribution(start, slope, masses / masses.sum(), TAIL_MASS)
 
 
-def skellam_loss(variance: float, sensitivity: int) -> Loss:
+def skellam_loss(variance: float, sensitivity: int) -> LossDistribution:
     """Return the loss of one release with Skellam noise of that variance, in squared units."""
     radius = int(9.0 * math.sqrt(variance) + 40 + sensitivity)
     values = np.arange(-radius, radius + 1)
@@ -113,22 +113,24 @@ def skellam_loss(variance: float, sensitivity: int) -> Loss:
     # The neighbour's noise must also be in the table; what is not counts as infinite loss.
     is_finite = usable & np.isfinite(shifted_logs)
     loss, mass = logs[is_finite] - shifted_logs[is_finite], probabilities[is_finite]
-    step = max(_STEP * sensitivity / math.sqrt(variance), 1e-9)
+    step = max(_GRID_STEP * sensitivity / math.sqrt(variance), 1e-9)
     bins = np.ceil(loss / step).astype(np.int64)
     first = int(bins.min())
     total = np.bincount(bins - first, mass).astype(np.float64)
-    return Loss(first * step, step, total, max(1.0 - float(mass.sum()), 0.0) + TAIL)
+    return LossDistribution(
+        first * step, step, total, max(1.0 - float(mass.sum()), 0.0) + TAIL_MASS
+    )
 
 
-def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
+def compose(losses: Sequence[tuple[LossDistribution, int]]) -> LossDistribution:
     """Return the loss of independent releases, given as distributions with their counts.
 
     Distributions on the same grid are composed exactly. Otherwise they are first rounded up to a
     finer common grid.
     """
-    present = [(loss, count) for loss, count in parts if count > 0]
+    present = [(loss, count) for loss, count in losses if count > 0]
     if not present:
-        return Loss(0.0, _STEP, np.ones(1))
+        return LossDistribution(0.0, _GRID_STEP, np.ones(1))
     steps = {loss.step for loss, _ in present}
     if len(steps) > 1:
         step = _common_step(present)
@@ -137,8 +139,8 @@ def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
     start = sum(loss.start * count for loss, count in present)
     full_length = sum((loss.masses.size - 1) * count for loss, count in present) + 1
     shift, length = 0, full_length
-    if full_length > _WHOLE:
-        low, high = _window(present)
+    if full_length > _UNTRUNCATED_MAX:
+        low, high = _support_bounds(present)
         shift = max(math.floor((low - start) / step), 0)
         length = min(math.ceil((high - start) / step) - shift + 2, full_length - shift)
     if length > _SIZE_MAX:
@@ -149,42 +151,45 @@ def compose(parts: Sequence[tuple[Loss, int]]) -> Loss:
     for loss, count in present:
         wrapped = np.bincount(np.arange(loss.masses.size) % size, loss.masses, size)
         spectrum *= np.fft.rfft(wrapped) ** count
-        finite_mass *= (1.0 - loss.unlimited) ** count
+        finite_mass *= (1.0 - loss.infinity_mass) ** count
     masses = np.maximum(np.fft.irfft(spectrum, size), 0.0)
     masses = np.roll(masses, -(shift % size))
-    truncated_mass = 2 * TAIL if full_length - shift > size or shift else 0.0
-    return Loss(
-        start + shift * step, step, masses, min(1.0 - finite_mass + truncated_mass + _ROUNDING, 1.0)
+    truncated_mass = 2 * TAIL_MASS if full_length - shift > size or shift else 0.0
+    return LossDistribution(
+        start + shift * step,
+        step,
+        masses,
+        min(1.0 - finite_mass + truncated_mass + _FFT_ERROR, 1.0),
     )
 
 
-def _common_step(parts: Sequence[tuple[Loss, int]]) -> float:
+def _common_step(losses: Sequence[tuple[LossDistribution, int]]) -> float:
     """Return a step whose rounding adds less than a thousandth of the deviation."""
-    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
-    total = sum(count for _, count in parts)
+    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in losses))
+    total = sum(count for _, count in losses)
     return max(min(2e-3 * deviation / total, 1e-4), 20 * deviation / _SIZE_MAX)
 
 
-def _variance(loss: Loss) -> float:
+def _variance(loss: LossDistribution) -> float:
     losses = loss.losses()
     mean = float(np.dot(losses, loss.masses))
     return float(np.dot((losses - mean) ** 2, loss.masses))
 
 
-def _window(parts: Sequence[tuple[Loss, int]]) -> tuple[float, float]:
-    """Return bounds outside which less than ``TAIL`` lies on each side, by Chernoff's bound."""
-    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in parts))
+def _support_bounds(losses: Sequence[tuple[LossDistribution, int]]) -> tuple[float, float]:
+    """Return Chernoff bounds outside which less than ``TAIL_MASS`` lies on each side."""
+    deviation = math.sqrt(sum(count * _variance(loss) for loss, count in losses))
     bounds = []
     for sign in (1.0, -1.0):
         best = math.inf
         for order in _ORDERS / max(deviation, 1e-9) * 0.2:
-            log_moment = sum(count * _log_moment(loss, sign * order) for loss, count in parts)
-            best = min(best, (log_moment - math.log(TAIL)) / order)
+            log_moment = sum(count * _log_moment(loss, sign * order) for loss, count in losses)
+            best = min(best, (log_moment - math.log(TAIL_MASS)) / order)
         bounds.append(sign * best)
     return bounds[1], bounds[0]
 
 
-def _log_moment(loss: Loss, order: float) -> float:
+def _log_moment(loss: LossDistribution, order: float) -> float:
     powers = order * loss.losses()
     largest = float(powers.max())
     return largest + math.log(float(np.dot(np.exp(powers - largest), loss.masses)) + 1e-300)
@@ -219,28 +224,30 @@ class Charge(msgspec.Struct, frozen=True, tag=True):
         invariant(is_valid and self.count > 0, "a charge is positive and of a known kind")
         invariant(0.0 <= self.slack < 1.0, "slack is a probability")
 
-    def loss(self) -> Loss:
+    def loss(self) -> LossDistribution:
         """Return the privacy loss of one released value."""
-        return _loss(self.kind, self.sigma, self.sensitivity)
+        return _cached_loss(self.kind, self.sigma, self.sensitivity)
 
 
 @cache
-def _loss(kind: str, sigma: float, sensitivity: int) -> Loss:
+def _cached_loss(kind: str, sigma: float, sensitivity: int) -> LossDistribution:
     if kind == "gaussian":
         return gaussian_loss(sigma, sensitivity)
     return skellam_loss(sigma**2, sensitivity)
 
 
-def compose_charges(charges: Iterable[Charge]) -> Loss:
+def compose_charges(charges: Iterable[Charge]) -> LossDistribution:
     """Compose the losses of all charges, treating their slack as infinite loss."""
     all_charges = list(charges)
     counts: dict[tuple[str, float, int], int] = {}
     for charge in all_charges:
         key = (charge.kind, charge.sigma, charge.sensitivity)
         counts[key] = counts.get(key, 0) + charge.count
-    total = compose([(_loss(*key), count) for key, count in counts.items()])
+    total = compose([(_cached_loss(*key), count) for key, count in counts.items()])
     slack = sum(charge.slack for charge in all_charges)
-    return Loss(total.start, total.step, total.masses, min(total.unlimited + slack, 1.0))
+    return LossDistribution(
+        total.start, total.step, total.masses, min(total.infinity_mass + slack, 1.0)
+    )
 
 
 def zcdp_delta(rho: float, epsilon: float) -> float:
@@ -298,7 +305,7 @@ def _smallest_sufficient(is_enough: Callable[[float], bool], guess: float) -> fl
     return high
 
 
-def sigma_for(
+def calibrate_sigma(
     kind: str, epsilon: float, delta: float, sensitivity: int, count: int = 1, slack: float = 0.0
 ) -> float:
     """Return the least noise with which ``count`` values satisfy (``epsilon``, ``delta``)-DP.

@@ -1,4 +1,4 @@
-"""The query for a differentially private aggregate: calibration and decoding [figures 7.1].
+"""The query for a differentially private aggregate: calibration and decoding [analytics 7.1].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A *layout* defines the named parts of a client's input vector and the
@@ -11,23 +11,33 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any, Final
 
-from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, AggregateSpec, Source
-from veilgrid.analytics.dp.mechanisms import Guarantee, Participants, delta_default, warnings_of
-from veilgrid.analytics.dp.program import PrivateRound
+from veilgrid.analytics.aggregate.query import (
+    DEFAULT_TRIM,
+    AggregateEstimate,
+    AggregateSpec,
+    Source,
+)
+from veilgrid.analytics.dp.mechanisms import (
+    Guarantee,
+    Participants,
+    default_delta,
+    release_warnings,
+)
+from veilgrid.analytics.dp.program import NoisyRound
 from veilgrid.analytics.dp.query import (
     CalibratedQuery,
     PrivateSource,
     calibrate,
-    decode_answer,
+    decode_statistic,
     predict_error,
 )
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import Reputations
-from veilgrid.analytics.reputation.weights import TrustSettings, weights_for
+from veilgrid.analytics.reputation.weights import ReputationSettings, compute_weights
 from veilgrid.mpc.inputs.layout import Layout
 
-_STEPS_BITS: Final = 39
-_STEPS_MAX: Final = 1_000_000
+_VALUE_BITS: Final = 39
+_SCALE_MAX: Final = 1_000_000
 
 
 class NoisyAggregateQuery:
@@ -54,18 +64,20 @@ class NoisyAggregateQuery:
 
     def __init__(
         self,
-        question: AggregateSpec,
+        spec: AggregateSpec,
         sources: Sequence[Source],
         config: CommitteeConfig,
         epsilon: float,
         delta: float | None,
         releases: int,
         mode: str = "committee",
-        trust: TrustSettings | None = None,
+        reputation_settings: ReputationSettings | None = None,
     ) -> None:
-        self._question, self.releases = question, releases
+        self._spec, self.releases = spec, releases
         self.scale = _choose_scale(sources)
-        weights = _weigh_sources(sources, question.function, trust or TrustSettings())
+        weights = _weigh_sources(
+            sources, spec.function, reputation_settings or ReputationSettings()
+        )
         scaled = [
             PrivateSource(
                 source.name,
@@ -76,56 +88,56 @@ class NoisyAggregateQuery:
             for source, weight in zip(sources, weights, strict=True)
         ]
         level = {
-            "trimmed-mean": TRIM if question.trim is None else question.trim,
-            "cvar": question.cvar_level,
-        }.get(question.function, 0.5 if question.level is None else question.level)
+            "trimmed-mean": DEFAULT_TRIM if spec.trim is None else spec.trim,
+            "cvar": spec.cvar_level,
+        }.get(spec.function, 0.5 if spec.level is None else spec.level)
         calibrated = calibrate(
-            question.function,
+            spec.function,
             scaled,
-            Guarantee(epsilon, delta_default(len(sources)) if delta is None else delta, releases),
+            Guarantee(epsilon, default_delta(len(sources)) if delta is None else delta, releases),
             Participants(len(sources), config.parties, config.degree),
             mode=mode,
             level=level,
-            side=question.side,
+            side=spec.side,
         )
-        self.parameters = PrivateRound(calibrated, question.count_min)
+        self.parameters = NoisyRound(calibrated, spec.count_min)
         self.edges = calibrated.edges
-        self.remarks = _describe_noise(calibrated, self.scale, is_seeded=config.seed is not None)
+        self.warnings = _describe_noise(calibrated, self.scale, is_seeded=config.seed is not None)
 
     @cached_property
     def layout(self) -> Layout:
         """Return the layout of the vector that every source sends."""
         return self.parameters.layout
 
-    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
+    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
         """Return 1: readings are not divided by a typical value."""
         return 1.0
 
-    def next_round(self, _reputations: Reputations, _session: bytes) -> PrivateRound:
+    def next_round(self, _reputations: Reputations, _session: bytes) -> NoisyRound:
         """Return the round, which does not depend on reputations."""
         return self.parameters
 
-    def answer(
+    def decode_result(
         self,
         result: Mapping[str, Any],
         reputations: Reputations,  # noqa: ARG002 - the noise is calibrated for fixed weights
-    ) -> tuple[AggregateAnswer, dict[str, Any]]:
+    ) -> tuple[AggregateEstimate, dict[str, Any]]:
         """Return the noisy estimate and its JSON fields, including the privacy parameters."""
         from scipy import special
 
         calibrated, scale, weights = (
-            self.parameters.question,
+            self.parameters.query,
             self.scale,
-            self.parameters.question.weights,
+            self.parameters.query.weights,
         )
         numbers, clients = [int(text) for text in result["numbers"]], result["clients"]
-        value = decode_answer(calibrated, numbers, clients) / scale
-        z_score = float(special.ndtri((1 + self._question.confidence) / 2))
-        interval = _interval(calibrated, numbers, clients, value, scale, z_score)
-        estimate = AggregateAnswer(
+        value = decode_statistic(calibrated, numbers, clients) / scale
+        z_score = float(special.ndtri((1 + self._spec.confidence) / 2))
+        interval = _confidence_interval(calibrated, numbers, clients, value, scale, z_score)
+        estimate = AggregateEstimate(
             value,
             interval,
-            value if interval is None else interval[1 if self._question.side == "upper" else 0],
+            value if interval is None else interval[1 if self._spec.side == "upper" else 0],
             _feasible_range(calibrated, clients, scale),
             max(weights[name] for name in clients) / sum(weights[name] for name in clients),
         )
@@ -136,13 +148,15 @@ class NoisyAggregateQuery:
 def _choose_scale(sources: Sequence[Source]) -> float:
     """Return the largest power of ten, up to a million, at which the bounds fit in fixed point."""
     largest = max(max(abs(source.lower), abs(source.upper)) for source in sources)
-    scale = float(_STEPS_MAX)
-    while largest * scale >= 2**_STEPS_BITS:
+    scale = float(_SCALE_MAX)
+    while largest * scale >= 2**_VALUE_BITS:
         scale /= 10
     return scale
 
 
-def _weigh_sources(sources: Sequence[Source], function: str, trust: TrustSettings) -> list[int]:
+def _weigh_sources(
+    sources: Sequence[Source], function: str, reputation_settings: ReputationSettings
+) -> list[int]:
     """Return the integer weight of each source; all ones if the weights would be equal."""
     has_reliabilities = any(source.reliability is not None for source in sources)
     is_weighted = function in ("weighted-mean", "trimmed-mean")
@@ -151,7 +165,9 @@ def _weigh_sources(sources: Sequence[Source], function: str, trust: TrustSetting
         reliabilities = [
             1.0 if source.reliability is None else source.reliability for source in sources
         ]
-        weights = weights_for([source.tier for source in sources], reliabilities, trust)
+        weights = compute_weights(
+            [source.tier for source in sources], reliabilities, reputation_settings
+        )
         if (weights != weights[0]).any():
             return [int(weight) for weight in weights]
     return [1] * len(sources)
@@ -181,7 +197,10 @@ def _describe_noise(calibrated: CalibratedQuery, scale: float, *, is_seeded: boo
         f"noise: standard deviation {_noise_sd(calibrated, scale, names):.4g}{unit}, "
         f"predicted error {error:.2%} {reference}"
     ]
-    lines += [f"warning: {text}" for text in warnings_of(calibrated.plan, calibrated.who, error)]
+    lines += [
+        f"warning: {text}"
+        for text in release_warnings(calibrated.plan, calibrated.participants, error)
+    ]
     if is_seeded:
         lines.append("warning: a seed makes the noise reproducible, so this result is not private")
     return lines
@@ -198,7 +217,7 @@ def _feasible_range(
     return (sum(lower), sum(upper)) if calibrated.function == "sum" else (min(lower), max(upper))
 
 
-def _interval(
+def _confidence_interval(
     calibrated: CalibratedQuery,
     numbers: list[int],
     clients: list[str],
@@ -215,7 +234,7 @@ def _interval(
     level = 0.5 if calibrated.function == "median" else calibrated.level
     half_width = z_score * predict_error(calibrated)
     low, high = (
-        decode_answer(
+        decode_statistic(
             replace(calibrated, function="quantile", level=min(max(end, 0.0), 1.0)),
             numbers,
             clients,
@@ -231,7 +250,9 @@ def _privacy_fields(
 ) -> dict[str, Any]:
     plan, error = calibrated.plan, predict_error(calibrated)
     unit = (
-        plan.quantum if calibrated.edges else plan.quantum / scale / _divisor(calibrated, clients)
+        plan.coarse_unit
+        if calibrated.edges
+        else plan.coarse_unit / scale / _divisor(calibrated, clients)
     )
     return {
         "epsilon": plan.guarantee.epsilon,
@@ -243,5 +264,5 @@ def _privacy_fields(
         "releases": plan.guarantee.releases,
         "mechanism": "skellam" if plan.charge.kind == "skellam" else "discrete gaussian",
         "sensitivity": plan.charge.sensitivity * unit,
-        "warnings": warnings_of(plan, calibrated.who, error),
+        "warnings": release_warnings(plan, calibrated.participants, error),
     }

@@ -1,4 +1,4 @@
-"""The privacy budget file: reserve the cost, compute, store the result [figures 7.5].
+"""The privacy budget file: reserve the cost, compute, store the result [analytics 7.5].
 
 The file is an append-only journal (``runtime/journal.py``). A release's cost is durable before
 anything is computed, and its answer is durable before it is returned. A crash at any point
@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.analytics.dp.accountant import Charge
-from veilgrid.analytics.dp.mechanisms import Budget, BudgetTerms, Record, Released
+from veilgrid.analytics.dp.mechanisms import Budget, DailyAllowance, Record, Released
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 
-WAIT_S: Final = 600.0
+LOCK_TIMEOUT_S: Final = 600.0
 _POLL_S: Final = 0.02
 
 
@@ -41,10 +41,10 @@ class BudgetFile:
     def release(
         self,
         day: str,
-        question: bytes,
+        query: bytes,
         charges: Sequence[Charge],
         compute: Callable[[], bytes],
-        again: Sequence[Charge] | None = None,
+        retry_charges: Sequence[Charge] | None = None,
     ) -> tuple[bytes, bool]:
         """Answer a query once, and return the stored answer ever after.
 
@@ -52,14 +52,14 @@ class BudgetFile:
         ----------
         day
             The date whose budget is charged.
-        question
+        query
             Everything that determines the answer except the noise: function, parameters and
             readings. Only a keyed hash of it is stored.
         charges
             The cost of the release.
         compute
             Returns the noisy answer. It is called at most once, after the cost is durable.
-        again
+        retry_charges
             The cost if an earlier attempt was reserved but not answered; by default ``charges``.
 
         Returns
@@ -72,20 +72,20 @@ class BudgetFile:
         InputError
             The budget does not allow the release; nothing was computed.
         """
-        key = self.keyed(question)
-        stored = self.budget.answer(key)
+        key = self.keyed_hash(query)
+        stored = self.budget.stored_answer(key)
         if stored is not None:
             return stored, True
-        is_retry = again is not None and self.budget.attempts(key) > 0
-        reserved = self.budget.reserve(day, key, again or () if is_retry else charges)
+        is_retry = retry_charges is not None and self.budget.count_attempts(key) > 0
+        reserved = self.budget.reserve(day, key, retry_charges or () if is_retry else charges)
         self._write(reserved)
         answer = compute()
         self._write(Released(reserved.number, answer))
         return answer, False
 
-    def keyed(self, question: bytes) -> bytes:
+    def keyed_hash(self, data: bytes) -> bytes:
         """Return the keyed hash under which a query or other data is stored."""
-        return hmac.new(self.budget.terms.salt, question, hashlib.sha256).digest()
+        return hmac.new(self.budget.allowance.salt, data, hashlib.sha256).digest()
 
     def _write(self, record: Record) -> None:
         self._journal.append(record)
@@ -95,7 +95,7 @@ class BudgetFile:
 
 @contextmanager
 def open_budget(
-    path: Path, epsilon: float | None, delta: float, wait_s: float = WAIT_S
+    path: Path, epsilon: float | None, delta: float, timeout_s: float = LOCK_TIMEOUT_S
 ) -> Iterator[BudgetFile]:
     """Open or create a budget file and lock it until the block ends.
 
@@ -107,7 +107,7 @@ def open_budget(
         The budget file; a lock file is created next to it.
     epsilon, delta
         The daily allowance of a new file. For an existing file, epsilon must match or be None.
-    wait_s : s
+    timeout_s : s
         How long to wait for another process.
 
     Raises
@@ -119,28 +119,28 @@ def open_budget(
     JournalCorrupt
         A record that was durable once is damaged.
     """
-    with _locked(path, wait_s):
+    with _lock_file(path, timeout_s):
         journal = Journal.open(path, Codec(Record))
         try:
-            yield BudgetFile(journal, _budget(journal, path, epsilon, delta))
+            yield BudgetFile(journal, _load_budget(journal, path, epsilon, delta))
         finally:
             journal.close()
 
 
-def _budget(journal: Journal, path: Path, epsilon: float | None, delta: float) -> Budget:
-    from veilgrid.analytics.dp.mechanisms import EPSILON_DAY
+def _load_budget(journal: Journal, path: Path, epsilon: float | None, delta: float) -> Budget:
+    from veilgrid.analytics.dp.mechanisms import DEFAULT_DAILY_EPSILON
 
     records = journal.records
     if not records:
-        allowance = BudgetTerms(
-            EPSILON_DAY if epsilon is None else epsilon, delta, secrets.token_bytes(32)
+        allowance = DailyAllowance(
+            DEFAULT_DAILY_EPSILON if epsilon is None else epsilon, delta, secrets.token_bytes(32)
         )
         budget = Budget(allowance)
         journal.append(allowance)
         journal.sync()
         return budget
     allowance, *later_records = records
-    if not isinstance(allowance, BudgetTerms):
+    if not isinstance(allowance, DailyAllowance):
         raise SetupError(f"{path} is a journal, but not of a privacy budget")
     if epsilon is not None and epsilon != allowance.epsilon:
         problem = f"{path.name} allows epsilon {allowance.epsilon:g} a day, found {epsilon:g}"
@@ -153,14 +153,14 @@ def _budget(journal: Journal, path: Path, epsilon: float | None, delta: float) -
 
 
 @contextmanager
-def _locked(path: Path, wait_s: float) -> Iterator[None]:
+def _lock_file(path: Path, timeout_s: float) -> Iterator[None]:
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         lock = os.open(path.with_name(path.name + ".lock"), os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
         raise SetupError(f"budget {path} cannot be opened ({error.strerror})") from None
     try:
-        deadline = time.monotonic() + wait_s
+        deadline = time.monotonic() + timeout_s
         while True:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

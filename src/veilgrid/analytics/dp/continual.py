@@ -1,4 +1,4 @@
-"""Differential privacy under continual observation for a running total [figures 7.6].
+"""Differential privacy under continual observation for a running total [analytics 7.6].
 
 The prefix sums of a feed are ``A x``, where ``A = R R`` for a lower triangular Toeplitz matrix R
 [Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as integers. Applying
@@ -20,26 +20,26 @@ from veilgrid.analytics.dp.accountant import zcdp_rho
 from veilgrid.analytics.dp.mechanisms import Guarantee
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.noise import SIGMA_MAX, coarsen, discrete_gaussian, gaussian_slack
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.noise import SIGMA_MAX, coarsen, discrete_gaussian, gaussian_distance_bound
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
 
 Floats = npt.NDArray[np.float64]
 
 FACTOR_BITS: Final = 12
-WAYS: Final = ("factor", "interval", "prefix")
+MECHANISMS: Final = ("factor", "interval", "prefix")
 _INTERVALS_MAX: Final = 10_000
-_SIGMA_AIM: Final = 3500.0
-_STEPS_INTERVAL: Final = 32  # coarse units; rounding adds one, which is 3 % more noise
+_SIGMA_TARGET: Final = 3500.0
+_INTERVAL_SENSITIVITY: Final = 32  # coarse units; rounding adds one, which is 3 % more noise
 
 
-def square_root(count: int) -> Floats:
+def square_root_column(count: int) -> Floats:
     """Return the first column of R: ``binomial(2 k, k) / 4**k``, (k,)."""
     k = np.arange(1, count, dtype=np.float64)
     return np.concatenate([[1.0], np.cumprod((2 * k - 1) / (2 * k))])
 
 
-def column_norm(column: Floats, block: int) -> float:
+def l2_sensitivity(column: Floats, block: int) -> float:
     """Return the largest Euclidean change by one device.
 
     Parameters
@@ -94,7 +94,7 @@ def plan_feed(
     sensitivity: int,
     *,
     block: int = 96,
-    way: str | None = None,
+    mechanism: str | None = None,
 ) -> FeedPlan:
     """Calibrate the requested mechanism, or by default the one with the smallest error.
 
@@ -108,8 +108,8 @@ def plan_feed(
         Largest change of one interval's total by one device.
     block
         Consecutive intervals that one device is protected for: 96 for a day, 1 for an interval.
-    way
-        One of :data:`WAYS`; by default the best.
+    mechanism
+        One of :data:`MECHANISMS`; by default the best.
 
     Raises
     ------
@@ -119,28 +119,29 @@ def plan_feed(
     if not 1 <= intervals <= _INTERVALS_MAX:
         problem = f"found {intervals}, expected 1..{_INTERVALS_MAX}"
         raise InputError([Finding("intervals", problem, "start a new feed each month")])
-    if way is not None and way not in WAYS:
-        raise InputError([Finding("way", f"found {way}, expected {', '.join(WAYS)}")])
+    if mechanism is not None and mechanism not in MECHANISMS:
+        raise InputError([Finding("way", f"found {mechanism}, expected {', '.join(MECHANISMS)}")])
     invariant(block > 0 and sensitivity > 0, "the block and the sensitivity are positive")
     protected_count = min(block, intervals)
-    slack = intervals * gaussian_slack(SIGMA_MAX) * (1 + math.exp(guarantee.epsilon))
+    slack = intervals * gaussian_distance_bound(SIGMA_MAX) * (1 + math.exp(guarantee.epsilon))
     rho = zcdp_rho(guarantee.epsilon, guarantee.delta - slack)
     noise = sensitivity / math.sqrt(2 * rho)
     norms = {
-        candidate: column_norm(_column(candidate, intervals), protected_count) for candidate in WAYS
+        candidate: l2_sensitivity(_encoder_column(candidate, intervals), protected_count)
+        for candidate in MECHANISMS
     }
     errors = {
-        candidate: noise * norm * _spread(_remainder(candidate, intervals))
+        candidate: noise * norm * _rms_row_norm(_decoder_column(candidate, intervals))
         for candidate, norm in norms.items()
     }
-    chosen = min(errors, key=errors.__getitem__) if way is None else way
-    column = np.rint(_column(chosen, intervals) * 2**FACTOR_BITS).astype(np.int64)
+    chosen = min(errors, key=errors.__getitem__) if mechanism is None else mechanism
+    column = np.rint(_encoder_column(chosen, intervals) * 2**FACTOR_BITS).astype(np.int64)
     # Rounding on shares adds less than one coarse unit to the sensitivity of each affected value.
-    fine_sensitivity = column_norm(column.astype(np.float64), protected_count) * sensitivity
-    sigma_target = _SIGMA_AIM
+    fine_sensitivity = l2_sensitivity(column.astype(np.float64), protected_count) * sensitivity
+    sigma_target = _SIGMA_TARGET
     if chosen == "interval":
         sigma_target = min(
-            sigma_target, _STEPS_INTERVAL * noise / sensitivity * math.sqrt(protected_count)
+            sigma_target, _INTERVAL_SENSITIVITY * noise / sensitivity * math.sqrt(protected_count)
         )
     scale = noise / sensitivity * fine_sensitivity / sigma_target
     rounding_norm = math.sqrt(protected_count if chosen == "interval" else intervals)
@@ -150,32 +151,32 @@ def plan_feed(
         factor = math.floor(2**shift / scale)
     coarse_sensitivity = factor * fine_sensitivity / 2**shift + (rounding_norm if shift else 0.0)
     sigma = noise / sensitivity * coarse_sensitivity
-    decoder_norm = _spread(_remainder(chosen, intervals))
+    decoder_norm = _rms_row_norm(_decoder_column(chosen, intervals))
     error = sigma * 2.0**shift / factor / 2**FACTOR_BITS * decoder_norm
     coefficients = tuple(column.tolist())
     return FeedPlan(chosen, intervals, coefficients, factor, shift, sigma, error, errors)
 
 
-def _column(way: str, count: int) -> Floats:
+def _encoder_column(mechanism: str, count: int) -> Floats:
     """Return the first column of the matrix that is applied before the noise."""
-    if way == "factor":
-        return square_root(count)
-    return np.ones(count) if way == "prefix" else np.eye(1, count)[0]
+    if mechanism == "factor":
+        return square_root_column(count)
+    return np.ones(count) if mechanism == "prefix" else np.eye(1, count)[0]
 
 
-def _remainder(way: str, count: int) -> Floats:
+def _decoder_column(mechanism: str, count: int) -> Floats:
     """Return the first column of the matrix that is applied to the published values."""
-    if way == "factor":
-        return square_root(count)
-    return np.ones(count) if way == "interval" else np.eye(1, count)[0]
+    if mechanism == "factor":
+        return square_root_column(count)
+    return np.ones(count) if mechanism == "interval" else np.eye(1, count)[0]
 
 
-def _spread(column: Floats) -> float:
+def _rms_row_norm(column: Floats) -> float:
     """Return the root mean square over rows of the row norms of a Toeplitz matrix."""
     return float(np.sqrt(np.cumsum(column**2).mean()))
 
 
-def publish(mpc: Mpc, plan: FeedPlan, totals: Shares) -> Steps[list[int]]:
+def publish(mpc: Mpc, plan: FeedPlan, totals: Shares) -> MpcCoroutine[list[int]]:
     """Open the next number of the feed with its noise, in coarse units.
 
     Parameters

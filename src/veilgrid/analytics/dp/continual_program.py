@@ -1,4 +1,4 @@
-"""The MPC program that publishes one interval of a running total [figures 7.6].
+"""The MPC program that publishes one interval of a running total [analytics 7.6].
 
 A feed is charged once for each day on which it runs. A round that is restarted after a crash is
 charged separately, because its first result may have been seen.
@@ -18,14 +18,14 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.dp.accountant import Charge
-from veilgrid.analytics.dp.continual import FACTOR_BITS, FeedPlan, column_norm, publish
+from veilgrid.analytics.dp.continual import FACTOR_BITS, FeedPlan, l2_sensitivity, publish
 from veilgrid.analytics.dp.mechanisms import Guarantee
-from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number
-from veilgrid.mpc.noise import SIGMA_MAX, gaussian_slack
+from veilgrid.mpc.noise import SIGMA_MAX, gaussian_distance_bound
 
-PER_DAY: Final = 96
+INTERVALS_PER_DAY: Final = 96
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +53,7 @@ class Feed:
     scale: float
 
     @property
-    def quantum(self) -> float:
+    def coarse_unit(self) -> float:
         """Return the size of a coarse unit in fixed-point units."""
         return float(2.0**self.plan.shift / self.plan.factor / 2**FACTOR_BITS)
 
@@ -62,7 +62,10 @@ class Feed:
         plan, protected_count = self.plan, min(self.per_day, self.plan.intervals)
         column = np.array(plan.column, np.float64)
         sensitivity = (
-            plan.factor * column_norm(column, protected_count) * self.sensitivity / 2.0**plan.shift
+            plan.factor
+            * l2_sensitivity(column, protected_count)
+            * self.sensitivity
+            / 2.0**plan.shift
         )
         if plan.shift:  # Rounding adds less than one to each number that changes.
             sensitivity += math.sqrt(protected_count if plan.way == "interval" else plan.intervals)
@@ -70,7 +73,7 @@ class Feed:
             "gaussian", plan.sigma, math.ceil(sensitivity), 1, self._slack * plan.intervals
         )
 
-    def charge_again(self, interval: int) -> Charge:
+    def retry_charge(self, interval: int) -> Charge:
         """Return the cost of publishing an interval (counted from 0) a second time."""
         plan = self.plan
         column = np.array(plan.column[: interval + 1], np.int64)
@@ -84,18 +87,18 @@ class Feed:
 
     @property
     def _slack(self) -> float:
-        return (1 + math.exp(self.guarantee.epsilon)) * gaussian_slack(SIGMA_MAX)
+        return (1 + math.exp(self.guarantee.epsilon)) * gaussian_distance_bound(SIGMA_MAX)
 
-    def deviation(self, interval: int) -> float:
+    def noise_sd(self, interval: int) -> float:
         """Return the standard deviation of the total up to an interval, in units of readings."""
         column = np.array(self.plan.column, np.float64) / 2**FACTOR_BITS
         decoders = {"interval": np.ones(len(column)), "prefix": np.eye(1, len(column))[0]}
         row_norm = math.sqrt(
             float((decoders.get(self.plan.way, column)[: interval + 1] ** 2).sum())
         )
-        return self.plan.sigma * self.quantum * row_norm / self.scale
+        return self.plan.sigma * self.coarse_unit * row_norm / self.scale
 
-    def needs(self, interval: int) -> range:
+    def required_intervals(self, interval: int) -> range:
         """Return the intervals whose readings enter this interval's published value."""
         return range(interval if self.plan.way == "interval" else 0, interval + 1)
 
@@ -108,7 +111,7 @@ class FeedRound:
     ----------
     interval : 0..intervals - 1
         The interval to publish.
-    places : (client,)
+    client_intervals : (client,)
         The interval of each client's reading; a client is one source in one interval.
     lower, upper : (client,), fixed-point units
         Bounds, which are checked on shares.
@@ -118,7 +121,7 @@ class FeedRound:
 
     feed: Feed
     interval: int
-    places: tuple[int, ...]
+    client_intervals: tuple[int, ...]
     lower: tuple[int, ...]
     upper: tuple[int, ...]
     count_min: int
@@ -129,11 +132,11 @@ class FeedRound:
         lower, upper = np.array(self.lower, np.int64), np.array(self.upper, np.int64)
         return Layout((Number("value", lower, upper),))
 
-    def encode(self, steps: Integers) -> Integers:
+    def encode(self, fixed_point_values: Integers) -> Integers:
         """Encode fixed-point readings; a reading outside its bounds gives an invalid input."""
-        return self.layout.encode({"value": steps})
+        return self.layout.encode({"value": fixed_point_values})
 
-    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
         """Open the next value of the feed and nothing else."""
         numbers = yield from release_interval(mpc, self, batch)
         return {
@@ -143,9 +146,9 @@ class FeedRound:
         }
 
 
-def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps[list[int]]:
+def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> MpcCoroutine[list[int]]:
     """Open the number of the newest interval with its noise, in coarse units."""
-    client_intervals, value = np.array(parameters.places, np.int64), batch.number("value")
+    client_intervals, value = np.array(parameters.client_intervals, np.int64), batch.number("value")
     totals: list[Shares] = []
     for interval in range(parameters.interval + 1):
         is_in_interval = (client_intervals == interval).astype(np.int64)
@@ -155,7 +158,7 @@ def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps
     return (yield from publish(mpc, parameters.feed.plan, concatenate(totals)))
 
 
-def is_covered(parameters: FeedRound) -> bool:
+def is_within_sensitivity(parameters: FeedRound) -> bool:
     """Return whether all bounds are within the sensitivity for which the noise is calibrated."""
     widths = np.array(parameters.upper, np.int64) - np.array(parameters.lower, np.int64)
     return int(widths.max(initial=0)) <= parameters.feed.sensitivity

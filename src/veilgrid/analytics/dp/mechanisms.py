@@ -1,4 +1,4 @@
-"""Noise calibration for a release, and the daily privacy budget [figures 7.1, 7.5].
+"""Noise calibration for a release, and the daily privacy budget [analytics 7.1, 7.5].
 
 A :class:`ReleasePlan` fixes the size of the noise and who adds it before anything is computed.
 :class:`Budget` implements the accounting rules of the budget file (``analytics/dp/budget.py``).
@@ -18,29 +18,29 @@ import msgspec
 
 from veilgrid.analytics.dp.accountant import (
     Charge,
-    Loss,
+    LossDistribution,
+    calibrate_sigma,
     check_guarantee,
     compose_charges,
-    sigma_for,
 )
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.boolean import COMPARABLE_BITS
-from veilgrid.mpc.noise import SIGMA_MAX, gaussian_slack
+from veilgrid.mpc.noise import SIGMA_MAX, gaussian_distance_bound
 
 MODES: Final = ("committee", "parties", "devices", "local")
-EPSILON_DAY: Final = 1.0
+DEFAULT_DAILY_EPSILON: Final = 1.0
 DEVICES_MIN: Final = 100
-ERROR_WARNED: Final = 0.05
-SLOTS_A_DAY: Final = 96
+ERROR_WARNING_THRESHOLD: Final = 0.05
+INTERVALS_PER_DAY: Final = 96
 
-_ADDED: Final = frozenset({"sum", "mean", "weighted-mean"})
-_COUNTED: Final = frozenset({"median", "quantile", "trimmed-mean", "cvar"})
-_SIGMA_AIM: Final = 100.0
-_SIGMA_AIM_BINS: Final = 40.0  # a histogram samples noise for each bin
-_TAIL: Final = 2.0**-60
+_SUM_FUNCTIONS: Final = frozenset({"sum", "mean", "weighted-mean"})
+_HISTOGRAM_FUNCTIONS: Final = frozenset({"median", "quantile", "trimmed-mean", "cvar"})
+_SIGMA_TARGET: Final = 100.0
+_HISTOGRAM_SIGMA_TARGET: Final = 40.0  # a histogram samples noise for each bin
+_TAIL_PROBABILITY: Final = 2.0**-60
 
 
-def delta_default(devices: int) -> float:
+def default_delta(devices: int) -> float:
     """Return the default delta: one in a million, or less for over 100,000 devices."""
     return min(1e-6, 1 / (10 * max(devices, 1)))
 
@@ -53,9 +53,9 @@ def uses_histogram(function: str) -> bool:
     InputError
         The function allows neither.
     """
-    if function in _ADDED:
+    if function in _SUM_FUNCTIONS:
         return False
-    if function in _COUNTED:
+    if function in _HISTOGRAM_FUNCTIONS:
         return True
     raise InputError(
         [
@@ -152,13 +152,13 @@ class ReleasePlan:
         return Fraction(*self.share_ratio)
 
     @property
-    def quantum(self) -> float:
+    def coarse_unit(self) -> float:
         """Return the size of a coarse unit in fixed-point units."""
         return float(2.0**self.shift / self.factor)
 
-    def steps(self, opened: int, roundings: int = 1) -> float:
+    def to_fixed_point(self, opened: int, roundings: int = 1) -> float:
         """Convert an opened value to fixed-point units, adding half a coarse unit per rounding."""
-        return (opened + (0.5 * roundings if self.shift else 0.0)) * self.quantum
+        return (opened + (0.5 * roundings if self.shift else 0.0)) * self.coarse_unit
 
 
 def plan_noise(
@@ -167,9 +167,9 @@ def plan_noise(
     participants: Participants,
     sensitivity: int,
     *,
-    numbers: int = 1,
+    value_count: int = 1,
     bound: int = 0,
-    squares: int | None = None,
+    weight_squares: int | None = None,
 ) -> ReleasePlan:
     """Calibrate the noise and the rounding for a guarantee and a sensitivity.
 
@@ -183,11 +183,11 @@ def plan_noise(
         The numbers of devices and parties.
     sensitivity : > 0, fixed-point units
         Largest change of each number by one device, from its validated bounds.
-    numbers
+    value_count
         How many numbers of one release a device changes: 1 for a sum, 2 for a histogram.
     bound : fixed-point units
         A bound on the magnitude of a valid statistic.
-    squares
+    weight_squares
         Sum of the squares of all weights; by default every device has weight 1. Used by ``local``,
         where each device's noise is weighted like its reading.
 
@@ -198,32 +198,34 @@ def plan_noise(
     """
     if mode not in MODES:
         raise InputError([Finding("--noise", f"found {mode}, expected {', '.join(MODES)}")])
-    invariant(sensitivity > 0 and numbers > 0, "the sensitivity and the count are positive")
-    if numbers > 1 and mode in ("devices", "local"):
+    invariant(sensitivity > 0 and value_count > 0, "the sensitivity and the count are positive")
+    if value_count > 1 and mode in ("devices", "local"):
         advice = "use --noise committee or parties"
         problem = f"a histogram needs noise in every bin, too much from {mode}"
         raise InputError([Finding("--noise", problem, advice)])
     kind = "gaussian" if mode in ("committee", "local") else "skellam"
-    count = numbers * guarantee.releases
-    noise_multiplier = sigma_for(kind, guarantee.epsilon, guarantee.delta / 2, 1, count)
+    count = value_count * guarantee.releases
+    noise_multiplier = calibrate_sigma(kind, guarantee.epsilon, guarantee.delta / 2, 1, count)
     if noise_multiplier > SIGMA_MAX:
         problem = f"epsilon {guarantee.epsilon:g} for {guarantee.releases} releases asks for noise"
         problem += f" of {noise_multiplier:.0f} times the largest change by one device"
         raise InputError([Finding("--epsilon", problem, "raise epsilon or release less often")])
     target_sensitivity = max(
-        int((_SIGMA_AIM if numbers == 1 else _SIGMA_AIM_BINS) / noise_multiplier), 1
+        int((_SIGMA_TARGET if value_count == 1 else _HISTOGRAM_SIGMA_TARGET) / noise_multiplier), 1
     )
-    factor, shift = _coarse(sensitivity, target_sensitivity, bound)
+    factor, shift = _choose_rounding(sensitivity, target_sensitivity, bound)
     coarse_sensitivity = -(-factor * sensitivity // 2**shift)
-    slack = _slack(kind, mode, guarantee.epsilon, participants)
+    slack = _sampling_delta(kind, mode, guarantee.epsilon, participants)
     if 2 * count * slack > guarantee.delta:
         problem = f"found {guarantee.delta:g}, below the sampling error of {count} noise values"
         advice = f"use {4 * count * slack:.1g} or more, or a smaller epsilon"
         raise InputError([Finding("--delta", problem, advice)])
-    sigma = sigma_for(kind, guarantee.epsilon, guarantee.delta, coarse_sensitivity, count, slack)
-    charge = Charge(kind, sigma, coarse_sensitivity, numbers, slack * numbers)
-    variance, share_bound, total_variance = _shares(
-        mode, sigma, participants, squares or participants.devices
+    sigma = calibrate_sigma(
+        kind, guarantee.epsilon, guarantee.delta, coarse_sensitivity, count, slack
+    )
+    charge = Charge(kind, sigma, coarse_sensitivity, value_count, slack * value_count)
+    variance, share_bound, total_variance = _size_noise_shares(
+        mode, sigma, participants, weight_squares or participants.devices
     )
     coarse_unit = 2.0**shift / factor
     return ReleasePlan(
@@ -238,21 +240,21 @@ def plan_noise(
     )
 
 
-def _coarse(sensitivity: int, coarse: int, bound: int) -> tuple[int, int]:
-    """Return the factor and shift that reduce the sensitivity to about ``coarse`` coarse units."""
-    if sensitivity <= coarse:
+def _choose_rounding(sensitivity: int, target: int, bound: int) -> tuple[int, int]:
+    """Return the factor and shift that reduce the sensitivity to about ``target`` coarse units."""
+    if sensitivity <= target:
         return 1, 0
     spare_bits = COMPARABLE_BITS - 1 - max(bound, sensitivity).bit_length()
     if spare_bits < 0:
         problem = f"values of {max(bound, sensitivity).bit_length()} bits cannot be rounded"
         raise InputError([Finding("--epsilon", problem, "use larger units")])
     precision_bits = min(spare_bits, 12)
-    shift = max(math.ceil(math.log2(sensitivity * 2**precision_bits / coarse)) - 1, 1)
-    factor = coarse * 2**shift // sensitivity
-    return (factor, shift) if factor >= 1 else (1, math.ceil(math.log2(sensitivity / coarse)))
+    shift = max(math.ceil(math.log2(sensitivity * 2**precision_bits / target)) - 1, 1)
+    factor = target * 2**shift // sensitivity
+    return (factor, shift) if factor >= 1 else (1, math.ceil(math.log2(sensitivity / target)))
 
 
-def _slack(kind: str, mode: str, epsilon: float, participants: Participants) -> float:
+def _sampling_delta(kind: str, mode: str, epsilon: float, participants: Participants) -> float:
     """Return the addition to delta for the sampler's distance from the exact distribution."""
     sampler_count = {
         "committee": 1,
@@ -260,13 +262,17 @@ def _slack(kind: str, mode: str, epsilon: float, participants: Participants) -> 
         "parties": participants.parties,
         "devices": participants.devices,
     }[mode]
-    distance = gaussian_slack(SIGMA_MAX) if mode == "committee" else 4 * _TAIL * sampler_count
+    distance = (
+        gaussian_distance_bound(SIGMA_MAX)
+        if mode == "committee"
+        else 4 * _TAIL_PROBABILITY * sampler_count
+    )
     invariant(kind in ("gaussian", "skellam"), "a known kind of noise")
     return (1 + math.exp(epsilon)) * distance
 
 
-def _shares(
-    mode: str, sigma: float, participants: Participants, squares: int
+def _size_noise_shares(
+    mode: str, sigma: float, participants: Participants, weight_squares: int
 ) -> tuple[Fraction, int, float]:
     """Return variance and bound of one share of noise, and the variance of all together."""
     required_variance = Fraction(math.ceil(sigma**2 * 1024), 1024)
@@ -276,7 +282,7 @@ def _shares(
         return (
             required_variance,
             tail_bound(float(required_variance)),
-            float(required_variance) * squares,
+            float(required_variance) * weight_squares,
         )
     if mode == "parties":
         honest, contributors = participants.parties - participants.degree, participants.parties
@@ -290,11 +296,11 @@ def _shares(
 
 
 def tail_bound(variance: float) -> int:
-    """Return a size that noise exceeds with probability below ``2**-60`` [figures 7.3].
+    """Return a size that noise exceeds with probability below ``2**-60`` [analytics 7.3].
 
     Bernstein's inequality; it holds for Skellam and for the discrete Gaussian.
     """
-    log_term = math.log(2 / _TAIL)
+    log_term = math.log(2 / _TAIL_PROBABILITY)
     return math.ceil(log_term / 3 + math.sqrt(log_term**2 / 9 + 2 * log_term * variance))
 
 
@@ -311,7 +317,9 @@ def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
     return noise_sd / (sum(ranges) / 2)
 
 
-def warnings_of(plan: ReleasePlan, participants: Participants, error: float | None) -> list[str]:
+def release_warnings(
+    plan: ReleasePlan, participants: Participants, error: float | None
+) -> list[str]:
     """Return the warnings to show before a release.
 
     The texts are part of signed results, so all parties must use the same spelling.
@@ -321,9 +329,10 @@ def warnings_of(plan: ReleasePlan, participants: Participants, error: float | No
         warnings.append(
             f"only {participants.devices} devices; a public feed needs {DEVICES_MIN} or more"
         )
-    if error is not None and error > ERROR_WARNED:
+    if error is not None and error > ERROR_WARNING_THRESHOLD:
         warnings.append(
-            f"the predicted error of {error:.1%} is above {ERROR_WARNED:.0%}; more devices, a "
+            f"the predicted error of {error:.1%} is above "
+            f"{ERROR_WARNING_THRESHOLD:.0%}; more devices, a "
             "larger epsilon or tighter bounds would help"
         )
     if plan.guarantee.delta > 1 / participants.devices:
@@ -336,7 +345,7 @@ def warnings_of(plan: ReleasePlan, participants: Participants, error: float | No
 # -- budget --------------------------------------------------------------------------------------
 
 
-class BudgetTerms(msgspec.Struct, frozen=True, tag="Terms"):
+class DailyAllowance(msgspec.Struct, frozen=True, tag="Terms"):
     """Journal record of the daily allowance, written once."""
 
     epsilon: float
@@ -360,15 +369,15 @@ class Released(msgspec.Struct, frozen=True, tag=True):
     answer: bytes
 
 
-Record = BudgetTerms | Reserved | Released
+Record = DailyAllowance | Reserved | Released
 
 
 class Budget:
     """The reservations and answers of a budget file with its daily allowance."""
 
-    def __init__(self, terms: BudgetTerms) -> None:
-        check_guarantee(terms.epsilon, terms.delta)
-        self.terms = terms
+    def __init__(self, allowance: DailyAllowance) -> None:
+        check_guarantee(allowance.epsilon, allowance.delta)
+        self.allowance = allowance
         self._reserved: list[Reserved] = []
         self._answers: dict[int, bytes] = {}
         self._keys: dict[bytes, int] = {}
@@ -383,16 +392,16 @@ class Budget:
             self._answers[record.number] = record.answer
             self._keys[self._reserved[record.number].key] = record.number
 
-    def answer(self, key: bytes) -> bytes | None:
+    def stored_answer(self, key: bytes) -> bytes | None:
         """Return the stored answer to a query, or None."""
         number = self._keys.get(key)
         return None if number is None else self._answers[number]
 
-    def attempts(self, key: bytes) -> int:
+    def count_attempts(self, key: bytes) -> int:
         """Return how often this query was reserved, answered or not."""
         return sum(reservation.key == key for reservation in self._reserved)
 
-    def loss(self, day: str) -> Loss:
+    def loss(self, day: str) -> LossDistribution:
         """Return the privacy loss of all reservations of a day."""
         return compose_charges(
             charge
@@ -401,7 +410,7 @@ class Budget:
             for charge in reservation.charges
         )
 
-    def course(self, day: str, points: int = 12) -> list[tuple[int, float]]:
+    def spending_curve(self, day: str, points: int = 12) -> list[tuple[int, float]]:
         """Return up to ``points`` pairs of a day's release count and cumulative epsilon."""
         charges = [entry.charges for entry in self._reserved if entry.day == day]
         step = -(-len(charges) // points) or 1
@@ -410,9 +419,9 @@ class Budget:
             count: compose_charges(c for entry in charges[:count] for c in entry)
             for count in counts
         }
-        return [(count, losses[count].epsilon(self.terms.delta)) for count in reversed(counts)]
+        return [(count, losses[count].epsilon(self.allowance.delta)) for count in reversed(counts)]
 
-    def count(self, day: str) -> int:
+    def count_releases(self, day: str) -> int:
         """Return the number of releases that are charged to a day."""
         return sum(reservation.day == day for reservation in self._reserved)
 
@@ -433,13 +442,14 @@ class Budget:
             if reservation.day == day
             for charge in reservation.charges
         ]
-        delta = compose_charges([*earlier, *charges]).delta(self.terms.epsilon)
-        if delta > self.terms.delta:
-            spent = compose_charges(earlier).epsilon(self.terms.delta) if earlier else 0.0
+        delta = compose_charges([*earlier, *charges]).delta(self.allowance.epsilon)
+        if delta > self.allowance.delta:
+            spent = compose_charges(earlier).epsilon(self.allowance.delta) if earlier else 0.0
             problem = (
-                f"the budget of {day} does not allow this release: {self.count(day)} releases "
-                f"have spent epsilon {spent:.3g} of {self.terms.epsilon:g} at delta "
-                f"{self.terms.delta:g}"
+                f"the budget of {day} does not allow this release: "
+                f"{self.count_releases(day)} releases "
+                f"have spent epsilon {spent:.3g} of {self.allowance.epsilon:g} at delta "
+                f"{self.allowance.delta:g}"
             )
             advice = "use a smaller epsilon or wait for the next day's readings"
             raise InputError([Finding("--budget", problem, advice)])

@@ -1,4 +1,4 @@
-"""Calibration, noise shares and decoding of a differentially private statistic [figures 7.2].
+"""Calibration, noise shares and decoding of a differentially private statistic [analytics 7.2].
 
 Sums and means have noise added to the sum. Medians, quantiles, trimmed means and tail means are
 post-processed from a histogram with noisy counts. Only noisy values are opened.
@@ -29,8 +29,8 @@ from veilgrid.secret import Randomness
 
 Floats = npt.NDArray[np.float64]
 
-BINS: Final = 64
-NOISE: Final = "noise of party "
+BIN_COUNT: Final = 64
+NOISE_CLIENT_PREFIX: Final = "noise of party "
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class CalibratedQuery:
     side
         The tail of the tail mean, ``upper`` or ``lower``.
     sources
-    who
+    participants
         The numbers of devices and parties.
     plan
         The noise mechanism and its parameters.
@@ -77,7 +77,7 @@ class CalibratedQuery:
     level: float
     side: str
     sources: tuple[PrivateSource, ...]
-    who: Participants
+    participants: Participants
     plan: ReleasePlan
     edges: tuple[int, ...] = ()
 
@@ -120,8 +120,10 @@ def calibrate(
         # One device moves its weight from one bin to another: two numbers, each by its weight.
         largest = max(source.weight for source in devices)
         total = sum(source.weight for source in devices)
-        plan = plan_noise(mode, guarantee, participants, largest, numbers=2, bound=total)
-        return CalibratedQuery(function, level, side, devices, participants, plan, _edges(devices))
+        plan = plan_noise(mode, guarantee, participants, largest, value_count=2, bound=total)
+        return CalibratedQuery(
+            function, level, side, devices, participants, plan, _uniform_edges(devices)
+        )
     weighted = function == "weighted-mean"
     weights = [source.weight if weighted else 1 for source in devices]
     sensitivities = [
@@ -135,32 +137,37 @@ def calibrate(
         sensitivities = [source.upper - source.lower for source in devices]
     weight_squares = sum(w * w for w in weights)
     plan = plan_noise(
-        mode, guarantee, participants, max(*sensitivities, 1), bound=bound, squares=weight_squares
+        mode,
+        guarantee,
+        participants,
+        max(*sensitivities, 1),
+        bound=bound,
+        weight_squares=weight_squares,
     )
     return CalibratedQuery(function, level, side, devices, participants, plan)
 
 
-def _edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
+def _uniform_edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
     low, high = min(source.lower for source in sources), max(source.upper for source in sources)
-    width = max(high - low + 1, BINS)  # the last edge lies beyond the highest reading
-    return tuple(low + width * k // BINS for k in range(BINS + 1))
+    width = max(high - low + 1, BIN_COUNT)  # the last edge lies beyond the highest reading
+    return tuple(low + width * k // BIN_COUNT for k in range(BIN_COUNT + 1))
 
 
-def predict_error(question: CalibratedQuery) -> float:
+def predict_error(query: CalibratedQuery) -> float:
     """Return the predicted error due to noise.
 
     For a sum or mean, this is the noise's standard deviation relative to the result when all
     readings are in the middle of their bounds. For a histogram, it is the rank error as a fraction
     of the devices.
     """
-    if question.edges:
-        total = sum(source.weight for source in question.sources)
-        return float(question.plan.noise_sd * (BINS / 2) ** 0.5 / total)
-    weights = question.weights
+    if query.edges:
+        total = sum(source.weight for source in query.sources)
+        return float(query.plan.noise_sd * (BIN_COUNT / 2) ** 0.5 / total)
+    weights = query.weights
     ranges = [
-        float(weights[source.name] * (source.upper - source.lower)) for source in question.sources
+        float(weights[source.name] * (source.upper - source.lower)) for source in query.sources
     ]
-    return predicted_error(question.plan.noise_sd, ranges) if sum(ranges) else 0.0
+    return predicted_error(query.plan.noise_sd, ranges) if sum(ranges) else 0.0
 
 
 # -- inputs --------------------------------------------------------------------------------------
@@ -195,14 +202,16 @@ def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -
 # -- the round -----------------------------------------------------------------------------------
 
 
-def check_presence(question: CalibratedQuery, devices: int, silent: int, count_min: int) -> None:
+def check_participation(
+    query: CalibratedQuery, devices: int, failed_parties: int, count_min: int
+) -> None:
     """Abort the round if too few devices or parties contributed readings or noise."""
-    participants, plan = question.who, question.plan
+    participants, plan = query.participants, query.plan
     if devices < count_min:
         raise RunAborted(f"only {devices} valid readings, at least {count_min} are needed")
-    if plan.mode == "parties" and silent > participants.degree:
+    if plan.mode == "parties" and failed_parties > participants.degree:
         raise RunAborted(
-            f"{silent} parties added no valid noise, at most {participants.degree} may fail"
+            f"{failed_parties} parties added no valid noise, at most {participants.degree} may fail"
         )
     devices_min = int(participants.honest_share * participants.devices)
     if plan.mode == "devices" and devices < devices_min:
@@ -212,19 +221,17 @@ def check_presence(question: CalibratedQuery, devices: int, silent: int, count_m
 # -- decoding -- ----------------------------------------------------------------------------------
 
 
-def decode_answer(
-    question: CalibratedQuery, numbers: Sequence[int], clients: Sequence[str]
+def decode_statistic(
+    query: CalibratedQuery, opened: Sequence[int], clients: Sequence[str]
 ) -> float:
     """Decode the opened noisy values into the statistic, in fixed-point units."""
-    plan, weights = question.plan, question.weights
+    plan, weights = query.plan, query.weights
     total = sum(weights[name] for name in clients)
     # Local readings were rounded down one by one: half a coarse unit is missing for each.
-    values = [plan.steps(value, total if plan.mode == "local" else 1) for value in numbers]
-    if question.edges:
-        return histogram_statistic(
-            question.function, question.level, values, question.edges, question.side
-        )
-    if question.function == "sum":
+    values = [plan.to_fixed_point(value, total if plan.mode == "local" else 1) for value in opened]
+    if query.edges:
+        return histogram_statistic(query.function, query.level, values, query.edges, query.side)
+    if query.function == "sum":
         return values[0]
     return values[0] / total
 
@@ -259,9 +266,9 @@ def histogram_statistic(
     edge_values = np.asarray(edges, np.float64)
     match function:
         case "median":
-            return _inverse(cdf, edge_values, 0.5)
+            return _inverse_cdf(cdf, edge_values, 0.5)
         case "quantile":
-            return _inverse(cdf, edge_values, level)
+            return _inverse_cdf(cdf, edge_values, level)
         case "trimmed-mean":
             return _mean_between(cdf, edge_values, level, 1 - level)
         case _ if side == "lower":
@@ -270,21 +277,21 @@ def histogram_statistic(
             return _mean_between(cdf, edge_values, level, 1.0)
 
 
-def _inverse(shares: Floats, edge_values: Floats, level: float) -> float:
-    k = int(np.clip(np.searchsorted(shares, level, side="left"), 1, shares.size - 1))
-    fraction = (level - shares[k - 1]) / max(shares[k] - shares[k - 1], 1e-300)
+def _inverse_cdf(cdf: Floats, edge_values: Floats, level: float) -> float:
+    k = int(np.clip(np.searchsorted(cdf, level, side="left"), 1, cdf.size - 1))
+    fraction = (level - cdf[k - 1]) / max(cdf[k] - cdf[k - 1], 1e-300)
     return float(
         edge_values[k - 1] + min(max(fraction, 0.0), 1.0) * (edge_values[k] - edge_values[k - 1])
     )
 
 
-def _mean_between(shares: Floats, edge_values: Floats, low: float, high: float) -> float:
+def _mean_between(cdf: Floats, edge_values: Floats, low: float, high: float) -> float:
     """Return the mean between two quantile levels, assuming a uniform density in each bin."""
-    masses = np.clip(np.minimum(shares[1:], high) - np.maximum(shares[:-1], low), 0.0, None)
+    masses = np.clip(np.minimum(cdf[1:], high) - np.maximum(cdf[:-1], low), 0.0, None)
     if masses.sum() <= 0:
-        return _inverse(shares, edge_values, (low + high) / 2)
-    gaps = np.maximum(shares[1:] - shares[:-1], 1e-300)
-    start = np.clip((np.maximum(shares[:-1], low) - shares[:-1]) / gaps, 0.0, 1.0)
-    stop = np.clip((np.minimum(shares[1:], high) - shares[:-1]) / gaps, 0.0, 1.0)
+        return _inverse_cdf(cdf, edge_values, (low + high) / 2)
+    gaps = np.maximum(cdf[1:] - cdf[:-1], 1e-300)
+    start = np.clip((np.maximum(cdf[:-1], low) - cdf[:-1]) / gaps, 0.0, 1.0)
+    stop = np.clip((np.minimum(cdf[1:], high) - cdf[:-1]) / gaps, 0.0, 1.0)
     middles = edge_values[:-1] + (start + stop) / 2 * np.diff(edge_values)
     return float(np.dot(masses, middles) / masses.sum())

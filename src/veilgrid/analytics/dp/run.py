@@ -1,4 +1,4 @@
-"""Run one differentially private aggregate and charge it to a privacy budget [figures 7.1].
+"""Run one differentially private aggregate and charge it to a privacy budget [analytics 7.1].
 
 A *source* is a meter or device that submits a reading. In the stored JSON, ``reach`` is the range
 that the sources' bounds allow, and ``course`` is the cumulative epsilon by number of releases.
@@ -11,16 +11,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
+from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
 from veilgrid.analytics.dp import program
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
-from veilgrid.analytics.dp.mechanisms import delta_default
+from veilgrid.analytics.dp.mechanisms import default_delta
 from veilgrid.analytics.dp.query import CalibratedQuery
 from veilgrid.analytics.local_committee import CommitteeConfig, run_round
-from veilgrid.analytics.reputation.weights import TrustSettings
+from veilgrid.analytics.reputation.weights import ReputationSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,12 +52,12 @@ class PrivacySettings:
 
 def private_aggregate(
     readings: Readings,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     privacy: PrivacySettings,
     config: CommitteeConfig,
-    trust: TrustSettings,
+    reputation_settings: ReputationSettings,
     notify: Callable[[str], None],
-) -> tuple[dict[str, Any], AggregateAnswer]:
+) -> tuple[dict[str, Any], AggregateEstimate]:
     """Return the JSON object of a noisy aggregate and the estimate in it.
 
     ``notify`` receives the predicted error and any warnings before anything is computed. A query
@@ -71,37 +71,37 @@ def private_aggregate(
         The parties ended without a result.
     """
     query = NoisyAggregateQuery(
-        question,
+        spec,
         readings.sources,
         config,
         privacy.epsilon,
         privacy.delta,
         privacy.releases,
         privacy.mode,
-        trust,
+        reputation_settings,
     )
-    for line in query.remarks:
+    for line in query.warnings:
         notify(line)
 
     def compute() -> bytes:
-        return json.dumps(_run_parties(readings, question, query, config)).encode()
+        return json.dumps(_run_parties(readings, spec, query, config)).encode()
 
     spent: dict[str, Any] | None = None
     if privacy.budget is None:
         encoded = compute()
     else:
         day = privacy.day or datetime.now(UTC).date().isoformat()
-        budget_delta = delta_default(len(readings.sources))
-        calibrated = query.parameters.question
+        budget_delta = default_delta(len(readings.sources))
+        calibrated = query.parameters.query
         with open_budget(privacy.budget, privacy.daily_epsilon, budget_delta) as budget_file:
-            key = _fingerprint(readings, question, privacy, calibrated)
+            key = _fingerprint(readings, spec, privacy, calibrated)
             encoded, is_repeated = budget_file.release(day, key, [calibrated.plan.charge], compute)
             spent = describe_budget(budget_file, privacy, day, is_repeated=is_repeated)
     report = json.loads(encoded)
     report["privacy"]["budget"] = spent
     interval = report["confidence_interval"]
     low, high = report.pop("reach")
-    return report, AggregateAnswer(
+    return report, AggregateEstimate(
         report["value"],
         None if interval is None else (interval[0], interval[1]),
         report["risk_adjusted"],
@@ -111,38 +111,38 @@ def private_aggregate(
 
 
 def describe_budget(
-    ledger: BudgetFile, privacy: PrivacySettings, day: str, *, is_repeated: bool = False
+    budget_file: BudgetFile, privacy: PrivacySettings, day: str, *, is_repeated: bool = False
 ) -> dict[str, Any]:
     """Return the JSON fields that say how much of a day's budget has been spent."""
-    allowance = ledger.budget.terms
+    allowance = budget_file.budget.allowance
     return {
         "file": str(privacy.budget),
         "day": day,
         "allowed_epsilon": allowance.epsilon,
         "allowed_delta": allowance.delta,
-        "spent_epsilon": ledger.budget.loss(day).epsilon(allowance.delta),
-        "course": ledger.budget.course(day),
-        "releases": ledger.budget.count(day),
+        "spent_epsilon": budget_file.budget.loss(day).epsilon(allowance.delta),
+        "course": budget_file.budget.spending_curve(day),
+        "releases": budget_file.budget.count_releases(day),
         "repeated": is_repeated,
     }
 
 
 def _run_parties(
-    readings: Readings, question: AggregateSpec, query: NoisyAggregateQuery, config: CommitteeConfig
+    readings: Readings, spec: AggregateSpec, query: NoisyAggregateQuery, config: CommitteeConfig
 ) -> dict[str, Any]:
     """Run the round and return its result in the form that the budget file stores."""
-    committee, calibrated = config.create(b"private"), query.parameters.question
+    committee, calibrated = config.create(b"private"), query.parameters.query
     values = {
         source.name: round(value * query.scale)
         for source, value in zip(readings.sources, readings.values, strict=True)
         if value is not None
     }
-    encoded = program.inputs_of(calibrated, values, committee.randomness)
-    inputs = {name: encoded.get(name) for name in program.clients_of(calibrated)}
+    encoded = program.encode_inputs(calibrated, values, committee.randomness)
+    inputs = {name: encoded.get(name) for name in program.list_clients(calibrated)}
     run = run_round(query.parameters, committee, inputs, processes=config.processes)
-    estimate, fields = query.answer(run.result, {})
+    estimate, fields = query.decode_result(run.result, {})
     report = build_report(
-        question,
+        spec,
         estimate,
         config,
         method="noisy histogram" if query.edges else "noisy sum",
@@ -151,12 +151,12 @@ def _run_parties(
         cost=describe_cost(run),
         privacy=fields["privacy"],
     )
-    return report | {"reach": estimate.reach}
+    return report | {"reach": estimate.feasible_range}
 
 
 def _fingerprint(
     readings: Readings,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     privacy: PrivacySettings,
     calibrated: CalibratedQuery,
 ) -> bytes:
@@ -175,6 +175,6 @@ def _fingerprint(
         for source, value in zip(readings.sources, readings.values, strict=True)
     ]
     rows.sort(key=lambda row: row[0])
-    statistic = [question.function, calibrated.level, question.side, question.count_min]
+    statistic = [spec.function, calibrated.level, spec.side, spec.count_min]
     guarantee = [privacy.mode, privacy.epsilon, calibrated.plan.guarantee.delta, privacy.releases]
     return json.dumps([*statistic, *guarantee, rows]).encode()

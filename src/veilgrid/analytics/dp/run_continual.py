@@ -1,4 +1,4 @@
-"""Publish a differentially private running total, interval by interval [figures 7.6].
+"""Publish a differentially private running total, interval by interval [analytics 7.6].
 
 The budget file holds the feed's state. The cost is written durably before the first value is
 computed, each value is written before it is returned, and a repeated query gets the same values.
@@ -19,23 +19,23 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
+from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.analytics.dp.continual import plan_feed, running_totals
 from veilgrid.analytics.dp.continual_program import (
-    PER_DAY,
+    INTERVALS_PER_DAY,
     Feed,
     FeedRound,
     interval_values,
-    is_covered,
+    is_within_sensitivity,
 )
 from veilgrid.analytics.dp.mechanisms import (
     DEVICES_MIN,
-    ERROR_WARNED,
+    ERROR_WARNING_THRESHOLD,
     Guarantee,
-    delta_default,
+    default_delta,
     predicted_error,
 )
 from veilgrid.analytics.dp.run import PrivacySettings, describe_budget
@@ -43,8 +43,8 @@ from veilgrid.analytics.local_committee import CommitteeConfig, run_round
 from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.errors import Finding, InputError
 
-_STEPS_BITS: Final = 24
-_STEPS_MAX: Final = 1_000_000
+_VALUE_BITS: Final = 24
+_SCALE_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +63,7 @@ class FeedRequest:
 
     privacy: PrivacySettings
     intervals: int
-    per_day: int = PER_DAY
+    per_day: int = INTERVALS_PER_DAY
 
     @property
     def day(self) -> str:
@@ -71,7 +71,7 @@ class FeedRequest:
         return self.privacy.day or datetime.now(UTC).date().isoformat()
 
     @property
-    def head(self) -> str:
+    def key_prefix(self) -> str:
         """Return the key that distinguishes this feed from others in the same budget file."""
         privacy = self.privacy
         parts = ("feed", self.day, privacy.epsilon, privacy.delta, self.intervals, self.per_day)
@@ -85,7 +85,7 @@ class FeedRequest:
 
 def publish_feed(
     readings: Readings,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     request: FeedRequest,
     config: CommitteeConfig,
     notify: Callable[[str], None],
@@ -106,25 +106,26 @@ def publish_feed(
     planned = _calibrate_feed(series, request)
     privacy = request.privacy
     path = privacy.budget or Path()
-    budget_delta = delta_default(series.devices)
+    budget_delta = default_delta(series.device_count)
     with open_budget(path, privacy.daily_epsilon, budget_delta) as budget_file:
-        parameters_key = f"{request.head} head 0".encode()
-        stored = budget_file.budget.answer(budget_file.keyed(parameters_key))
+        parameters_key = f"{request.key_prefix} head 0".encode()
+        stored = budget_file.budget.stored_answer(budget_file.keyed_hash(parameters_key))
         feed = planned if stored is None else msgspec.json.decode(stored, type=Feed)
         notices = _describe_noise(feed, series, config)
         for text in notices:
             notify(text)
-        release_log = _Log(budget_file, request, feed)
+        release_log = _ReleaseLog(budget_file, request, feed)
         series.check(release_log, request)
-        for interval in range(series.last + 1):
+        for interval in range(series.last_interval + 1):
             if release_log.stored_release(interval) is None:
-                release_log.publish(interval, series, config, question.count_min)
+                release_log.publish(interval, series, config, spec.count_min)
         releases = [
-            release_log.stored_release(interval) or {} for interval in range(series.last + 1)
+            release_log.stored_release(interval) or {}
+            for interval in range(series.last_interval + 1)
         ]
-        budget = describe_budget(budget_file, privacy, request.day_of(series.last))
-    error = _relative_error(feed, series, series.last) / (series.last + 1)
-    return _report(feed, request, question, config, releases, budget, (error, notices[1:]))
+        budget = describe_budget(budget_file, privacy, request.day_of(series.last_interval))
+    error = _relative_error(feed, series, series.last_interval) / (series.last_interval + 1)
+    return _build_feed_report(feed, request, spec, config, releases, budget, (error, notices[1:]))
 
 
 class _Series:
@@ -138,8 +139,8 @@ class _Series:
         if not self.rows:
             problem = "--feed needs the column interval, counted from 1"
             raise InputError([Finding("readings", problem, "add it to the file")])
-        self.last = max(self.rows)
-        self.devices = max(len(rows) for rows in self.rows.values())
+        self.last_interval = max(self.rows)
+        self.device_count = max(len(rows) for rows in self.rows.values())
 
     def fingerprint(self, interval: int) -> str:
         """Return all that determines an interval's total."""
@@ -150,56 +151,64 @@ class _Series:
         ]
         return json.dumps(sorted(rows, key=lambda entry: entry[0]))
 
-    def check(self, log: "_Log", request: FeedRequest) -> None:
+    def check(self, release_log: "_ReleaseLog", request: FeedRequest) -> None:
         """Reject gaps, surplus intervals and intervals that changed after their publication."""
         findings = []
-        if self.last >= request.intervals:
-            problem = f"found {self.last + 1}, the feed was planned for {request.intervals}"
+        if self.last_interval >= request.intervals:
+            problem = (
+                f"found {self.last_interval + 1}, the feed was planned for {request.intervals}"
+            )
             findings.append(Finding("column interval", problem, "start a new feed"))
-        for interval in range(self.last + 1):
-            stored = log.stored_release(interval)
+        for interval in range(self.last_interval + 1):
+            stored = release_log.stored_release(interval)
             if interval in self.rows:
-                if stored is not None and stored["rows"] != log.digest(self.fingerprint(interval)):
+                if stored is not None and stored["rows"] != release_log.digest(
+                    self.fingerprint(interval)
+                ):
                     problem = "its readings are not those that were published"
                     advice = "leave the interval out of the file; what was published stays"
                     findings.append(Finding(f"interval {interval + 1}", problem, advice))
-            elif stored is None or interval in log.feed.needs(self.last):
+            elif stored is None or interval in release_log.feed.required_intervals(
+                self.last_interval
+            ):
                 findings.append(Finding(f"interval {interval + 1}", "has no readings"))
         if findings:
             raise InputError(findings)
 
 
-class _Log:
+class _ReleaseLog:
     """The published intervals of one feed in its budget file."""
 
-    def __init__(self, ledger: BudgetFile, request: FeedRequest, feed: Feed) -> None:
-        self._ledger, self._request, self.feed = ledger, request, feed
+    def __init__(self, budget_file: BudgetFile, request: FeedRequest, feed: Feed) -> None:
+        self._budget_file, self._request, self.feed = budget_file, request, feed
 
     def _interval_key(self, interval: int) -> bytes:
-        return f"{self._request.head} interval {interval}".encode()
+        return f"{self._request.key_prefix} interval {interval}".encode()
 
     def digest(self, text: str) -> str:
         """Return a keyed hash, from which readings cannot be guessed."""
-        return self._ledger.keyed(text.encode()).hex()
+        return self._budget_file.keyed_hash(text.encode()).hex()
 
     def stored_release(self, interval: int) -> dict[str, Any] | None:
         """Return the stored release of an interval, or None."""
-        answer = self._ledger.budget.answer(self._ledger.keyed(self._interval_key(interval)))
+        answer = self._budget_file.budget.stored_answer(
+            self._budget_file.keyed_hash(self._interval_key(interval))
+        )
         return None if answer is None else json.loads(answer)
 
     def publish(
         self, interval: int, series: _Series, config: CommitteeConfig, count_min: int
     ) -> None:
         """Charge, compute and store an interval; a restarted one is charged again."""
-        budget_file, request, feed = self._ledger, self._request, self.feed
+        budget_file, request, feed = self._budget_file, self._request, self.feed
         for day in range(interval // request.per_day + 1):
-            self._release(f"{request.head} head {day}", day, feed)
+            self._charge_day(f"{request.key_prefix} head {day}", day, feed)
         key = self._interval_key(interval)
-        attempts = budget_file.budget.attempts(budget_file.keyed(key))
-        retry_charges = [feed.charge_again(interval)]
+        attempts = budget_file.budget.count_attempts(budget_file.keyed_hash(key))
+        retry_charges = [feed.retry_charge(interval)]
         if attempts and feed.plan.way != "interval":
             for day in range(interval // request.per_day):  # The value depends on earlier days too.
-                name = f"{request.head} interval {interval} again {attempts} for {day}"
+                name = f"{request.key_prefix} interval {interval} again {attempts} for {day}"
                 charged_day = request.day_of(day * request.per_day)
                 budget_file.release(charged_day, name.encode(), retry_charges, lambda: b"{}")
 
@@ -209,9 +218,9 @@ class _Log:
 
         budget_file.release(request.day_of(interval), key, [], compute, retry_charges)
 
-    def _release(self, name: str, day: int, feed: Feed) -> None:
+    def _charge_day(self, name: str, day: int, feed: Feed) -> None:
         charged_day = self._request.day_of(day * self._request.per_day)
-        self._ledger.release(
+        self._budget_file.release(
             charged_day, name.encode(), [feed.charge()], lambda: msgspec.json.encode(feed)
         )
 
@@ -220,11 +229,11 @@ def _calibrate_feed(series: _Series, request: FeedRequest) -> Feed:
     """Calibrate the feed for the current readings."""
     sources, privacy = series.readings.sources, request.privacy
     largest = max(max(abs(entry.lower), abs(entry.upper)) for entry in sources)
-    scale = float(_STEPS_MAX)
-    while largest * scale >= 2**_STEPS_BITS:
+    scale = float(_SCALE_MAX)
+    while largest * scale >= 2**_VALUE_BITS:
         scale /= 10
     sensitivity = max(round(entry.upper * scale) - round(entry.lower * scale) for entry in sources)
-    delta = delta_default(series.devices) if privacy.delta is None else privacy.delta
+    delta = default_delta(series.device_count) if privacy.delta is None else privacy.delta
     guarantee = Guarantee(privacy.epsilon, delta)
     plan = plan_feed(guarantee, request.intervals, max(sensitivity, 1), block=request.per_day)
     return Feed(
@@ -245,18 +254,20 @@ def _describe_noise(feed: Feed, series: _Series, config: CommitteeConfig) -> lis
     )
     relative_error = _relative_error(feed, series, 0)
     notices = [
-        f"noise: standard deviation {feed.deviation(0):.4g} after one interval, "
-        f"{feed.deviation(last):.4g} after {last + 1}; predicted error of an interval "
+        f"noise: standard deviation {feed.noise_sd(0):.4g} after one interval, "
+        f"{feed.noise_sd(last):.4g} after {last + 1}; predicted error of an interval "
         f"{relative_error:.2%} for readings in the middle of their bounds; "
         f"mechanism {feed.plan.way} (mean errors: {mean_errors})"
     ]
-    if series.devices < DEVICES_MIN:
+    if series.device_count < DEVICES_MIN:
         notices.append(
-            f"warning: only {series.devices} devices; a public feed needs {DEVICES_MIN} or more"
+            f"warning: only {series.device_count} devices; a public "
+            f"feed needs {DEVICES_MIN} or more"
         )
-    if relative_error > ERROR_WARNED:
+    if relative_error > ERROR_WARNING_THRESHOLD:
         notices.append(
-            f"warning: the predicted error of {relative_error:.1%} is above {ERROR_WARNED:.0%}"
+            f"warning: the predicted error of {relative_error:.1%} is "
+            f"above {ERROR_WARNING_THRESHOLD:.0%}"
         )
     if config.seed is not None:
         notices.append("warning: a seed makes the noise reproducible, so this feed is not private")
@@ -265,10 +276,10 @@ def _describe_noise(feed: Feed, series: _Series, config: CommitteeConfig) -> lis
 
 def _relative_error(feed: Feed, series: _Series, interval: int) -> float:
     """Return noise relative to one interval of a fleet in the middle of its bounds."""
-    rows = series.rows[series.last]
+    rows = series.rows[series.last_interval]
     sources = [series.readings.sources[row] for row in rows]
     ranges = [entry.upper - entry.lower for entry in sources]
-    return predicted_error(feed.deviation(interval), ranges) if sum(ranges) else 0.0
+    return predicted_error(feed.noise_sd(interval), ranges) if sum(ranges) else 0.0
 
 
 def _run_interval(
@@ -278,18 +289,18 @@ def _run_interval(
     sources, values = series.readings.sources, series.readings.values
     rows = [
         (row_interval, row)
-        for row_interval in feed.needs(interval)
+        for row_interval in feed.required_intervals(interval)
         for row in series.rows[row_interval]
     ]
     parameters = FeedRound(
         feed=feed,
         interval=interval,
-        places=tuple(row_interval for row_interval, _ in rows),
+        client_intervals=tuple(row_interval for row_interval, _ in rows),
         lower=tuple(round(sources[row].lower * feed.scale) for _, row in rows),
         upper=tuple(round(sources[row].upper * feed.scale) for _, row in rows),
         count_min=count_min,
     )
-    if not is_covered(parameters):
+    if not is_within_sensitivity(parameters):
         problem = "has bounds further apart than the noise of the feed was planned for"
         raise InputError([Finding(f"interval {interval + 1}", problem, "start a new feed")])
     readings = np.array([values[row] or 0.0 for _, row in rows], np.float64)
@@ -317,24 +328,24 @@ def _run_interval(
     }
 
 
-def _report(
+def _build_feed_report(
     feed: Feed,
     request: FeedRequest,
-    question: AggregateSpec,
+    spec: AggregateSpec,
     config: CommitteeConfig,
-    numbers: Sequence[Mapping[str, Any]],
+    stored_releases: Sequence[Mapping[str, Any]],
     budget: Mapping[str, Any],
     notices: tuple[float, Sequence[str]],
 ) -> dict[str, Any]:
     """Return the JSON object: the newest total, and all that were published."""
     from scipy import special
 
-    opened = np.array([release["opened"] for release in numbers], np.int64)
+    opened = np.array([release["opened"] for release in stored_releases], np.int64)
     totals = (running_totals(feed.plan, opened) / feed.scale).tolist()
-    errors = [feed.deviation(interval) for interval in range(len(numbers))]
-    half_width = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
+    errors = [feed.noise_sd(interval) for interval in range(len(stored_releases))]
+    half_width = float(special.ndtri((1 + spec.confidence) / 2)) * errors[-1]
     interval = (totals[-1] - half_width, totals[-1] + half_width)
-    newest = numbers[-1]
+    newest = stored_releases[-1]
     releases = [
         {
             "interval": index + 1,
@@ -344,18 +355,18 @@ def _report(
             "accepted": release["accepted"],
         }
         for index, (total, error, value, release) in enumerate(
-            zip(totals, errors, interval_values(totals), numbers, strict=True)
+            zip(totals, errors, interval_values(totals), stored_releases, strict=True)
         )
     ]
-    estimate = AggregateAnswer(
+    estimate = AggregateEstimate(
         totals[-1],
         interval,
-        interval[1 if question.side == "upper" else 0],
+        interval[1 if spec.side == "upper" else 0],
         (-math.inf, math.inf),
         1 / max(newest["accepted"], 1),
     )
     report = build_report(
-        question,
+        spec,
         estimate,
         config,
         method=f"running total, noise by {feed.plan.way}",

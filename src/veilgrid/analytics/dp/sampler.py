@@ -1,4 +1,4 @@
-"""Samplers for integer noise that use no floating-point arithmetic [figures 7.2].
+"""Samplers for integer noise that use no floating-point arithmetic [analytics 7.2].
 
 The discrete Gaussian is sampled exactly by rejection. Poisson variates, and hence Skellam noise,
 are sampled by comparing 128 random bits with an integer table of the distribution function; the
@@ -22,28 +22,28 @@ Integers = npt.NDArray[np.int64]
 TABLE_BITS: Final = 128
 VARIANCE_MAX: Final = 4_000_000
 _WORK_BITS: Final = 256
-_CHUNK: Final = 1024
+_REFILL_BYTES: Final = 1024
 
 
-class Bits:
+class RandomBits:
     """A source of uniform bits, integers and Bernoulli trials, fed by ``randomness``."""
 
     def __init__(self, randomness: Randomness) -> None:
         self._randomness = randomness
-        self._pool, self._left = 0, 0
+        self._pool, self._pool_bits = 0, 0
 
     def bits(self, count: int) -> int:
         """Return a uniform number of ``count`` bits."""
-        while self._left < count:
-            fresh = int.from_bytes(self._randomness.octets(_CHUNK), "little")
-            self._pool |= fresh << self._left
-            self._left += 8 * _CHUNK
+        while self._pool_bits < count:
+            fresh = int.from_bytes(self._randomness.random_bytes(_REFILL_BYTES), "little")
+            self._pool |= fresh << self._pool_bits
+            self._pool_bits += 8 * _REFILL_BYTES
         value = self._pool & ((1 << count) - 1)
         self._pool >>= count
-        self._left -= count
+        self._pool_bits -= count
         return value
 
-    def below(self, bound: int) -> int:
+    def uniform_below(self, bound: int) -> int:
         """Return a uniform number 0..bound-1."""
         size = (bound - 1).bit_length()
         while True:
@@ -51,33 +51,33 @@ class Bits:
             if number < bound:
                 return number
 
-    def happens(self, chance: Fraction) -> bool:
+    def bernoulli(self, probability: Fraction) -> bool:
         """Return true with a probability that is a fraction."""
-        return self.below(chance.denominator) < chance.numerator
+        return self.uniform_below(probability.denominator) < probability.numerator
 
-    def happens_exp(self, power: Fraction) -> bool:
+    def bernoulli_exp(self, exponent: Fraction) -> bool:
         """Return true with probability ``exp(-power)`` [Canonne, Kamath and Steinke 2020]."""
-        while power > 1:
-            if not self._happens_exp_small(Fraction(1)):
+        while exponent > 1:
+            if not self._bernoulli_exp_small(Fraction(1)):
                 return False
-            power -= 1
-        return self._happens_exp_small(power)
+            exponent -= 1
+        return self._bernoulli_exp_small(exponent)
 
-    def _happens_exp_small(self, power: Fraction) -> bool:
+    def _bernoulli_exp_small(self, exponent: Fraction) -> bool:
         k = 1
-        while self.happens(power / k):
+        while self.bernoulli(exponent / k):
             k += 1
         return k % 2 == 1
 
 
-def _laplace(bits: Bits, scale: int) -> int:
+def _laplace(bits: RandomBits, scale: int) -> int:
     """Sample the discrete Laplace distribution, proportional to ``exp(-abs(x) / scale)``."""
     while True:
-        remainder = bits.below(scale)
-        if not bits.happens_exp(Fraction(remainder, scale)):
+        remainder = bits.uniform_below(scale)
+        if not bits.bernoulli_exp(Fraction(remainder, scale)):
             continue
         quotient = 0
-        while bits.happens_exp(Fraction(1)):
+        while bits.bernoulli_exp(Fraction(1)):
             quotient += 1
         magnitude, is_negative = remainder + scale * quotient, bool(bits.bits(1))
         if is_negative and magnitude == 0:
@@ -104,18 +104,18 @@ def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) ->
     """
     if variance <= 0:
         raise InputError([Finding("noise", f"found variance {variance}, expected more than 0")])
-    bits = Bits(randomness)
+    bits = RandomBits(randomness)
     draws: list[int] = []
     scale = isqrt(variance.numerator // variance.denominator) + 1
     while len(draws) < count:
         draw = _laplace(bits, scale)
-        if bits.happens_exp((abs(draw) - variance / scale) ** 2 / (2 * variance)):
+        if bits.bernoulli_exp((abs(draw) - variance / scale) ** 2 / (2 * variance)):
             draws.append(draw)
     return draws
 
 
 @cache
-def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
+def poisson_cdf_table(mean: Fraction) -> tuple[int, tuple[int, ...]]:
     """Return the least value, and for each value the probability up to it times ``2**128``.
 
     Parameters
@@ -146,7 +146,7 @@ def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
 
 
 def sample_from_table(
-    randomness: Randomness, lowest: int, limits: Sequence[int], bits: int, count: int
+    randomness: Randomness, lowest: int, thresholds: Sequence[int], bits: int, count: int
 ) -> Integers:
     """Sample by inverting a tabulated cumulative distribution function.
 
@@ -156,7 +156,7 @@ def sample_from_table(
         The source of random bytes.
     lowest
         Value of draws below the first limit.
-    limits : rising, 0..2**bits
+    thresholds : rising, 0..2**bits
         Probability up to each value times ``2**bits``.
     bits : at least 64
         The length of the uniform random numbers.
@@ -164,19 +164,19 @@ def sample_from_table(
         The number of independent samples.
     """
     invariant(bits >= 64, "a first comparison takes 64 bits")
-    high_words = [min(limit >> (bits - 64), 2**64 - 1) for limit in limits]
+    high_words = [min(limit >> (bits - 64), 2**64 - 1) for limit in thresholds]
     table = np.array(high_words, np.uint64)
-    words = np.frombuffer(randomness.octets(8 * count), "<u8")
+    words = np.frombuffer(randomness.random_bytes(8 * count), "<u8")
     first = np.searchsorted(table, words, side="left")
     last = np.searchsorted(table, words, side="right")
     indices: Integers = last.astype(np.int64)
     for index in np.flatnonzero(first != last).tolist():
-        low_bits = int.from_bytes(randomness.octets(-(-(bits - 64) // 8)), "little")
+        low_bits = int.from_bytes(randomness.random_bytes(-(-(bits - 64) // 8)), "little")
         draw = (int(words[index]) << (bits - 64)) | (low_bits & ((1 << (bits - 64)) - 1))
         indices[index] = int(first[index]) + sum(
-            limits[k] <= draw for k in range(int(first[index]), int(last[index]))
+            thresholds[k] <= draw for k in range(int(first[index]), int(last[index]))
         )
-    return np.asarray(np.minimum(indices, len(limits) - 1) + lowest, np.int64)
+    return np.asarray(np.minimum(indices, len(thresholds) - 1) + lowest, np.int64)
 
 
 def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
@@ -198,6 +198,6 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
     -------
     (sample,)
     """
-    lowest, thresholds = poisson_limits(variance / 2)
+    lowest, thresholds = poisson_cdf_table(variance / 2)
     samples = sample_from_table(randomness, lowest, thresholds, TABLE_BITS, 2 * count)
     return np.asarray(samples[:count] - samples[count:], np.int64)

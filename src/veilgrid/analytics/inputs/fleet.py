@@ -12,22 +12,22 @@ from veilgrid.analytics.capacity.query import BASE_SCENARIO
 from veilgrid.analytics.capacity.run import FleetTable
 from veilgrid.analytics.inputs.table import (
     TableInput,
-    at_least_zero,
-    cell,
-    probability,
+    check_non_negative,
+    check_probability,
+    parse_cell,
+    parse_table,
     raise_errors,
-    read,
     read_name,
 )
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import Notes, Table, TableSchema
+from veilgrid.tables.reader import Diagnostics, Table, TableSchema
 
-FLEET: Final = ("device", "capacity_kw", "failure_probability")
-SHOCKS: Final = ("scenario", "probability")
+FLEET_COLUMNS: Final = ("device", "capacity_kw", "failure_probability")
+SHOCK_COLUMNS: Final = ("scenario", "probability")
 
 
 def read_fleet(
-    source: TableInput, shocks: TableInput | None, columns: tuple[str, str, str] = FLEET
+    source: TableInput, shocks: TableInput | None, columns: tuple[str, str, str] = FLEET_COLUMNS
 ) -> tuple[FleetTable, list[Finding]]:
     """Return the fleet with its failure scenarios, and warnings.
 
@@ -39,34 +39,44 @@ def read_fleet(
     InputError
         A table is invalid; every error is listed with its row and column.
     """
-    notes = Notes()
+    diagnostics = Diagnostics()
     shock_table = (
-        read(shocks, TableSchema(required=SHOCKS, optional=FLEET[2:]), notes) if shocks else None
+        parse_table(
+            shocks, TableSchema(required=SHOCK_COLUMNS, optional=FLEET_COLUMNS[2:]), diagnostics
+        )
+        if shocks
+        else None
     )
     names = [row.cells["scenario"] for row in shock_table.rows] if shock_table else []
-    scenario_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
-    schema = TableSchema(required=columns, names=scenario_names, unit="share")
-    table = read(source, schema, notes)
-    scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
-    if not table.rows and not notes.findings:
-        notes.fault(table.file, "contains no devices", "give at least one row below the header")
+    scenario_names = [name for name in dict.fromkeys(names) if name and name not in FLEET_COLUMNS]
+    schema = TableSchema(required=columns, entity_columns=scenario_names, entity_unit="share")
+    table = parse_table(source, schema, diagnostics)
+    scenarios = _read_shocks(shock_table, table, diagnostics) if shock_table else {}
+    if not table.rows and not diagnostics.errors:
+        diagnostics.add_error(
+            table.file, "contains no devices", "give at least one row below the header"
+        )
     devices: list[str] = []
     first_rows: dict[str, int] = {}
     capacities: list[float | None] = []
     base_failure: list[float | None] = []
     shock_columns = [name for name in scenarios if name in table.header]
     shock_rows: dict[str, list[float | None]] = {name: [] for name in shock_columns}
-    for row in source.track(table.rows, "checked"):
-        devices.append(read_name(table, row, columns[0], notes, first_rows))
-        capacities.append(cell(table, row, columns[1], at_least_zero, notes))
-        base_failure.append(cell(table, row, "failure_probability", probability, notes))
+    for row in source.with_progress(table.rows, "checked"):
+        devices.append(read_name(table, row, columns[0], diagnostics, first_rows))
+        capacities.append(parse_cell(table, row, columns[1], check_non_negative, diagnostics))
+        base_failure.append(
+            parse_cell(table, row, "failure_probability", check_probability, diagnostics)
+        )
         for name in shock_columns:
-            shock_rows[name].append(cell(table, row, name, probability, notes))
-    raise_errors(notes)
+            shock_rows[name].append(parse_cell(table, row, name, check_probability, diagnostics))
+    raise_errors(diagnostics)
     for column in table.header:
-        if columns == FLEET and column not in (*FLEET, *shock_columns):
+        if columns == FLEET_COLUMNS and column not in (*FLEET_COLUMNS, *shock_columns):
             advice = "" if shocks else "give --scenarios with the probability of each"
-            notes.remark(f"{table.file} row {table.head}, column {column}", "is not used", advice)
+            diagnostics.add_warning(
+                f"{table.file} row {table.header_line}, column {column}", "is not used", advice
+            )
     base_probability = 1.0 - sum(weight for weight, _ in scenarios.values())
     weights, rows, names = [base_probability], [base_failure], [BASE_SCENARIO]
     for name, (weight, common_failure) in scenarios.items():
@@ -85,33 +95,41 @@ def read_fleet(
         [names[index] for index in possible],
         failure_model,
     )
-    return fleet, notes.remarks
+    return fleet, diagnostics.warnings
 
 
-def _read_shocks(table: Table, fleet: Table, notes: Notes) -> dict[str, tuple[float, float | None]]:
+def _read_shocks(
+    table: Table, fleet: Table, diagnostics: Diagnostics
+) -> dict[str, tuple[float, float | None]]:
     """Return each scenario's probability and its common failure probability, if it has one."""
     scenarios: dict[str, tuple[float, float | None]] = {}
     first_rows: dict[str, int] = {}
     has_common_failure = "failure_probability" in table.header
     for row in table.rows:
-        name = read_name(table, row, "scenario", notes, first_rows)
-        weight = cell(table, row, "probability", probability, notes)
+        name = read_name(table, row, "scenario", diagnostics, first_rows)
+        weight = parse_cell(table, row, "probability", check_probability, diagnostics)
         common_failure = None
-        location = table.at(row.line, "scenario")
-        if name in (*FLEET, BASE_SCENARIO):
-            notes.fault(location, f"{name} is not a name for a scenario", "choose another one")
+        location = table.cell_location(row.line, "scenario")
+        if name in (*FLEET_COLUMNS, BASE_SCENARIO):
+            diagnostics.add_error(
+                location, f"{name} is not a name for a scenario", "choose another one"
+            )
         elif name not in fleet.header:
             if not has_common_failure:
                 advice = "add that column, or a column failure_probability to this file"
-                notes.fault(location, f"{fleet.file} has no column {name}", advice)
+                diagnostics.add_error(location, f"{fleet.file} has no column {name}", advice)
             else:
-                common_failure = cell(table, row, "failure_probability", probability, notes)
+                common_failure = parse_cell(
+                    table, row, "failure_probability", check_probability, diagnostics
+                )
         scenarios[name] = (weight or 0.0, common_failure)
     total = sum(weight for weight, _ in scenarios.values())
     if total > 1.0 + 1e-9:
         problem = f"probabilities add up to {total:g}, at most 1"
-        notes.fault(f"{table.file} column probability", problem, "the remainder is the base case")
+        diagnostics.add_error(
+            f"{table.file} column probability", problem, "the remainder is the base case"
+        )
     if len(scenarios) >= SCENARIO_COUNT_MAX:
         count_max = SCENARIO_COUNT_MAX - 1
-        notes.fault(table.file, f"has {len(scenarios)} scenarios, at most {count_max}")
+        diagnostics.add_error(table.file, f"has {len(scenarios)} scenarios, at most {count_max}")
     return scenarios

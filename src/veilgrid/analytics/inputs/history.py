@@ -12,11 +12,18 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.sensitivity import ReadingHistory
 from veilgrid.analytics.aggregate.tuning import RoundLabels
-from veilgrid.analytics.inputs.readings import READINGS
-from veilgrid.analytics.inputs.table import TableInput, is_missing, raise_errors, read
+from veilgrid.analytics.inputs.readings import READING_COLUMNS
+from veilgrid.analytics.inputs.table import TableInput, is_missing, parse_table, raise_errors
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes, Row, Table, TableSchema, check_unknown_columns, number
+from veilgrid.tables.reader import (
+    Diagnostics,
+    Row,
+    Table,
+    TableSchema,
+    check_unknown_columns,
+    parse_number,
+)
 
 _COLUMNS: Final = ("round", "source", "value", "tier", "lower", "upper")
 _EVENT_COLUMNS: Final = ("round", "source", "truth")
@@ -31,11 +38,13 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
     InputError
         The table is invalid; every error is listed with its row and column.
     """
-    notes = Notes()
-    schema = TableSchema(required=_COLUMNS, optional=("baseline",), alike=READINGS)
-    table = read(source, schema, notes)
-    check_unknown_columns(table, (*_COLUMNS, "baseline"), notes)
-    raise_errors(notes)
+    diagnostics = Diagnostics()
+    schema = TableSchema(
+        required=_COLUMNS, optional=("baseline",), same_unit_columns=READING_COLUMNS
+    )
+    table = parse_table(source, schema, diagnostics)
+    check_unknown_columns(table, (*_COLUMNS, "baseline"), diagnostics)
+    raise_errors(diagnostics)
     if not table.rows:
         raise InputError(
             [Finding(source.name, "holds no readings", "give one row per round and source")]
@@ -44,8 +53,8 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
     source_attributes: dict[str, tuple[Any, ...]] = {}
     readings: dict[tuple[int, str], float | None] = {}
     for row in table.rows:
-        _add_reading(table, row, has_baseline, source_attributes, readings, notes)
-    raise_errors(notes)
+        _add_reading(table, row, has_baseline, source_attributes, readings, diagnostics)
+    raise_errors(diagnostics)
     names = tuple(source_attributes)
     round_numbers = tuple(sorted({round_number for round_number, _ in readings}))
     values = np.zeros((len(round_numbers), len(names)))
@@ -69,76 +78,84 @@ def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
         baseline=baseline,
         values=values,
         is_present=is_present,
-        labels=round_numbers,
+        round_numbers=round_numbers,
     )
-    return history, notes.remarks
+    return history, diagnostics.warnings
 
 
 def _add_reading(
     table: Table,
     row: Row,
     has_baseline: bool,
-    about: dict[str, tuple[Any, ...]],
+    source_attributes: dict[str, tuple[Any, ...]],
     readings: dict[tuple[int, str], float | None],
-    notes: Notes,
+    diagnostics: Diagnostics,
 ) -> None:
     """Record one row's reading and the attributes of its source, or the row's errors."""
-    error_count = len(notes.findings)
-    round_number = _round(table, row, notes)
+    error_count = len(diagnostics.errors)
+    round_number = _parse_round_number(table, row, diagnostics)
     name = row.cells["source"]
     if not name:
-        notes.fault(table.at(row.line, "source"), "is empty", "every row needs a name")
+        diagnostics.add_error(
+            table.cell_location(row.line, "source"), "is empty", "every row needs a name"
+        )
     tier = row.cells["tier"]
     if tier not in TIERS:
-        location = table.at(row.line, "tier")
-        notes.fault(location, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}")
+        location = table.cell_location(row.line, "tier")
+        diagnostics.add_error(
+            location, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}"
+        )
     columns = ["lower", "upper", *(["baseline"] if has_baseline else [])]
-    numbers = {column: _number(table, row, column, notes) for column in columns}
+    numbers = {column: _parse_number(table, row, column, diagnostics) for column in columns}
     text = row.cells["value"]
     # A reading that is not finite indicates a sensor fault and counts as missing.
     is_empty = is_missing(text) or text.lower() in ("inf", "-inf")
-    value = None if is_empty else _number(table, row, "value", notes)
-    if len(notes.findings) > error_count or round_number is None:
+    value = None if is_empty else _parse_number(table, row, "value", diagnostics)
+    if len(diagnostics.errors) > error_count or round_number is None:
         return
     lower, upper, baseline = numbers["lower"], numbers["upper"], numbers.get("baseline")
     if lower is not None and upper is not None and not lower < upper:
         problem = f"{lower:g} is not below the upper bound {upper:g}"
-        notes.fault(table.at(row.line, "lower"), problem)
+        diagnostics.add_error(table.cell_location(row.line, "lower"), problem)
     if baseline is not None and not baseline > 0:
-        notes.fault(table.at(row.line, "baseline"), f"found {baseline:g}, must be above 0")
+        diagnostics.add_error(
+            table.cell_location(row.line, "baseline"), f"found {baseline:g}, must be above 0"
+        )
     attributes = (tier, lower, upper, baseline)
-    if about.setdefault(name, attributes) != attributes:
+    if source_attributes.setdefault(name, attributes) != attributes:
         advice = "tier, bounds and baseline of a source stay the same in all rounds"
-        notes.fault(table.at(row.line, "source"), f"{name} differs from an earlier row", advice)
+        diagnostics.add_error(
+            table.cell_location(row.line, "source"), f"{name} differs from an earlier row", advice
+        )
     if (round_number, name) in readings:
         is_same = readings[round_number, name] == value
-        report = notes.remark if is_same else notes.fault
+        report = diagnostics.add_warning if is_same else diagnostics.add_error
         problem = (
             f"{name} already has {'this' if is_same else 'another'} reading in round {round_number}"
         )
-        report(table.at(row.line, "source"), problem)
+        report(table.cell_location(row.line, "source"), problem)
     readings[round_number, name] = value
 
 
-def _round(table: Table, row: Row, notes: Notes) -> int | None:
-    value, problem = number(row.cells["round"])
+def _parse_round_number(table: Table, row: Row, diagnostics: Diagnostics) -> int | None:
+    value, problem = parse_number(row.cells["round"])
     if not problem and (value != int(value) or not 0 <= value < _ROUND_MAX):
         problem = f"is {value:g}, must be 0, 1, 2 ..."
     if problem:
-        notes.fault(table.at(row.line, "round"), problem)
+        diagnostics.add_error(table.cell_location(row.line, "round"), problem)
         return None
     return int(value)
 
 
-def _number(table: Table, row: Row, column: str, notes: Notes) -> float | None:
-    value, problem = number(row.cells[column])
+def _parse_number(table: Table, row: Row, column: str, diagnostics: Diagnostics) -> float | None:
+    value, problem = parse_number(row.cells[column])
     if problem:
-        notes.fault(table.at(row.line, column), problem)
+        diagnostics.add_error(table.cell_location(row.line, column), problem)
         return None
     return value
 
 
-def read_events(source: TableInput, rounds: ReadingHistory) -> tuple[RoundLabels, list[Finding]]:
+def read_events(source: TableInput, history: ReadingHistory) -> tuple[RoundLabels, list[Finding]]:
     """Return the labels of past rounds, and warnings.
 
     Raises
@@ -146,44 +163,58 @@ def read_events(source: TableInput, rounds: ReadingHistory) -> tuple[RoundLabels
     InputError
         The table is invalid; every error is listed with its row and column.
     """
-    notes = Notes()
-    table = read(source, _EVENT_COLUMNS, notes)
-    check_unknown_columns(table, _EVENT_COLUMNS, notes)
+    diagnostics = Diagnostics()
+    table = parse_table(source, _EVENT_COLUMNS, diagnostics)
+    check_unknown_columns(table, _EVENT_COLUMNS, diagnostics)
     true_values: dict[int, float] = {}
     faulty_sources: dict[int, set[str]] = {}
     for row in table.rows:
         _add_label(
-            table, row, _round(table, row, notes), rounds, true_values, faulty_sources, notes
+            table,
+            row,
+            _parse_round_number(table, row, diagnostics),
+            history,
+            true_values,
+            faulty_sources,
+            diagnostics,
         )
-    raise_errors(notes)
+    raise_errors(diagnostics)
     labels = RoundLabels(
         true_values,
         {round_number: frozenset(names) for round_number, names in faulty_sources.items()},
     )
-    return labels, notes.remarks
+    return labels, diagnostics.warnings
 
 
 def _add_label(
     table: Table,
     row: Row,
-    label: int | None,
-    rounds: ReadingHistory,
-    truths: dict[int, float],
-    bad: dict[int, set[str]],
-    notes: Notes,
+    round_number: int | None,
+    history: ReadingHistory,
+    true_values: dict[int, float],
+    faulty_sources: dict[int, set[str]],
+    diagnostics: Diagnostics,
 ) -> None:
     source, truth = row.cells["source"], row.cells["truth"]
-    if label is not None and label not in rounds.labels:
-        notes.fault(table.at(row.line, "round"), f"{label} is not a round of the history")
+    if round_number is not None and round_number not in history.round_numbers:
+        diagnostics.add_error(
+            table.cell_location(row.line, "round"), f"{round_number} is not a round of the history"
+        )
     if not source and not truth:
         advice = "name a faulty source, or give the true value of the round"
-        notes.fault(table.at(row.line, "source"), "is empty, and so is truth", advice)
-    if source and source not in rounds.names:
-        notes.fault(table.at(row.line, "source"), f"{source} is not a source of the history")
-    value = _number(table, row, "truth", notes) if truth else None
-    if label is None:
+        diagnostics.add_error(
+            table.cell_location(row.line, "source"), "is empty, and so is truth", advice
+        )
+    if source and source not in history.names:
+        diagnostics.add_error(
+            table.cell_location(row.line, "source"), f"{source} is not a source of the history"
+        )
+    value = _parse_number(table, row, "truth", diagnostics) if truth else None
+    if round_number is None:
         return
     if source:
-        bad.setdefault(label, set()).add(source)
-    if value is not None and truths.setdefault(label, value) != value:
-        notes.fault(table.at(row.line, "truth"), f"round {label} already has another one")
+        faulty_sources.setdefault(round_number, set()).add(source)
+    if value is not None and true_values.setdefault(round_number, value) != value:
+        diagnostics.add_error(
+            table.cell_location(row.line, "truth"), f"round {round_number} already has another one"
+        )

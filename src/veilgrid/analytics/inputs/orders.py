@@ -11,16 +11,29 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, raise_errors, read
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
-from veilgrid.analytics.market.surveillance_cleartext import OrderBook
+from veilgrid.analytics.inputs.table import (
+    TableInput,
+    check_non_negative,
+    parse_cell,
+    parse_table,
+    raise_errors,
+)
+from veilgrid.analytics.market.flag_orders_cleartext import OrderBook
+from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import Notes, Row, Table, TableSchema, check_unknown_columns, quote_text
-from veilgrid.tables.units import written
+from veilgrid.tables.reader import (
+    Diagnostics,
+    Row,
+    Table,
+    TableSchema,
+    check_unknown_columns,
+    quote_text,
+)
+from veilgrid.tables.units import unit_symbol
 
 COLUMNS: Final = ("participant", "side", "price", "quantity")
-OPTIONAL: Final = ("weight", "capability", "bus")
-QUANTITIES: Final = ("quantity", "capability")
+OPTIONAL_COLUMNS: Final = ("weight", "capability", "bus")
+QUANTITY_COLUMNS: Final = ("quantity", "capability")
 
 
 def read_orders(
@@ -36,30 +49,30 @@ def read_orders(
         The table is invalid; every error is listed with its row and column. Errors in rows are
         not raised if ``skips_bad_rows`` is set.
     """
-    notes = Notes()
+    diagnostics = Diagnostics()
     schema = TableSchema(
         required=(*COLUMNS, "bus") if with_bus else COLUMNS,
-        optional=OPTIONAL,
-        units=dict.fromkeys(QUANTITIES, "MW") if with_bus else {},
-        alike=QUANTITIES,
+        optional=OPTIONAL_COLUMNS,
+        units=dict.fromkeys(QUANTITY_COLUMNS, "MW") if with_bus else {},
+        same_unit_columns=QUANTITY_COLUMNS,
     )
-    table = read(source, schema, notes)
-    check_unknown_columns(table, (*COLUMNS, *OPTIONAL), notes)
-    price_factor = _per_quantity(table, notes)
-    skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in notes.findings]
+    table = parse_table(source, schema, diagnostics)
+    check_unknown_columns(table, (*COLUMNS, *OPTIONAL_COLUMNS), diagnostics)
+    price_factor = _price_factor(table, diagnostics)
+    skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in diagnostics.errors]
     participants: list[str] = []
     buses: list[str] = []
     exact_prices: list[Fraction] = []
     parsed_prices: dict[str, Fraction] = {}  # Orders at the same price share one object.
     is_buy = np.empty(len(table.rows), bool)
     numbers = np.empty((4, len(table.rows)), np.float64)
-    for row in source.track(table.rows, "checked"):
-        row_diagnostics = Notes()
+    for row in source.with_progress(table.rows, "checked"):
+        row_diagnostics = Diagnostics()
         order = _parse_order(table, row, price_factor, row_diagnostics)
-        if row_diagnostics.findings:
-            reason = "; ".join(str(entry) for entry in row_diagnostics.findings)
+        if row_diagnostics.errors:
+            reason = "; ".join(str(entry) for entry in row_diagnostics.errors)
             skipped.append((row.cells["participant"] or f"{row.line}", reason))
-            notes.findings.extend(row_diagnostics.findings)
+            diagnostics.errors.extend(row_diagnostics.errors)
             continue
         price = parsed_prices.setdefault(row.cells["price"], order.price or Fraction(0))
         is_buy[len(participants)] = row.cells["side"] == "buy"
@@ -73,8 +86,8 @@ def read_orders(
         buses.append(row.cells.get("bus", ""))
         exact_prices.append(price)
     if not skips_bad_rows:
-        raise_errors(notes)
-    units = _units(table, with_bus=with_bus)
+        raise_errors(diagnostics)
+    units = _describe_units(table, with_bus=with_bus)
     # The names lie scattered among the table's cells and would keep Python from releasing that
     # memory, about 500 bytes per order. They are therefore rebuilt after the table is deleted.
     packed = msgspec.msgpack.encode((participants, buses))
@@ -84,13 +97,13 @@ def read_orders(
     return (
         Orders(
             OrderBook(participants, is_buy[: len(participants)], prices, quantities, capabilities),
-            (weights * WEIGHT_STEPS + 1e-9).astype(np.int64),
+            (weights * WEIGHT_SCALE + 1e-9).astype(np.int64),
             exact_prices,
             buses,
             tuple(skipped),
         ),
         units,
-        notes.remarks,
+        diagnostics.warnings,
     )
 
 
@@ -102,21 +115,27 @@ class _Order:
     capability: float | None
 
 
-def _parse_order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Order:
+def _parse_order(
+    table: Table, row: Row, price_factor: Fraction, diagnostics: Diagnostics
+) -> _Order:
     if not row.cells["participant"]:
-        notes.fault(table.at(row.line, "participant"), "is empty", "every order needs one")
+        diagnostics.add_error(
+            table.cell_location(row.line, "participant"), "is empty", "every order needs one"
+        )
     if row.cells["side"] not in ("buy", "sell"):
-        text = quote_text(row.cells.written("side"))
-        notes.fault(table.at(row.line, "side"), f"is {text}, expected buy or sell")
+        text = quote_text(row.cells.original("side"))
+        diagnostics.add_error(
+            table.cell_location(row.line, "side"), f"is {text}, expected buy or sell"
+        )
     return _Order(
-        _parse_price(table, row, times, notes),
-        cell(table, row, "quantity", at_least_zero, notes),
-        _optional(table, row, "weight", _weight, notes),
-        _optional(table, row, "capability", at_least_zero, notes),
+        _parse_price(table, row, price_factor, diagnostics),
+        parse_cell(table, row, "quantity", check_non_negative, diagnostics),
+        _parse_optional(table, row, "weight", _check_weight, diagnostics),
+        _parse_optional(table, row, "capability", check_non_negative, diagnostics),
     )
 
 
-def _per_quantity(table: Table, notes: Notes) -> Fraction:
+def _price_factor(table: Table, diagnostics: Diagnostics) -> Fraction:
     """Return the factor that converts prices to the quantity's unit, e.g. MWh to kWh."""
     price, quantity = table.units.get("price"), table.units.get("quantity")
     if price is None or quantity is None or price.kind != "price":
@@ -125,14 +144,14 @@ def _per_quantity(table: Table, notes: Notes) -> Fraction:
     if price_factor in (1, Fraction(1, 100)):  # in the currency, or in hundredths of it as ct/kWh
         return Fraction(1)
     problem = f"is read per unit of quantity, times {float(price_factor):g}"
-    notes.remark(f"{table.file} row {table.head}, column price", problem)
+    diagnostics.add_warning(f"{table.file} row {table.header_line}, column price", problem)
     return price_factor
 
 
-def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
+def _describe_units(table: Table, *, with_bus: bool) -> dict[str, str]:
     """Return the units of price, quantity and money after conversion."""
     price, quantity = table.units.get("price"), table.units.get("quantity")
-    quantity_unit = "MW" if with_bus else written(quantity)
+    quantity_unit = "MW" if with_bus else unit_symbol(quantity)
     currency = ""
     if price is not None and quantity is not None and price.kind == "price":
         is_hundredth = price.size * quantity.size == Decimal("0.01")
@@ -151,20 +170,24 @@ def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
     }
 
 
-def _parse_price(table: Table, row: Row, times: Fraction, notes: Notes) -> Fraction | None:
-    if cell(table, row, "price", lambda value: "", notes) is None:  # noqa: ARG005 - no rule
+def _parse_price(
+    table: Table, row: Row, price_factor: Fraction, diagnostics: Diagnostics
+) -> Fraction | None:
+    if parse_cell(table, row, "price", lambda value: "", diagnostics) is None:  # noqa: ARG005 - no rule
         return None
     try:
-        return times * Fraction(Decimal(row.cells["price"]))
+        return price_factor * Fraction(Decimal(row.cells["price"]))
     except InvalidOperation:
-        return times * Fraction(float(row.cells["price"]))
+        return price_factor * Fraction(float(row.cells["price"]))
 
 
-def _optional(table: Table, row: Row, column: str, rule: Any, notes: Notes) -> float | None:
-    return cell(table, row, column, rule, notes) if row.cells.get(column) else None
+def _parse_optional(
+    table: Table, row: Row, column: str, rule: Any, diagnostics: Diagnostics
+) -> float | None:
+    return parse_cell(table, row, column, rule, diagnostics) if row.cells.get(column) else None
 
 
-def _weight(value: float) -> str:
+def _check_weight(value: float) -> str:
     return "" if 0 <= value <= 1 else f"is {value:g}, must lie in 0..1"
 
 
@@ -176,16 +199,18 @@ def read_transfers(source: TableInput) -> tuple[list[tuple[str, str, float]], li
     InputError
         The table is invalid; every error is listed with its row and column.
     """
-    notes = Notes()
+    diagnostics = Diagnostics()
     columns = ("payer", "payee", "amount")
-    table = read(source, columns, notes)
-    check_unknown_columns(table, columns, notes)
+    table = parse_table(source, columns, diagnostics)
+    check_unknown_columns(table, columns, diagnostics)
     transfers = []
     for row in table.rows:
-        amount = cell(table, row, "amount", at_least_zero, notes)
+        amount = parse_cell(table, row, "amount", check_non_negative, diagnostics)
         for column in columns[:2]:
             if not row.cells[column]:
-                notes.fault(table.at(row.line, column), "is empty", "name the payer and payee")
+                diagnostics.add_error(
+                    table.cell_location(row.line, column), "is empty", "name the payer and payee"
+                )
         transfers.append((row.cells["payer"], row.cells["payee"], amount or 0.0))
-    raise_errors(notes)
-    return transfers, notes.remarks
+    raise_errors(diagnostics)
+    return transfers, diagnostics.warnings

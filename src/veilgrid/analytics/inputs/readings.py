@@ -15,16 +15,16 @@ from veilgrid.analytics.aggregate.query import Source
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.inputs.table import (
     TableInput,
-    cell,
+    check_probability,
     is_missing,
-    probability,
+    parse_cell,
+    parse_table,
     raise_errors,
-    read,
 )
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     Row,
     Table,
     TableSchema,
@@ -32,13 +32,13 @@ from veilgrid.tables.reader import (
     quote_text,
     suggest_name,
 )
-from veilgrid.tables.units import written
+from veilgrid.tables.units import unit_symbol
 
 COLUMNS: Final = ("source", "value", "tier", "lower", "upper")
-OPTIONAL: Final = ("baseline", "usual", "reliability", "region", "interval")
-READINGS: Final = ("value", "lower", "upper", "baseline", "usual")
+OPTIONAL_COLUMNS: Final = ("baseline", "usual", "reliability", "region", "interval")
+READING_COLUMNS: Final = ("value", "lower", "upper", "baseline", "usual")
 """The columns that share one unit."""
-NUMERIC: Final = (*READINGS, "reliability")
+NUMERIC_COLUMNS: Final = (*READING_COLUMNS, "reliability")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ def read_readings(
     skips_bad_rows: bool = False,
     is_series: bool = False,
     has_values: bool = True,
-    others: Sequence[str] = (),
+    other_columns: Sequence[str] = (),
 ) -> tuple[Readings, str, list[Finding]]:
     """Return the readings, their unit if the header states one, and warnings.
 
@@ -69,7 +69,7 @@ def read_readings(
         Whether the column ``interval`` is read.
     has_values
         False if the table only lists sources and needs no column ``value``.
-    others
+    other_columns
         Further columns that the caller reads, which therefore cause no warning.
 
     Raises
@@ -77,36 +77,42 @@ def read_readings(
     InputError
         The table is invalid; every error is listed with its row and column.
     """
-    notes = Notes()
+    diagnostics = Diagnostics()
     required = COLUMNS if has_values else tuple(name for name in COLUMNS if name != "value")
-    optional = OPTIONAL if has_values else ("value", *OPTIONAL)
-    table = read(source, TableSchema(required=required, optional=optional, alike=READINGS), notes)
-    check_unknown_columns(table, (*COLUMNS, *OPTIONAL, *others), notes)
-    skipped = [(f"row {entry.where.rpartition(' ')[2]}", str(entry)) for entry in notes.findings]
+    optional = OPTIONAL_COLUMNS if has_values else ("value", *OPTIONAL_COLUMNS)
+    table = parse_table(
+        source,
+        TableSchema(required=required, optional=optional, same_unit_columns=READING_COLUMNS),
+        diagnostics,
+    )
+    check_unknown_columns(table, (*COLUMNS, *OPTIONAL_COLUMNS, *other_columns), diagnostics)
+    skipped = [
+        (f"row {entry.where.rpartition(' ')[2]}", str(entry)) for entry in diagnostics.errors
+    ]
     accepted: dict[tuple[int, str], _Reading] = {}
     parsed_rows = [None] * len(table.rows) if is_series else _parse_valid_rows(table)
-    for row, parsed in zip(source.track(table.rows, "checked"), parsed_rows, strict=True):
-        row_diagnostics = Notes()
+    for row, parsed in zip(source.with_progress(table.rows, "checked"), parsed_rows, strict=True):
+        row_diagnostics = Diagnostics()
         reading = parsed or _parse_row(table, row, row_diagnostics, is_series=is_series)
         earlier = accepted.get((reading.interval, reading.source.name)) if reading else None
         if earlier is not None and earlier == reading:
-            notes.remark(
-                table.at(row.line, "source"),
+            diagnostics.add_warning(
+                table.cell_location(row.line, "source"),
                 f"{earlier.source.name} is repeated with identical cells",
             )
         elif earlier is not None:
             problem = f"{earlier.source.name} appears twice, with different cells"
-            row_diagnostics.fault(
-                table.at(row.line, "source"), problem, "keep one reading of a source"
+            row_diagnostics.add_error(
+                table.cell_location(row.line, "source"), problem, "keep one reading of a source"
             )
         elif reading is not None:
             accepted[reading.interval, reading.source.name] = reading
-        if row_diagnostics.findings:
+        if row_diagnostics.errors:
             name = row.cells["source"] or f"row {row.line}"
-            skipped.append((name, "; ".join(str(error) for error in row_diagnostics.findings)))
-            notes.findings += row_diagnostics.findings
+            skipped.append((name, "; ".join(str(error) for error in row_diagnostics.errors)))
+            diagnostics.errors += row_diagnostics.errors
     if not skips_bad_rows:
-        raise_errors(notes)
+        raise_errors(diagnostics)
     if not accepted and not skipped:
         raise InputError([Finding(source.name, "holds no rows")])
     readings = Readings(
@@ -118,12 +124,14 @@ def read_readings(
         else (),
         intervals=tuple(entry.interval for entry in accepted.values()) if is_series else (),
     )
-    return readings, written(table.units.get("value")), notes.remarks
+    return readings, unit_symbol(table.units.get("value")), diagnostics.warnings
 
 
 def _parse_valid_rows(table: Table) -> list[_Reading | None]:
     """Parse the complete, valid rows in one vectorised pass; other rows give None."""
-    numbers = {column: table.numbers(column) for column in NUMERIC if column in table.header}
+    numbers = {
+        column: table.numbers(column) for column in NUMERIC_COLUMNS if column in table.header
+    }
     are_valid = numbers["lower"] <= numbers["upper"]
     for column, values in numbers.items():
         are_valid &= values > 0.0 if column in ("baseline", "usual") else np.isfinite(values)
@@ -132,7 +140,9 @@ def _parse_valid_rows(table: Table) -> list[_Reading | None]:
     if "usual" in numbers and "baseline" not in numbers:
         are_valid[:] = False
     absent = [None] * len(table.rows)
-    columns = [numbers[column].tolist() if column in numbers else absent for column in NUMERIC]
+    columns = [
+        numbers[column].tolist() if column in numbers else absent for column in NUMERIC_COLUMNS
+    ]
     readings: list[_Reading | None] = []
     for row, is_valid, value, *rest in zip(table.rows, are_valid.tolist(), *columns, strict=True):
         name, tier, region = row.cells["source"], row.cells["tier"], row.cells.get("region", "")
@@ -145,51 +155,67 @@ def _parse_valid_rows(table: Table) -> list[_Reading | None]:
     return readings
 
 
-def _parse_row(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Reading | None:
-    """Parse one row, or record its errors in ``notes`` and return None."""
+def _parse_row(
+    table: Table, row: Row, diagnostics: Diagnostics, *, is_series: bool
+) -> _Reading | None:
+    """Parse one row, or record its errors in ``diagnostics`` and return None."""
     cells = row.cells
-    value = None if is_missing(cells.get("value", "")) else cell(table, row, "value", _any, notes)
-    lower, upper = (cell(table, row, column, _any, notes) for column in ("lower", "upper"))
+    value = (
+        None
+        if is_missing(cells.get("value", ""))
+        else parse_cell(table, row, "value", _accept_any, diagnostics)
+    )
+    lower, upper = (
+        parse_cell(table, row, column, _accept_any, diagnostics) for column in ("lower", "upper")
+    )
     baseline, typical_reading = (
-        cell(table, row, column, _above_zero, notes) if column in cells else None
+        parse_cell(table, row, column, _check_positive, diagnostics) if column in cells else None
         for column in ("baseline", "usual")
     )
     reliability = None
     if not is_missing(cells.get("reliability", "")):
-        reliability = cell(table, row, "reliability", probability, notes)
+        reliability = parse_cell(table, row, "reliability", check_probability, diagnostics)
     if not cells["source"]:
-        notes.fault(table.at(row.line, "source"), "is empty", "every row needs a name")
+        diagnostics.add_error(
+            table.cell_location(row.line, "source"), "is empty", "every row needs a name"
+        )
     tier = cells["tier"]
     if tier not in TIERS:
         advice = suggest_name(tier, TIERS) or f"one of {', '.join(TIERS)}"
-        notes.fault(table.at(row.line, "tier"), f"is {quote_text(cells.written('tier'))}", advice)
+        diagnostics.add_error(
+            table.cell_location(row.line, "tier"),
+            f"is {quote_text(cells.original('tier'))}",
+            advice,
+        )
     if lower is not None and upper is not None and lower > upper:
         problem = f"is {lower:g}, above the upper bound {upper:g}"
-        notes.fault(table.at(row.line, "lower"), problem)
+        diagnostics.add_error(table.cell_location(row.line, "lower"), problem)
     if "usual" in cells and "baseline" not in cells:
         problem = "is used with the column baseline only"
-        notes.fault(table.at(row.line, "usual"), problem, "add baseline, or leave this out")
+        diagnostics.add_error(
+            table.cell_location(row.line, "usual"), problem, "add baseline, or leave this out"
+        )
     if "region" in cells and not cells["region"]:
-        notes.fault(table.at(row.line, "region"), "is empty")
-    interval = _interval(table, row, notes) if is_series else 0
-    if notes.findings or lower is None or upper is None:
+        diagnostics.add_error(table.cell_location(row.line, "region"), "is empty")
+    interval = _parse_interval(table, row, diagnostics) if is_series else 0
+    if diagnostics.errors or lower is None or upper is None:
         return None
     source = Source(cells["source"], tier, lower, upper, baseline, reliability, typical_reading)
     return _Reading(source, value, cells.get("region", ""), interval)
 
 
-def _any(value: float) -> str:  # noqa: ARG001 - every number is valid
+def _accept_any(value: float) -> str:  # noqa: ARG001 - every number is valid
     return ""
 
 
-def _above_zero(value: float) -> str:
+def _check_positive(value: float) -> str:
     return "" if value > 0 else f"is {value:g}, must be above 0; leave out the column if not known"
 
 
-def _interval(table: Table, row: Row, notes: Notes) -> int:
+def _parse_interval(table: Table, row: Row, diagnostics: Diagnostics) -> int:
     text = row.cells.get("interval", "")
     if text.isdecimal() and int(text) > 0:
         return int(text)
     problem = f"is {quote_text(text)}, a whole number from 1 is needed"
-    notes.fault(table.at(row.line, "interval"), problem)
+    diagnostics.add_error(table.cell_location(row.line, "interval"), problem)
     return 0

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     Row,
     Table,
     TableSchema,
     merge_repeated_findings,
-    number,
+    parse_number,
     read_table,
 )
 
@@ -30,12 +30,12 @@ INPUTS_MAX: Final = 1_000_000
 _BYTES_PER_ORDER: Final = 16_000
 """Memory per market order; the auction reads each order repeatedly, so all shares are retained."""
 
-_MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+_MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
-ORDERS_MAX: Final = min(INPUTS_MAX, max(_MEMORY // _BYTES_PER_ORDER, INPUTS_MAX // 2))
+ORDERS_MAX: Final = min(INPUTS_MAX, max(_MEMORY_BYTES // _BYTES_PER_ORDER, INPUTS_MAX // 2))
 """Largest number of orders in a round: half a million, or up to a million with enough memory."""
 
-_CHUNK: Final = 1 << 22
+_READ_BYTES: Final = 1 << 22
 _PROGRESS_ROWS: Final = 20_000
 
 T = TypeVar("T")
@@ -78,7 +78,7 @@ class TableInput:
             try:
                 with self.content.open("rb") as file:
                     lines = sum(
-                        chunk.count(b"\n") for chunk in iter(lambda: file.read(_CHUNK), b"")
+                        chunk.count(b"\n") for chunk in iter(lambda: file.read(_READ_BYTES), b"")
                     )
             except OSError:
                 return  # read_bytes() reports it.
@@ -86,7 +86,7 @@ class TableInput:
             problem = f"has {lines:,} lines, but a round takes at most {limit:,} {noun}"
             raise InputError([Finding(self.name, problem, "split the file")])
 
-    def track(self, rows: Sequence[T], verb: str = "read") -> Iterator[T]:
+    def with_progress(self, rows: Sequence[T], verb: str = "read") -> Iterator[T]:
         """Yield the rows and report progress through a long table."""
         for start in range(0, len(rows), _PROGRESS_ROWS):
             if start:
@@ -113,29 +113,33 @@ def open_table(
     return TableInput(name, frame.to_csv(index=False, lineterminator="\n").encode(), progress)
 
 
-def read(source: TableInput, schema: Sequence[str] | TableSchema, notes: Notes) -> Table:
-    """Parse a table and record errors in its rows in ``notes``.
+def parse_table(
+    source: TableInput, schema: Sequence[str] | TableSchema, diagnostics: Diagnostics
+) -> Table:
+    """Parse a table and record errors in its rows in ``diagnostics``.
 
     Raises
     ------
     InputError
         The file cannot be read or does not have the required columns.
     """
-    table = read_table(source.name, source.read_bytes(), schema, notes, track=source.track)
+    table = read_table(
+        source.name, source.read_bytes(), schema, diagnostics, track=source.with_progress
+    )
     if table is None:
-        raise_errors(notes)
+        raise_errors(diagnostics)
         raise InputError([Finding(source.name, "contains no table")])
     return table
 
 
-def cell(
-    table: Table, row: Row, column: str, rule: Callable[[float], str], notes: Notes
+def parse_cell(
+    table: Table, row: Row, column: str, check: Callable[[float], str], diagnostics: Diagnostics
 ) -> float | None:
-    """Return the number in a cell, or record an error in ``notes`` and return None."""
-    value, problem = number(row.cells[column])
-    problem = problem or rule(value)
+    """Return the number in a cell, or record an error in ``diagnostics`` and return None."""
+    value, problem = parse_number(row.cells[column])
+    problem = problem or check(value)
     if problem:
-        notes.fault(table.at(row.line, column), problem)
+        diagnostics.add_error(table.cell_location(row.line, column), problem)
         return None
     return value
 
@@ -145,29 +149,33 @@ def is_missing(text: str) -> bool:
     return text.lower() in ("", "nan", "na", "n/a", "#n/a", "null", "none")
 
 
-def at_least_zero(value: float) -> str:
+def check_non_negative(value: float) -> str:
     """Return an error message for a negative number, otherwise an empty string."""
     return "" if value >= 0 else f"is {value:g}, must be 0 or more"
 
 
-def probability(value: float) -> str:
+def check_probability(value: float) -> str:
     """Return an error message for a number outside 0..1, otherwise an empty string."""
     return "" if 0 <= value <= 1 else f"is {value:g}, must lie in 0..1"
 
 
-def read_name(table: Table, row: Row, column: str, notes: Notes, seen: dict[str, int]) -> str:
+def read_name(
+    table: Table, row: Row, column: str, diagnostics: Diagnostics, first_rows: dict[str, int]
+) -> str:
     """Return the name in a cell, recording an error if it is empty or a duplicate."""
     name = row.cells[column]
-    location = table.at(row.line, column)
+    location = table.cell_location(row.line, column)
     if not name:
-        notes.fault(location, "is empty", "every row needs a name")
-    elif name in seen:
-        notes.fault(location, f"{name} is already in row {seen[name]}", "names are unique")
-    seen.setdefault(name, row.line)
+        diagnostics.add_error(location, "is empty", "every row needs a name")
+    elif name in first_rows:
+        diagnostics.add_error(
+            location, f"{name} is already in row {first_rows[name]}", "names are unique"
+        )
+    first_rows.setdefault(name, row.line)
     return name
 
 
-def raise_errors(notes: Notes) -> None:
+def raise_errors(diagnostics: Diagnostics) -> None:
     """Raise all recorded errors, if there are any, with repeated ones merged."""
-    if notes.findings:
-        raise InputError(merge_repeated_findings(notes.findings))
+    if diagnostics.errors:
+        raise InputError(merge_repeated_findings(diagnostics.errors))

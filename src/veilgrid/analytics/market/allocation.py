@@ -1,4 +1,4 @@
-"""Compute each order's traded quantity on shares, to be revealed only to its owner [figures 6.4].
+"""Compute each order's traded quantity on shares, to be revealed only to its owner [analytics 6.4].
 
 The committee opens only the price and the volume. The quantity at the marginal price, the side that
 is rationed and all individual trades stay secret-shared.
@@ -15,32 +15,32 @@ import numpy as np
 
 from veilgrid.analytics.market.auction import (
     RADIX,
-    REDUCTION,
+    TRADE_REDUCTION,
     ClearingPoint,
+    ClearingPrice,
     Mask,
-    Price,
     apply_weights,
-    search,
-    tick_of,
+    digits_to_tick,
+    search_clearing_prices,
 )
 from veilgrid.analytics.market.order_shares import project_by_side, sum_of_products
 from veilgrid.mpc import clip
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.field.prime import running_sums
+from veilgrid.mpc.field.prime import prefix_sums
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares, concatenate
 
-BASE: Final = 1024
-DIGITS: Final = 3
-UNIT: Final = BASE**DIGITS
+DIVISION_BASE: Final = 1024
+DIVISION_DIGITS: Final = 3
+ALLOCATION_SCALE: Final = DIVISION_BASE**DIVISION_DIGITS
 """Allocations are scaled by this factor, so that rationing needs no rounding on shares."""
 
 
-def award(
+def clear_and_allocate(
     mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
-) -> Steps[tuple[Price, Shares]]:
+) -> MpcCoroutine[tuple[ClearingPrice, Shares]]:
     """Clear a round, open its price and volume, and return each order's shared allocation.
 
     Parameters
@@ -51,10 +51,10 @@ def award(
     Returns
     -------
     price, allocations
-        The allocations are (order,), in weighted fixed-point units times :data:`UNIT`.
+        The allocations are (order,), in weighted fixed-point units times :data:`ALLOCATION_SCALE`.
     """
     allocation = yield from start_allocation(mpc, batch, is_buy, weights, rule)
-    allocations = yield from allocation.rest
+    allocations = yield from allocation.remaining_program
     opened = yield from mpc.open(allocation.volume)
     return allocation.price(opened[0]), allocations
 
@@ -67,34 +67,35 @@ class PendingAllocation:
     ----------
     volume : (1,)
         The quantity bought, which equals the quantity sold.
-    willing : (order,)
+    eligible : (order,)
         The weighted quantity of each order that would trade without rationing.
-    rest
-        The remaining program, which returns each order's allocation scaled by :data:`UNIT`.
+    remaining_program
+        The remaining program, which returns each order's allocation scaled by
+        :data:`ALLOCATION_SCALE`.
     """
 
     rule: str
     low: int
     high: int
     volume: Shares
-    willing: Shares
-    rest: Steps[Shares]
+    eligible: Shares
+    remaining_program: MpcCoroutine[Shares]
 
-    def price(self, volume: int) -> Price:
+    def price(self, volume: int) -> ClearingPrice:
         """Return the public outcome, given the opened volume."""
-        return Price(self.rule, self.low, self.high, volume)
+        return ClearingPrice(self.rule, self.low, self.high, volume)
 
 
 def start_allocation(
     mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
-) -> Steps[PendingAllocation]:
-    """Find the price and the volume; :attr:`PendingAllocation.rest` completes the allocation."""
-    point = yield from search(mpc, batch, is_buy, weights)
-    low, high = tick_of(point.low), tick_of(point.high)
-    price_digits = (point.high, point.high) if rule == REDUCTION else (point.low, point.high)
-    is_rationed = rule != REDUCTION and low == high
+) -> MpcCoroutine[PendingAllocation]:
+    """Find the price and the volume, and return the program that completes the allocation."""
+    point = yield from search_clearing_prices(mpc, batch, is_buy, weights)
+    low, high = digits_to_tick(point.low), digits_to_tick(point.high)
+    price_digits = (point.high, point.high) if rule == TRADE_REDUCTION else (point.low, point.high)
+    is_rationed = rule != TRADE_REDUCTION and low == high
     if is_rationed:
-        inframarginal, marginal = yield from together(
+        inframarginal, marginal = yield from run_concurrently(
             _select_inframarginal(mpc, batch, weights, point, price_digits, is_buy),
             _select_marginal(mpc, batch, weights, point),
         )
@@ -105,23 +106,23 @@ def start_allocation(
     inframarginal = yield from _select_inframarginal(
         mpc, batch, weights, point, price_digits, is_buy
     )
-    volume = yield from _minimum(mpc, *_totals(inframarginal, is_buy))
+    volume = yield from _minimum(mpc, *_side_totals(inframarginal, is_buy))
     remaining_program = (
         _serve_in_order(mpc, inframarginal, volume, is_buy)
-        if rule == REDUCTION
+        if rule == TRADE_REDUCTION
         else _serve_in_full(inframarginal)
     )
     return PendingAllocation(rule, low, high, volume, inframarginal, remaining_program)
 
 
-def _serve_in_full(better: Shares) -> Steps[Shares]:
+def _serve_in_full(inframarginal: Shares) -> MpcCoroutine[Shares]:
     yield from ()
-    return better * UNIT
+    return inframarginal * ALLOCATION_SCALE
 
 
-def steps_of(award_parts: int) -> int:
+def unscale_allocation(scaled_allocation: int) -> int:
     """Convert an allocation that its owner has opened to weighted fixed-point units."""
-    return award_parts // UNIT
+    return scaled_allocation // ALLOCATION_SCALE
 
 
 def _select_inframarginal(
@@ -129,9 +130,9 @@ def _select_inframarginal(
     batch: BulkBatch,
     weights: Integers,
     point: ClearingPoint,
-    edges: tuple[tuple[int, ...], tuple[int, ...]],
+    price_digits: tuple[tuple[int, ...], tuple[int, ...]],
     is_buy: Mask,
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return the quantities of buy orders above the first price and sell orders below the second.
 
     A price is higher if it agrees up to some digit and is larger there: one product per order.
@@ -139,22 +140,24 @@ def _select_inframarginal(
     digits = np.arange(RADIX)
     is_better = {
         f"digit {position}": ((digits > buy).astype(np.int64), (digits < sell).astype(np.int64))
-        for position, (buy, sell) in enumerate(zip(*edges, strict=True))
+        for position, (buy, sell) in enumerate(zip(*price_digits, strict=True))
     }
     columns = project_by_side(batch, is_buy, is_better)
     largest = int(columns[0].bound) * max(int(weights.max(initial=0)), 1)
-    total: Shares = apply_weights(columns[0], weights).claim(largest)
+    total: Shares = apply_weights(columns[0], weights).with_bound(largest)
     if len(columns) == 1:
         return total
     prefix_quantities = []
     for position in range(1, len(columns)):
-        buying, selling = (point.active[side_digits[:position]] for side_digits in edges)
-        prefix_quantities.append(_by_side(buying, selling, is_buy))
+        buying, selling = (
+            point.prefix_quantities[side_digits[:position]] for side_digits in price_digits
+        )
+        prefix_quantities.append(_select_by_side(buying, selling, is_buy))
     lower_digit_terms = yield from sum_of_products(mpc, prefix_quantities, columns[1:])
-    return (total + lower_digit_terms).claim(largest)
+    return (total + lower_digit_terms).with_bound(largest)
 
 
-def _by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
+def _select_by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
     """Select the shares of each order's side; a vector of one element is broadcast."""
     data = np.where(is_buy[:, np.newaxis], buying.data, selling.data)
     return Shares(data, max(buying.bound, selling.bound))
@@ -162,7 +165,7 @@ def _by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
 
 def _select_marginal(
     mpc: Mpc, batch: BulkBatch, weights: Integers, point: ClearingPoint
-) -> Steps[Shares]:
+) -> MpcCoroutine[Shares]:
     """Return each order's quantity if its price is the clearing one."""
     last = len(point.low) - 1
     selector = np.zeros(RADIX, np.int64)
@@ -170,31 +173,35 @@ def _select_marginal(
     matches: Shares = batch.project(f"digit {last}", selector)
     if last == 0:
         return apply_weights(matches, weights)
-    prefix_quantities = point.active[point.low[:last]]
+    prefix_quantities = point.prefix_quantities[point.low[:last]]
     product = yield from sum_of_products(mpc, [prefix_quantities], [matches])
-    marginal: Shares = product.claim(prefix_quantities.bound)
+    marginal: Shares = product.with_bound(prefix_quantities.bound)
     return marginal
 
 
-def _totals(quantities: Shares, is_buy: Mask) -> tuple[Shares, Shares]:
+def _side_totals(quantities: Shares, is_buy: Mask) -> tuple[Shares, Shares]:
     buy_weights = is_buy.astype(np.int64)
     return quantities.weighted_sum(buy_weights), quantities.weighted_sum(1 - buy_weights)
 
 
-def _minimum(mpc: Mpc, bought: Shares, sold: Shares) -> Steps[Shares]:
+def _minimum(mpc: Mpc, bought: Shares, sold: Shares) -> MpcCoroutine[Shares]:
     difference = bought - sold
-    negative_part = yield from mpc.where_negative(difference, difference)
-    return (sold + negative_part).claim(max(bought.bound, sold.bound))
+    negative_part = yield from mpc.select_if_negative(difference, difference)
+    return (sold + negative_part).with_bound(max(bought.bound, sold.bound))
 
 
-def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[Shares]:
+def _serve_in_order(
+    mpc: Mpc, inframarginal: Shares, volume: Shares, is_buy: Mask
+) -> MpcCoroutine[Shares]:
     """Serve each side in row order, up to the volume of the shorter side."""
     rows = [np.flatnonzero(is_buy), np.flatnonzero(~is_buy)]
-    quantities = concatenate([better[side_rows] for side_rows in rows if side_rows.size])
+    quantities = concatenate([inframarginal[side_rows] for side_rows in rows if side_rows.size])
     cumulative_before = concatenate(
         [
-            mpc.wrap(running_sums(better[side_rows].data), better.bound * len(side_rows))
-            - better[side_rows]
+            mpc.wrap(
+                prefix_sums(inframarginal[side_rows].data), inframarginal.bound * len(side_rows)
+            )
+            - inframarginal[side_rows]
             for side_rows in rows
             if side_rows.size
         ]
@@ -203,15 +210,18 @@ def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> S
     zeros = mpc.constant([0] * len(quantities))
     clipped = yield from clip(mpc, remaining, zeros, quantities)
     original_order = np.argsort(np.concatenate(rows), kind="stable")
-    allocations: Shares = clipped.claim(better.bound)[original_order] * UNIT
+    allocations: Shares = clipped.with_bound(inframarginal.bound)[original_order] * ALLOCATION_SCALE
     return allocations
 
 
 def _ration(
-    mpc: Mpc, better: Shares, at: Shares, is_buy: Mask
-) -> Steps[tuple[Shares, Steps[Shares]]]:
+    mpc: Mpc, inframarginal: Shares, marginal: Shares, is_buy: Mask
+) -> MpcCoroutine[tuple[Shares, MpcCoroutine[Shares]]]:
     """Return the volume and a program that rations the orders at the marginal price."""
-    inframarginal_totals, marginal_totals = _totals(better, is_buy), _totals(at, is_buy)
+    inframarginal_totals, marginal_totals = (
+        _side_totals(inframarginal, is_buy),
+        _side_totals(marginal, is_buy),
+    )
     bought, sold = (
         inframarginal_totals[0] + marginal_totals[0],
         inframarginal_totals[1] + marginal_totals[1],
@@ -226,45 +236,52 @@ def _ration(
         ]
     )
     selected = yield from mpc.multiply(is_demand_short, differences)
-    volume = (sold + selected[0]).claim(bound)
+    volume = (sold + selected[0]).with_bound(bound)
     # The longer side: sellers if less is bought than sold.
-    served_in_full = (inframarginal_totals[0] + selected[1]).claim(bound)
-    marginal_total = (marginal_totals[0] + selected[2]).claim(bound)
-    remaining = (volume - served_in_full).claim(bound)
+    served_in_full = (inframarginal_totals[0] + selected[1]).with_bound(bound)
+    marginal_total = (marginal_totals[0] + selected[2]).with_bound(bound)
+    remaining = (volume - served_in_full).with_bound(bound)
     return volume, _serve_pro_rata(
-        mpc, better, at, is_buy, is_demand_short, remaining, marginal_total
+        mpc, inframarginal, marginal, is_buy, is_demand_short, remaining, marginal_total
     )
 
 
 def _serve_pro_rata(
     mpc: Mpc,
-    better: Shares,
-    at: Shares,
+    inframarginal: Shares,
+    marginal: Shares,
     is_buy: Mask,
-    is_short: Shares,
-    left: Shares,
-    size: Shares,
-) -> Steps[Shares]:
+    is_demand_short: Shares,
+    remaining: Shares,
+    marginal_total: Shares,
+) -> MpcCoroutine[Shares]:
     """Serve the longer side's marginal orders pro rata and all better orders in full."""
-    ratio = yield from _ratio(mpc, left, size)
-    seller_shortfall = yield from mpc.multiply(is_short, UNIT - ratio)
-    selling = (UNIT - seller_shortfall).claim(UNIT)
-    buying = (ratio + seller_shortfall).claim(UNIT)
-    ratios = _by_side(buying, selling, is_buy)
-    rationed = yield from sum_of_products(mpc, [at], [ratios])
-    total: Shares = better * UNIT + rationed
+    ratio = yield from _divide(mpc, remaining, marginal_total)
+    seller_shortfall = yield from mpc.multiply(is_demand_short, ALLOCATION_SCALE - ratio)
+    selling = (ALLOCATION_SCALE - seller_shortfall).with_bound(ALLOCATION_SCALE)
+    buying = (ratio + seller_shortfall).with_bound(ALLOCATION_SCALE)
+    ratios = _select_by_side(buying, selling, is_buy)
+    rationed = yield from sum_of_products(mpc, [marginal], [ratios])
+    total: Shares = inframarginal * ALLOCATION_SCALE + rationed
     return total
 
 
-def _ratio(mpc: Mpc, part: Shares, whole: Shares) -> Steps[Shares]:
-    """Return the quotient times :data:`UNIT`, rounded down; one less if it is exactly 1."""
-    quotient, remainder = mpc.constant([0]), part
-    for _ in range(DIGITS):
-        remainder = remainder * BASE
-        differences = remainder.repeat(BASE - 1) - whole * list(range(1, BASE))
+def _divide(mpc: Mpc, numerator: Shares, denominator: Shares) -> MpcCoroutine[Shares]:
+    """Return the quotient times :data:`ALLOCATION_SCALE`, rounded down.
+
+    The result is one less if the quotient is exactly 1.
+    """
+    quotient, remainder = mpc.constant([0]), numerator
+    for _ in range(DIVISION_DIGITS):
+        remainder = remainder * DIVISION_BASE
+        differences = remainder.repeat(DIVISION_BASE - 1) - denominator * list(
+            range(1, DIVISION_BASE)
+        )
         is_too_large = yield from mpc.is_negative(differences)
-        digit = ((BASE - 1) - is_too_large.sum(BASE - 1)).claim(BASE)
-        product = yield from mpc.multiply(digit, whole)
-        remainder = (remainder - product).claim(whole.bound)
-        quotient = quotient * BASE + digit
-    return quotient.claim(UNIT)
+        digit = ((DIVISION_BASE - 1) - is_too_large.sum(DIVISION_BASE - 1)).with_bound(
+            DIVISION_BASE
+        )
+        product = yield from mpc.multiply(digit, denominator)
+        remainder = (remainder - product).with_bound(denominator.bound)
+        quotient = quotient * DIVISION_BASE + digit
+    return quotient.with_bound(ALLOCATION_SCALE)

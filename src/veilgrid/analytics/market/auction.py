@@ -1,4 +1,4 @@
-"""A uniform-price double auction on validated bids, on shares or in cleartext [figures 6.2].
+"""A uniform-price double auction on validated bids, on shares or in cleartext [analytics 6.2].
 
 An order consists of its quantity, a one-hot vector for each hexadecimal digit of its price, and the
 first digit's vector multiplied by the quantity. The committee sums these into cumulative supply and
@@ -18,30 +18,38 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.analytics.market.order_shares import read_in_chunks, release_operands, sum_of_products
+from veilgrid.analytics.market.order_shares import (
+    read_in_chunks,
+    sum_of_products,
+    verify_pending_products,
+)
 from veilgrid.errors import invariant
 from veilgrid.mpc.comparison import Mpc
-from veilgrid.mpc.field.fields import Words
+from veilgrid.mpc.field.fields import UInt64Array
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, Scaled
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, ScaledOneHot
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares, concatenate
 
 RADIX: Final = 16
-PLACE: Final = "place 0"
+FIRST_DIGIT: Final = "place 0"
 """The part with the first digit's one-hot vector; ``digit 0`` is that vector times the quantity."""
 
-UNIFORM: Final = "uniform-price"
-REDUCTION: Final = "trade-reduction"
-REDUCTION_BELOW: Final = 30
+UNIFORM_PRICE: Final = "uniform-price"
+TRADE_REDUCTION: Final = "trade-reduction"
+UNIFORM_PRICE_BIDDERS_MIN: Final = 30
 """Trade reduction is the default if either side has fewer bidders than this."""
 
 Mask = npt.NDArray[np.bool_]
 
 
-def rule_for(buyer_count: int, seller_count: int) -> str:
+def default_rule(buyer_count: int, seller_count: int) -> str:
     """Return the default pricing rule for these numbers of bidders."""
-    return REDUCTION if min(buyer_count, seller_count) < REDUCTION_BELOW else UNIFORM
+    return (
+        TRADE_REDUCTION
+        if min(buyer_count, seller_count) < UNIFORM_PRICE_BIDDERS_MIN
+        else UNIFORM_PRICE
+    )
 
 
 def digit_count(tick_count: int) -> int:
@@ -52,42 +60,42 @@ def digit_count(tick_count: int) -> int:
     return count
 
 
-def layout_of(quantity_max: int | Integers, digits: int) -> Layout:
+def order_layout(quantity_max: int | Integers, digits: int) -> Layout:
     """Return the layout of an order, whose quantity lies between 0 and its public cap."""
     later_digits = tuple(OneHot(f"digit {k}", RADIX) for k in range(1, digits))
     return Layout(
         (
             Number("quantity", 0, quantity_max),
-            OneHot(PLACE, RADIX),
-            Scaled("digit 0", PLACE, "quantity"),
+            OneHot(FIRST_DIGIT, RADIX),
+            ScaledOneHot("digit 0", FIRST_DIGIT, "quantity"),
             *later_digits,
         )
     )
 
 
-def digits_of(layout: Layout) -> int:
+def count_price_digits(layout: Layout) -> int:
     """Return how many digits prices have."""
     return len(layout.parts) - 2
 
 
-def encode(layout: Layout, ticks: Integers, quantities: Integers) -> Integers:
+def encode_orders(layout: Layout, ticks: Integers, quantities: Integers) -> Integers:
     """Return the inputs of orders: (order, element)."""
-    digits = digits_of(layout)
+    digits = count_price_digits(layout)
     digit_values = {
-        f"digit {k}" if k else PLACE: (ticks // RADIX ** (digits - 1 - k)) % RADIX
+        f"digit {k}" if k else FIRST_DIGIT: (ticks // RADIX ** (digits - 1 - k)) % RADIX
         for k in range(digits)
     }
     return layout.encode({"quantity": quantities, **digit_values})
 
 
 @dataclass(frozen=True, slots=True)
-class Price:
+class ClearingPrice:
     """The public outcome of a round.
 
     Attributes
     ----------
     rule
-        :data:`UNIFORM` or :data:`REDUCTION`.
+        :data:`UNIFORM_PRICE` or :data:`TRADE_REDUCTION`.
     low, high
         The range of clearing prices, in ticks.
     volume : weighted fixed-point units
@@ -102,13 +110,13 @@ class Price:
     @property
     def price(self) -> Fraction:
         """The one price of all trades, in ticks."""
-        if self.rule == REDUCTION:
+        if self.rule == TRADE_REDUCTION:
             return Fraction(self.high)
         return Fraction(self.low + self.high, 2)
 
 
 @dataclass(frozen=True, slots=True)
-class Cleared(Price):
+class Clearing(ClearingPrice):
     """A clearing price with the quantities needed to ration the marginal tick.
 
     Attributes
@@ -132,7 +140,9 @@ class _Search:
     below: dict[str, Shares]
 
 
-def clear(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str) -> Steps[Cleared]:
+def clear(
+    mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
+) -> MpcCoroutine[Clearing]:
     """Clear a round; open its price, its volume and how the marginal tick is rationed.
 
     Parameters
@@ -146,7 +156,7 @@ def clear(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
     weights : (order,), >= 0
         Public multipliers of the quantities, fixed before the round.
     rule
-        :data:`UNIFORM` or :data:`REDUCTION`.
+        :data:`UNIFORM_PRICE` or :data:`TRADE_REDUCTION`.
 
     Notes
     -----
@@ -154,7 +164,7 @@ def clear(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
     it does not exceed demand from it on. So the lowest such price is where quantities of both
     sides, merged by price, reach total demand; the highest is where they exceed it.
     """
-    point = yield from search(mpc, batch, is_buy, weights)
+    point = yield from search_clearing_prices(mpc, batch, is_buy, weights)
     return (yield from _open_volume(mpc, point, rule))
 
 
@@ -172,7 +182,7 @@ class ClearingPoint:
         The quantity at that price.
     demand : (1,)
         Total demand.
-    active : prefix -> (order,)
+    prefix_quantities : prefix -> (order,)
         Each order's weighted quantity if its price starts with those digits, otherwise 0.
     """
 
@@ -181,11 +191,13 @@ class ClearingPoint:
     below: tuple[dict[str, Shares], dict[str, Shares]]
     at: tuple[dict[str, Shares], dict[str, Shares]]
     demand: Shares
-    active: dict[tuple[int, ...], Shares]
+    prefix_quantities: dict[tuple[int, ...], Shares]
 
 
-def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps[ClearingPoint]:
-    """Find the lowest and the highest clearing price, digit by digit [figures 6.2]."""
+def search_clearing_prices(
+    mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers
+) -> MpcCoroutine[ClearingPoint]:
+    """Find the lowest and the highest clearing price, digit by digit [analytics 6.2]."""
     sides = ("buy", "sell")
     first_digit_sums = {
         side: batch.column_sums("digit 0", np.where(is_buy == (side == "buy"), weights, 0))
@@ -196,7 +208,7 @@ def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps
     searches = [_Search((), dict.fromkeys(sides, zero)) for _ in range(2)]
     prefix_quantities: dict[tuple[int, ...], Shares] = {}
     counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first_digit_sums}
-    for position in range(digits_of(batch.layout)):
+    for position in range(count_price_digits(batch.layout)):
         if position:
             prefixes = sorted({entry.prefix for entry in searches})
             prefix_quantities |= yield from _select_by_prefix(
@@ -204,7 +216,7 @@ def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps
             )
             selected = {prefix: prefix_quantities[prefix] for prefix in prefixes}
             counts = yield from _count_by_digit(mpc, batch, f"digit {position}", selected, is_buy)
-        yield from _descend(mpc, searches, counts, demand)
+        yield from _find_next_digit(mpc, searches, counts, demand)
     low, high = searches
     at_price = [
         {side: counts[entry.prefix[:-1]][side][entry.prefix[-1]] for side in sides}
@@ -225,8 +237,8 @@ def _select_by_prefix(
     batch: BulkBatch,
     weights: Integers,
     prefixes: Sequence[tuple[int, ...]],
-    active: dict[tuple[int, ...], Shares],
-) -> Steps[dict[tuple[int, ...], Shares]]:
+    prefix_quantities: dict[tuple[int, ...], Shares],
+) -> MpcCoroutine[dict[tuple[int, ...], Shares]]:
     """Return each order's weighted quantity if its price begins with a prefix, else 0."""
     narrowed: dict[tuple[int, ...], Shares] = {}
     for prefix in prefixes:
@@ -235,11 +247,11 @@ def _select_by_prefix(
         matches = batch.project(f"digit {len(prefix) - 1}", selector)
         if len(prefix) == 1:
             bound = matches.bound * max(int(weights.max(initial=0)), 1)
-            narrowed[prefix] = apply_weights(matches, weights).claim(bound)
+            narrowed[prefix] = apply_weights(matches, weights).with_bound(bound)
         else:
-            parent = active[prefix[:-1]]
+            parent = prefix_quantities[prefix[:-1]]
             product = yield from sum_of_products(mpc, [parent], [matches])
-            narrowed[prefix] = product.claim(parent.bound)
+            narrowed[prefix] = product.with_bound(parent.bound)
     return narrowed
 
 
@@ -249,49 +261,57 @@ def apply_weights(x: Shares, weights: Integers) -> Shares:
 
 
 def _count_by_digit(
-    mpc: Mpc, batch: BulkBatch, digit: str, active: dict[tuple[int, ...], Shares], is_buy: Mask
-) -> Steps[dict[tuple[int, ...], dict[str, Shares]]]:
+    mpc: Mpc,
+    batch: BulkBatch,
+    digit: str,
+    prefix_quantities: dict[tuple[int, ...], Shares],
+    is_buy: Mask,
+) -> MpcCoroutine[dict[tuple[int, ...], dict[str, Shares]]]:
     """Sum the orders with each price prefix by side and by the value of the next digit."""
     totals = {
-        prefix: dict.fromkeys(("buy", "sell"), mpc.constant([0] * RADIX)) for prefix in active
+        prefix: dict.fromkeys(("buy", "sell"), mpc.constant([0] * RADIX))
+        for prefix in prefix_quantities
     }
     for rows, shares in read_in_chunks(batch, digit):
         sides = {"buy": np.flatnonzero(is_buy[rows]), "sell": np.flatnonzero(~is_buy[rows])}
-        chunk_sums = yield from together(
-            *(_sum_by_digit(mpc, shares, quantities[rows], sides) for quantities in active.values())
+        chunk_sums = yield from run_concurrently(
+            *(
+                _sum_by_digit(mpc, shares, quantities[rows], sides)
+                for quantities in prefix_quantities.values()
+            )
         )
         for total, sums in zip(totals.values(), chunk_sums, strict=True):
             total.update({side: total[side] + sums[side] for side in sides})
-        yield from release_operands(mpc, len(is_buy))
+        yield from verify_pending_products(mpc, len(is_buy))
     return totals
 
 
 def _sum_by_digit(
-    mpc: Mpc, block: Words, active: Shares, sides: dict[str, npt.NDArray[np.intp]]
-) -> Steps[dict[str, Shares]]:
+    mpc: Mpc, block: UInt64Array, prefix_quantities: Shares, sides: dict[str, npt.NDArray[np.intp]]
+) -> MpcCoroutine[dict[str, Shares]]:
     """Sum each side's quantities by the next digit, using only inner products."""
-    parts = [_sum_side(mpc, block, rows, active[rows]) for rows in sides.values()]
-    return dict(zip(sides, (yield from together(*parts)), strict=True))
+    parts = [_sum_side(mpc, block, rows, prefix_quantities[rows]) for rows in sides.values()]
+    return dict(zip(sides, (yield from run_concurrently(*parts)), strict=True))
 
 
 def _sum_side(
-    mpc: Mpc, block: Words, rows: npt.NDArray[np.intp], quantities: Shares
-) -> Steps[Shares]:
+    mpc: Mpc, block: UInt64Array, rows: npt.NDArray[np.intp], quantities: Shares
+) -> MpcCoroutine[Shares]:
     if not len(quantities):
         return mpc.constant([0] * RADIX)
     # A one-hot vector adds up to one, so the last digit gets what the others leave.
     columns = np.ascontiguousarray(block[rows, :-1].transpose(1, 0, 2)).reshape(-1, 2)
-    sums = yield from mpc.inner_each(quantities, mpc.wrap(columns, 1))
-    last_sum = (quantities.sum() - sums.sum()).claim(sums.bound)
+    sums = yield from mpc.inner_products_with(quantities, mpc.wrap(columns, 1))
+    last_sum = (quantities.sum() - sums.sum()).with_bound(sums.bound)
     return concatenate([sums, last_sum])
 
 
-def _descend(
+def _find_next_digit(
     mpc: Mpc,
     searches: list[_Search],
     counts: dict[tuple[int, ...], dict[str, Shares]],
     demand: Shares,
-) -> Steps[None]:
+) -> MpcCoroutine[None]:
     """Find the next digit of both prices with one batch of comparisons."""
     differences, cumulative = [], []
     for strictness, state in enumerate(searches):
@@ -300,7 +320,7 @@ def _descend(
         cumulative.append(sums)
         differences.append(sums["buy"][1:] + sums["sell"][1:] - demand.repeat(RADIX) - strictness)
     bound = max(difference.bound for difference in differences)
-    is_below_demand = yield from mpc.is_negative(concatenate(differences).claim(bound))
+    is_below_demand = yield from mpc.is_negative(concatenate(differences).with_bound(bound))
     digits = yield from mpc.open(is_below_demand.sum(RADIX))
     for state, sums, digit in zip(searches, cumulative, digits, strict=True):
         next_digit = min(digit, RADIX - 1)
@@ -316,23 +336,23 @@ def _cumulative(below: Shares, counts: Shares) -> Shares:
     return concatenate(parts)
 
 
-def _open_volume(mpc: Mpc, point: ClearingPoint, rule: str) -> Steps[Cleared]:
-    low, high = tick_of(point.low), tick_of(point.high)
-    end_index = 1 if rule == REDUCTION else 0
+def _open_volume(mpc: Mpc, point: ClearingPoint, rule: str) -> MpcCoroutine[Clearing]:
+    low, high = digits_to_tick(point.low), digits_to_tick(point.high)
+    end_index = 1 if rule == TRADE_REDUCTION else 0
     at_price, below = point.at[end_index], point.below[end_index]
     above = point.demand - below["buy"] - at_price["buy"]
-    if rule == REDUCTION or low < high:
-        supply = below["sell"] if rule == REDUCTION else below["sell"] + at_price["sell"]
+    if rule == TRADE_REDUCTION or low < high:
+        supply = below["sell"] if rule == TRADE_REDUCTION else below["sell"] + at_price["sell"]
         bought, sold = yield from mpc.open(concatenate([above, supply]))
-        return Cleared(rule, low, high, min(bought, sold), bought, 0, sold, 0)
+        return Clearing(rule, low, high, min(bought, sold), bought, 0, sold, 0)
     opened = yield from mpc.open(
         concatenate([above, at_price["buy"], below["sell"], at_price["sell"]])
     )
     volume = min(opened[0] + opened[1], opened[2] + opened[3])
-    return Cleared(rule, low, high, volume, *opened)
+    return Clearing(rule, low, high, volume, *opened)
 
 
-def tick_of(prefix: tuple[int, ...]) -> int:
+def digits_to_tick(prefix: tuple[int, ...]) -> int:
     """Return the number of a tick from its digits."""
     tick = 0
     for digit in prefix:
@@ -343,7 +363,7 @@ def tick_of(prefix: tuple[int, ...]) -> int:
 # -- cleartext allocation and payments -------------------------------------------------------------
 
 
-def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Mask) -> Integers:
+def allocate(clearing: Clearing, ticks: Integers, quantities: Integers, is_buy: Mask) -> Integers:
     """Return each order's traded quantity: (order,), weighted fixed-point units.
 
     Every bidder can do this for its own order. Those better than the pricing tick trade fully;
@@ -352,36 +372,41 @@ def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Ma
     own price may decide who is left out.
     """
     traded = np.zeros(len(ticks), np.int64)
-    if not cleared.volume:
+    if not clearing.volume:
         return traded
-    is_reduction = cleared.rule == REDUCTION
-    limits = (cleared.high, cleared.high) if is_reduction else (cleared.low, cleared.high)
+    is_reduction = clearing.rule == TRADE_REDUCTION
+    limits = (clearing.high, clearing.high) if is_reduction else (clearing.low, clearing.high)
     is_inframarginal = np.where(is_buy, ticks > limits[0], ticks < limits[1])
-    if not is_reduction and cleared.low == cleared.high:
+    if not is_reduction and clearing.low == clearing.high:
         traded[is_inframarginal] = quantities[is_inframarginal]
-        is_marginal = ticks == cleared.low
-        for side, served_in_full in ((is_buy, cleared.bought_above), (~is_buy, cleared.sold_below)):
+        is_marginal = ticks == clearing.low
+        for side, served_in_full in (
+            (is_buy, clearing.bought_above),
+            (~is_buy, clearing.sold_below),
+        ):
             rows = np.flatnonzero(is_marginal & side)
-            traded[rows] = apportion(quantities[rows], cleared.volume - served_in_full)
+            traded[rows] = apportion(quantities[rows], clearing.volume - served_in_full)
         return traded
     for side in (is_buy, ~is_buy):
         rows = np.flatnonzero(is_inframarginal & side)
-        remaining = cleared.volume - (np.cumsum(quantities[rows]) - quantities[rows])
+        remaining = clearing.volume - (np.cumsum(quantities[rows]) - quantities[rows])
         traded[rows] = np.clip(remaining, 0, quantities[rows])
     return traded
 
 
-def rations_of(price: Price, ticks: Integers, quantities: Integers, is_buy: Mask) -> Cleared:
+def compute_clearing(
+    price: ClearingPrice, ticks: Integers, quantities: Integers, is_buy: Mask
+) -> Clearing:
     """Compute the quantities above, at and below the price from cleartext orders."""
-    limits = (price.high, price.high) if price.rule == REDUCTION else (price.low, price.high)
+    limits = (price.high, price.high) if price.rule == TRADE_REDUCTION else (price.low, price.high)
     bought = int(quantities[is_buy & (ticks > limits[0])].sum())
     sold = int(quantities[~is_buy & (ticks < limits[1])].sum())
     marginal = [0, 0]
-    if price.rule != REDUCTION and price.low == price.high:
+    if price.rule != TRADE_REDUCTION and price.low == price.high:
         marginal = [
             int(quantities[side & (ticks == price.low)].sum()) for side in (is_buy, ~is_buy)
         ]
-    clearing = Cleared(
+    clearing = Clearing(
         price.rule, price.low, price.high, price.volume, bought, marginal[0], sold, marginal[1]
     )
     invariant(
@@ -391,7 +416,7 @@ def rations_of(price: Price, ticks: Integers, quantities: Integers, is_buy: Mask
     return clearing
 
 
-def best_welfare(ticks: Integers, quantities: Integers, is_buy: Mask) -> int:
+def max_welfare(ticks: Integers, quantities: Integers, is_buy: Mask) -> int:
     """Return the maximum gains from trade, in ticks times fixed-point units."""
     buys, sells = np.flatnonzero(is_buy), np.flatnonzero(~is_buy)
     orders = [buys[np.argsort(-ticks[buys])].tolist(), sells[np.argsort(ticks[sells])].tolist()]
@@ -423,7 +448,7 @@ def apportion(sizes: Integers, total: int) -> Integers:
     return parts
 
 
-def payments(traded: Integers, is_buy: Mask, money_per_step: Fraction) -> list[int]:
+def compute_payments(traded: Integers, is_buy: Mask, unit_price: Fraction) -> list[int]:
     """Return each order's payment in micro-units, negative if received; the sum is zero.
 
     Parameters
@@ -432,12 +457,12 @@ def payments(traded: Integers, is_buy: Mask, money_per_step: Fraction) -> list[i
         The traded quantity of each order.
     is_buy : (order,)
         The side of each order.
-    money_per_step : micro-units
+    unit_price : micro-units
         The uniform price per fixed-point unit.
     """
-    numerator, denominator = money_per_step.numerator, money_per_step.denominator
+    numerator, denominator = unit_price.numerator, unit_price.denominator
     quotients = [divmod(quantity * numerator, denominator) for quantity in traded.tolist()]
-    total = int(int(traded[is_buy].sum()) * money_per_step)
+    total = int(int(traded[is_buy].sum()) * unit_price)
     amounts = [0] * len(quotients)
     for side, sign in ((is_buy, 1), (~is_buy, -1)):
         rows = np.flatnonzero(side).tolist()

@@ -1,4 +1,4 @@
-"""The clearing price if one seller had bid the reference price [figures 6.6].
+"""The clearing price if one seller had bid the reference price [analytics 6.6].
 
 It is computed in cleartext from the cumulative supply and demand curves, without clearing the round
 again for each seller.
@@ -13,11 +13,11 @@ from math import ceil, floor
 
 import numpy as np
 
-from veilgrid.analytics.market.auction import REDUCTION, Mask
+from veilgrid.analytics.market.auction import TRADE_REDUCTION, Mask
 from veilgrid.mpc.inputs.layout import Integers
 
 
-class Curves:
+class SupplyDemandCurves:
     """Demand and supply by price.
 
     Parameters
@@ -26,8 +26,8 @@ class Curves:
         The prices, and the quantities after caps and weights.
     is_buy : (order,)
     rule
-        :data:`~veilgrid.analytics.market.auction.UNIFORM` or
-        :data:`~veilgrid.analytics.market.auction.REDUCTION`.
+        :data:`~veilgrid.analytics.market.auction.UNIFORM_PRICE` or
+        :data:`~veilgrid.analytics.market.auction.TRADE_REDUCTION`.
     """
 
     def __init__(self, ticks: Integers, quantities: Integers, is_buy: Mask, rule: str) -> None:
@@ -38,26 +38,30 @@ class Curves:
             by_price = np.zeros(len(self._prices) + 1, np.int64)
             np.add.at(by_price, price_indices[side] + 1, quantities[side])
             sides.append(np.cumsum(by_price))
-        self._bought, self._sold = sides
+        self._cumulative_demand, self._cumulative_supply = sides
 
-    def price_if(self, rows: Integers, asked_tick: Fraction) -> Fraction | None:
+    def counterfactual_price(self, rows: Integers, asked_tick: Fraction) -> Fraction | None:
         """Return the price, in ticks, if these orders of a seller asked ``asked_tick``.
 
         The result is None if nobody would trade.
         """
         seller_ticks, sizes = self._ticks[rows], self._quantities[rows]
-        seller_quantity, demand = int(sizes.sum()), int(self._bought[-1])
+        seller_quantity, demand = int(sizes.sum()), int(self._cumulative_demand[-1])
 
         def up_to(sums: Integers, tick: int) -> int:
             return int(sums[np.searchsorted(self._prices, tick, side="right")])
 
         def supply(tick: int, *, has_moved: bool) -> int:
-            other_supply = up_to(self._sold, tick) - int(sizes[seller_ticks <= tick].sum())
+            other_supply = up_to(self._cumulative_supply, tick) - int(
+                sizes[seller_ticks <= tick].sum()
+            )
             return other_supply + seller_quantity * has_moved
 
         def merged(price: Fraction | int) -> int:
             tick = floor(price)
-            return up_to(self._bought, tick) + supply(tick, has_moved=asked_tick <= price)
+            return up_to(self._cumulative_demand, tick) + supply(
+                tick, has_moved=asked_tick <= price
+            )
 
         price_range = []
         for target in (demand, demand + 1):
@@ -71,10 +75,14 @@ class Curves:
                 )
             )
         low, high = price_range
-        if self._rule == REDUCTION:
+        if self._rule == TRADE_REDUCTION:
             sold = supply(ceil(high) - 1, has_moved=asked_tick < high)
-            return high if min(demand - up_to(self._bought, floor(high)), sold) > 0 else None
+            return (
+                high
+                if min(demand - up_to(self._cumulative_demand, floor(high)), sold) > 0
+                else None
+            )
         first = ceil(low) - 1 if low == high else floor(low)
-        bought = demand - up_to(self._bought, first)
+        bought = demand - up_to(self._cumulative_demand, first)
         sold = supply(floor(low), has_moved=asked_tick <= low)
         return (low + high) / 2 if min(bought, sold) > 0 else None

@@ -10,13 +10,18 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.market.auction import Cleared
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, QuantisedOrders, quantise_orders
-from veilgrid.analytics.market.run import MarketRound, clear_orders, report_of, resolve_rule
-from veilgrid.analytics.market.surveillance_cleartext import OrderBook
-from veilgrid.analytics.market.zones import next_cut, zones_of
+from veilgrid.analytics.market.auction import Clearing
+from veilgrid.analytics.market.flag_orders_cleartext import OrderBook
+from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders, QuantisedOrders, quantise_orders
+from veilgrid.analytics.market.run import (
+    MarketRound,
+    build_market_report,
+    clear_orders,
+    resolve_rule,
+)
+from veilgrid.analytics.market.zones import assign_zones, choose_next_cut
 from veilgrid.errors import Finding, InputError
-from veilgrid.grid.ac_power_flow import ElectricalCheck, electrical_check
+from veilgrid.grid.ac_power_flow import ElectricalCheck, check_ac_limits
 from veilgrid.grid.network import Network
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.scenario.scenario import Scenario
@@ -25,7 +30,7 @@ CUTS_MAX: Final = 50
 
 
 def clear_on_network(
-    orders: Orders, day: Scenario, interval: int, rule: str, seed: int | None
+    orders: Orders, scenario: Scenario, interval: int, rule: str, seed: int | None
 ) -> dict[str, Any]:
     """Return the JSON object of ``veilgrid market --scenario``; quantities are in MW.
 
@@ -34,42 +39,52 @@ def clear_on_network(
     InputError
         A bus or the interval does not exist.
     """
-    buses = _bus_indices(orders, day, interval)
+    buses = _bus_indices(orders, scenario, interval)
     quantised, effective_rule = quantise_orders(orders), resolve_rule(orders.book, rule)
     cuts: list[int] = []
     unsplit_round: MarketRound | None = None
-    base_case = _run_power_flow(day, interval, np.zeros(len(buses)), buses)
+    base_case = _run_power_flow(scenario, interval, np.zeros(len(buses)), buses)
     while True:
-        zones = zones_of(day.network.tree, cuts)
+        zones = assign_zones(scenario.network.tree, cuts)
         rounds = _clear_zones(orders, quantised, zones[buses], effective_rule, seed, unsplit_round)
         unsplit_round = unsplit_round or rounds[0]
         traded = sum(outcome.traded for outcome in rounds.values())
         signed = np.where(orders.book.is_buy, 1.0, -1.0) * np.asarray(traded, np.float64)
-        weight_scale = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
-        check = _run_power_flow(day, interval, signed * float(quantised.step) / weight_scale, buses)
-        cut = None if check.passed else next_cut(day.network, check.findings, cuts)
+        weight_scale = 1 if (orders.weights == WEIGHT_SCALE).all() else WEIGHT_SCALE
+        check = _run_power_flow(
+            scenario, interval, signed * float(quantised.quantity_unit) / weight_scale, buses
+        )
+        cut = None if check.passed else choose_next_cut(scenario.network, check.findings, cuts)
         if check.passed or not base_case.passed or cut is None or len(cuts) >= CUTS_MAX:
             break
         cuts.append(cut)
     withheld = not check.passed and base_case.passed
     rounds[min(rounds)] = replace(
-        rounds[min(rounds)], kinds=unsplit_round.kinds, draw=unsplit_round.draw
+        rounds[min(rounds)], flags=unsplit_round.flags, sample_seed=unsplit_round.sample_seed
     )
-    report = _report(
-        orders, quantised, rounds, effective_rule, check, day.network, cuts, base_case, withheld
+    report = _build_network_report(
+        orders,
+        quantised,
+        rounds,
+        effective_rule,
+        check,
+        scenario.network,
+        cuts,
+        base_case,
+        withheld,
     )
-    report["network"]["start"] = day.horizon.local_time(interval).isoformat()
+    report["network"]["start"] = scenario.horizon.local_time(interval).isoformat()
     return report
 
 
-def _bus_indices(orders: Orders, day: Scenario, interval: int) -> Integers:
-    indices = {str(bus.name): index for index, bus in enumerate(day.network.buses)}
+def _bus_indices(orders: Orders, scenario: Scenario, interval: int) -> Integers:
+    indices = {str(bus.name): index for index, bus in enumerate(scenario.network.buses)}
     findings = [
         Finding("BIDS column bus", f"{bus!r} is not a bus of the scenario")
         for bus in sorted(set(orders.buses))
         if bus not in indices
     ]
-    count = day.horizon.interval_count
+    count = scenario.horizon.interval_count
     if not 0 <= interval < count:
         findings.append(Finding("--interval", f"found {interval}, expected 0..{count - 1}"))
     if findings:
@@ -78,41 +93,48 @@ def _bus_indices(orders: Orders, day: Scenario, interval: int) -> Integers:
 
 
 def _run_power_flow(
-    day: Scenario, interval: int, demand_mw: Any, places: Integers
+    scenario: Scenario, interval: int, demand_mw: Any, buses: Integers
 ) -> ElectricalCheck:
-    real = np.array(day.load_p_mw[:, interval], np.float64)
-    np.add.at(real, places, demand_mw)
-    reactive = np.array(day.load_q_mvar[:, interval], np.float64)
-    base = day.network.base_mva
-    return electrical_check(day.network, real[:, None] / base, reactive[:, None] / base)
+    real = np.array(scenario.load_p_mw[:, interval], np.float64)
+    np.add.at(real, buses, demand_mw)
+    reactive = np.array(scenario.load_q_mvar[:, interval], np.float64)
+    base = scenario.network.base_mva
+    return check_ac_limits(scenario.network, real[:, None] / base, reactive[:, None] / base)
 
 
 def _clear_zones(
     orders: Orders,
-    grid: QuantisedOrders,
+    quantised: QuantisedOrders,
     zones: Integers,
     rule: str,
     seed: int | None,
-    whole: MarketRound | None,
+    unsplit_round: MarketRound | None,
 ) -> dict[int, MarketRound]:
     """Clear each zone separately, returning arrays that span all orders.
 
     Flags and caps are those of the whole market, from its first clearing.
     """
     by_zone = {}
-    weights = 1 if (orders.weights == WEIGHT_STEPS).all() else orders.weights
-    capped = grid.quantities
-    if whole is not None:
-        capped = whole.effective // np.maximum(weights, 1)
+    weights = 1 if (orders.weights == WEIGHT_SCALE).all() else orders.weights
+    capped = quantised.quantities
+    if unsplit_round is not None:
+        capped = unsplit_round.effective // np.maximum(weights, 1)
     for zone in sorted(set(zones.tolist())):
         rows = np.flatnonzero(zones == zone)
-        book = _select_orders(grid.book, rows, capped[rows])
-        zone_orders = replace(grid, ticks=grid.ticks[rows], quantities=capped[rows], book=book)
+        book = _select_orders(quantised.book, rows, capped[rows])
+        zone_orders = replace(
+            quantised, ticks=quantised.ticks[rows], quantities=capped[rows], book=book
+        )
         empty = np.zeros(len(zones), np.int64)
-        outcome = MarketRound(Cleared(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty, {})
+        outcome = MarketRound(Clearing(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty, {})
         if zone_orders.quantities.sum():
             cleared = clear_orders(
-                zone_orders, book.is_buy, orders.weights[rows], rule, seed, screens=whole is None
+                zone_orders,
+                book.is_buy,
+                orders.weights[rows],
+                rule,
+                seed,
+                screens_orders=unsplit_round is None,
             )
             traded, effective = empty.copy(), empty.copy()
             traded[rows], effective[rows] = cleared.traded, cleared.effective
@@ -124,7 +146,7 @@ def _clear_zones(
     return by_zone
 
 
-def _select_orders(book: OrderBook, rows: Integers, steps: Integers) -> OrderBook:
+def _select_orders(book: OrderBook, rows: Integers, fixed_point_quantities: Integers) -> OrderBook:
     names = [book.participants[int(row)] for row in rows]
     return OrderBook(
         names,
@@ -132,23 +154,25 @@ def _select_orders(book: OrderBook, rows: Integers, steps: Integers) -> OrderBoo
         book.prices[rows],
         book.quantities[rows],
         book.capabilities[rows],
-        steps,
-        book.step,
+        fixed_point_quantities,
+        book.quantity_unit,
     )
 
 
-def _report(
+def _build_network_report(
     orders: Orders,
-    grid: QuantisedOrders,
+    quantised: QuantisedOrders,
     rounds: dict[int, MarketRound],
     rule: str,
     check: ElectricalCheck,
     network: Network,
     cuts: list[int],
-    before: ElectricalCheck,
+    base_case: ElectricalCheck,
     withheld: bool,
 ) -> dict[str, Any]:
-    zone_reports = [report_of(orders, grid, outcome, rule) for outcome in rounds.values()]
+    zone_reports = [
+        build_market_report(orders, quantised, outcome, rule) for outcome in rounds.values()
+    ]
     volume = sum(zone_report["volume"] for zone_report in zone_reports)
     names = ["rest", *(str(network.buses[cut].name) for cut in cuts)]
     price = sum(
@@ -174,7 +198,7 @@ def _report(
         ],
         "network": {
             "passed": check.passed,
-            "passed_before_trading": before.passed,
+            "passed_before_trading": base_case.passed,
             "withheld": withheld,
             "vm_min_pu": check.vm_min_pu,
             "vm_max_pu": check.vm_max_pu,

@@ -1,7 +1,8 @@
 """Read and replace parts of the shared orders without holding all shares at once.
 
-A large batch is :class:`~veilgrid.mpc.inputs.batch.Blockwise`: each pass over it recomputes the
-shares from the submitted messages. That costs time, but a party stores only the part it works on.
+A large batch is :class:`~veilgrid.mpc.inputs.batch.BlockwiseShares`: each pass over it recomputes
+the shares from the submitted messages. That costs time, but a party stores only the part it works
+on.
 
 A *part* is a named slice of an order's input vector, such as its quantity or one digit of its
 price.
@@ -15,10 +16,10 @@ import numpy as np
 
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import Words
-from veilgrid.mpc.inputs.batch import Blockwise, BulkBatch, Mask
+from veilgrid.mpc.field.fields import UInt64Array
+from veilgrid.mpc.inputs.batch import BlockwiseShares, BulkBatch, Mask
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares, concatenate
 
 CHUNK: Final = 1 << 17
@@ -28,20 +29,20 @@ COMPARISONS_MAX: Final = 1 << 17
 """The number of values that are compared at a time; each takes about 400 bytes per party."""
 
 
-def read_in_chunks(batch: BulkBatch, name: str) -> Iterator[tuple[Integers, Words]]:
+def read_in_chunks(batch: BulkBatch, name: str) -> Iterator[tuple[Integers, UInt64Array]]:
     """Yield order indices and their shares (order, element, 2) of one part.
 
     A stored batch is a single chunk; otherwise a chunk has about :data:`CHUNK` orders.
     """
     start = batch.layout.start(name)
     columns = slice(start, start + batch.layout.size_of(batch.layout.part(name)))
-    if not isinstance(batch.data, Blockwise):
+    if not isinstance(batch.data, BlockwiseShares):
         yield np.arange(len(batch.names)), batch.data[:, columns]
         return
     indices: list[Integers] = []
-    shares: list[Words] = []
+    shares: list[UInt64Array] = []
 
-    def take_chunk() -> tuple[Integers, Words]:
+    def take_chunk() -> tuple[Integers, UInt64Array]:
         chunk = np.concatenate(indices), np.concatenate(shares)
         indices.clear()
         shares.clear()
@@ -73,7 +74,9 @@ def project_by_side(
     return [batch.mpc.wrap(data, bound) for data, bound in zip(sums, bounds, strict=True)]
 
 
-def sum_of_products(mpc: Mpc, left: Sequence[Shares], right: Sequence[Shares]) -> Steps[Shares]:
+def sum_of_products(
+    mpc: Mpc, left: Sequence[Shares], right: Sequence[Shares]
+) -> MpcCoroutine[Shares]:
     """Return ``left[0] * right[0] + left[1] * right[1] + ...`` for each order, chunk by chunk."""
     count, sums = len(left[0]), []
     for start in range(0, count, CHUNK):
@@ -85,18 +88,18 @@ def sum_of_products(mpc: Mpc, left: Sequence[Shares], right: Sequence[Shares]) -
             )
             for terms in (left, right)
         ]
-        sums.append((yield from mpc.inner(operands[0], operands[1], len(left))))
-        yield from release_operands(mpc, count)
+        sums.append((yield from mpc.inner_product(operands[0], operands[1], len(left))))
+        yield from verify_pending_products(mpc, count)
     return concatenate(sums)
 
 
-def release_operands(mpc: Mpc, order_count: int) -> Steps[None]:
+def verify_pending_products(mpc: Mpc, order_count: int) -> MpcCoroutine[None]:
     """Verify the pending products of a large market, because their operands are held until then."""
     if isinstance(mpc, Engine) and order_count > CHUNK:
         yield from mpc.check()
 
 
-def is_negative_in_chunks(mpc: Mpc, values: Shares) -> Steps[Shares]:
+def is_negative_in_chunks(mpc: Mpc, values: Shares) -> MpcCoroutine[Shares]:
     """Return shared bits for the negative values, comparing a limited number at a time."""
     bits = []
     for start in range(0, len(values), COMPARISONS_MAX):
@@ -107,27 +110,27 @@ def is_negative_in_chunks(mpc: Mpc, values: Shares) -> Steps[Shares]:
 
 def select_orders(batch: BulkBatch, rows: Integers) -> BulkBatch:
     """Return the batch of some distinct orders, with their shares stored."""
-    if not isinstance(batch.data, Blockwise):
-        return batch.of(rows)
+    if not isinstance(batch.data, BlockwiseShares):
+        return batch.subset(rows)
     positions = _positions(batch, rows)
     shares = np.zeros((len(rows), *batch.data.shape[1:]), np.uint64)
     for block_rows, block in batch.data.blocks():
         block_positions = positions[block_rows]
         shares[block_positions[block_positions >= 0]] = block[block_positions >= 0]
-    return batch.of(rows, shares)
+    return batch.subset(rows, shares)
 
 
-def replace_part(batch: BulkBatch, name: str, rows: Integers, shares: Words) -> BulkBatch:
+def replace_part(batch: BulkBatch, name: str, rows: Integers, shares: UInt64Array) -> BulkBatch:
     """Return the batch with new shares, (row, element, 2), of one part of some distinct orders."""
     start, source = batch.layout.start(name), batch.data
     columns = slice(start, start + shares.shape[1])
-    if not isinstance(source, Blockwise):
+    if not isinstance(source, BlockwiseShares):
         data = source.copy()
         data[rows, columns] = shares
         return replace(batch, data=data)
     positions = _positions(batch, rows)
 
-    def blocks() -> Iterator[tuple[Integers, Words]]:
+    def blocks() -> Iterator[tuple[Integers, UInt64Array]]:
         for block_rows, block in source.blocks():
             block_positions = positions[block_rows]
             block[block_positions >= 0, columns] = shares[block_positions[block_positions >= 0]]
@@ -135,7 +138,7 @@ def replace_part(batch: BulkBatch, name: str, rows: Integers, shares: Words) -> 
 
     # An excluded order in `rows` has a sharing of zero, which must be read like any other.
     is_read = source.is_counted | (positions >= 0)
-    return replace(batch, data=Blockwise(blocks, source.shape, is_read))
+    return replace(batch, data=BlockwiseShares(blocks, source.shape, is_read))
 
 
 def _positions(batch: BulkBatch, rows: Integers) -> Integers:

@@ -11,22 +11,26 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.market.surveillance_cleartext import STEP, OrderBook, cap_quantities
+from veilgrid.analytics.market.flag_orders_cleartext import (
+    DEFAULT_QUANTITY_UNIT,
+    OrderBook,
+    cap_quantities,
+)
 from veilgrid.mpc.inputs.layout import Integers
 
 TICKS_MAX: Final = 2**50
-STEPS_MAX: Final = 2**40
+QUANTITY_MAX: Final = 2**40
 """Bound on a fixed-point quantity at which scaled sums can still be compared on shares."""
 
-ROOM: Final = 16
+HEADROOM: Final = 16
 """The largest encodable order, as a multiple of the largest quantity after caps."""
 
 ORDERS_AT_FULL_RESOLUTION: Final = 256
 """Number of orders above which the resolution is reduced to keep sums comparable."""
-WEIGHT_STEPS: Final = 1000
+WEIGHT_SCALE: Final = 1000
 """The integer that represents a weight of one."""
 DECIMALS_MAX: Final = 9
-STEP_DECIMALS: Final = 6
+QUANTITY_DECIMALS: Final = 6
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -46,15 +50,15 @@ class Orders:
     skipped: tuple[tuple[str, str], ...] = ()
 
 
-def decimals_of(values: list[Fraction], room: int) -> int:
-    """Return the number of decimals that distinguishes all values, within ``room`` ticks."""
+def choose_decimals(values: list[Fraction], tick_count_max: int) -> int:
+    """Return how many decimals distinguish all values, within ``tick_count_max`` ticks."""
     decimals = 0
     denominators = {value.denominator for value in values}
     while decimals < DECIMALS_MAX and any(
         10**decimals % denominator for denominator in denominators
     ):
         decimals += 1
-    while values and (max(values) - min(values)) * Fraction(10) ** decimals >= room - 1:
+    while values and (max(values) - min(values)) * Fraction(10) ** decimals >= tick_count_max - 1:
         decimals -= 1
     return decimals
 
@@ -65,9 +69,9 @@ class QuantisedOrders:
 
     Attributes
     ----------
-    lowest
+    lowest_price
         The price of tick 0.
-    tick, step
+    tick, quantity_unit
         The resolution of price and of quantity, in the table's units.
     quantities : (order,), fixed-point units
         The quantities before caps.
@@ -75,22 +79,22 @@ class QuantisedOrders:
         The order book in those units.
     """
 
-    lowest: Fraction
+    lowest_price: Fraction
     tick: Fraction
-    step: Fraction
+    quantity_unit: Fraction
     ticks: Integers
     quantities: Integers
     book: OrderBook
 
     def price(self, tick: Fraction) -> Fraction:
         """Return the price of a tick."""
-        return self.lowest + tick * self.tick
+        return self.lowest_price + tick * self.tick
 
 
 def quantise_orders(orders: Orders) -> QuantisedOrders:
     """Quantise the orders, rounding buyers' limits down and sellers' limits up."""
     prices, book = orders.exact_prices, orders.book
-    tick = 1 / Fraction(10) ** decimals_of(prices, TICKS_MAX)
+    tick = 1 / Fraction(10) ** choose_decimals(prices, TICKS_MAX)
     tick_numerator, tick_denominator = tick.numerator, tick.denominator
     floors = [
         price.numerator * tick_denominator // (price.denominator * tick_numerator)
@@ -108,19 +112,19 @@ def quantise_orders(orders: Orders) -> QuantisedOrders:
         - first
         for floor, price, buys in zip(floors, prices, book.is_buy.tolist(), strict=True)
     ]
-    unit, bound = _step_and_bound(book)
+    unit, bound = _unit_and_bound(book)
     fixed_point = [
         min(int(Decimal(repr(size)) * unit.denominator) // unit.numerator, bound)
         for size in book.quantities.tolist()
     ]
     quantities = np.array(fixed_point, np.int64)
-    quantised_book = replace(book, steps=quantities, step=float(unit))
+    quantised_book = replace(book, quantised=quantities, quantity_unit=float(unit))
     return QuantisedOrders(
         lowest, tick, unit, np.array(ticks, np.int64), quantities, quantised_book
     )
 
 
-def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
+def _unit_and_bound(book: OrderBook) -> tuple[Fraction, int]:
     """Return the fixed-point unit and the public bound on an order's quantity.
 
     The bound follows the largest quantity after caps, with ample headroom, so a spoofed order
@@ -130,13 +134,15 @@ def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
     while largest < limit:
         limit = largest
         sizes = np.minimum(book.quantities, limit)
-        clipped_book = replace(book, quantities=sizes, step=max(STEP, limit / 2**50))
-        largest = ROOM * float(cap_quantities(clipped_book).max(initial=0.0))
+        clipped_book = replace(
+            book, quantities=sizes, quantity_unit=max(DEFAULT_QUANTITY_UNIT, limit / 2**50)
+        )
+        largest = HEADROOM * float(cap_quantities(clipped_book).max(initial=0.0))
     size_factor = Fraction(
         max(len(book.quantities), ORDERS_AT_FULL_RESOLUTION), ORDERS_AT_FULL_RESOLUTION
     )
-    decimals = STEP_DECIMALS
-    while Fraction(str(limit)) * size_factor * Fraction(10) ** decimals >= STEPS_MAX:
+    decimals = QUANTITY_DECIMALS
+    while Fraction(str(limit)) * size_factor * Fraction(10) ** decimals >= QUANTITY_MAX:
         decimals -= 1
     bits = max(int(Fraction(str(limit)) * Fraction(10) ** decimals).bit_length(), 1)
     return 1 / Fraction(10) ** decimals, 2**bits - 1

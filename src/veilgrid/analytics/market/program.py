@@ -1,4 +1,4 @@
-"""The MPC programs of a market round: flags, caps, price and allocation [figures 6.2, 6.6].
+"""The MPC programs of a market round: flags, caps, price and allocation [analytics 6.2, 6.6].
 
 The price, the volume and the flags are revealed to everybody. Each order's traded quantity is
 revealed only to its owner. :class:`OrderBookRound` clears a table of orders with public sides, and
@@ -16,9 +16,9 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.market.allocation import start_allocation
-from veilgrid.analytics.market.auction import Mask, Price, layout_of
-from veilgrid.analytics.market.surveillance import (
-    Groups,
+from veilgrid.analytics.market.auction import ClearingPrice, Mask, order_layout
+from veilgrid.analytics.market.flag_orders_mpc import (
+    OrderGroups,
     decode_flags,
     screen_orders,
     screen_outcome,
@@ -27,7 +27,7 @@ from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.inputs.private_output import open_padded
-from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares, concatenate
 
 SIDES: Final = ("buy", "sell")
@@ -41,29 +41,29 @@ class RoundOutput:
     ----------
     price
         The clearing price and volume.
-    kinds
+    flags
         The flags of each participant, by index.
-    draw
+    sample_seed
         The seed of the sample that determined the typical order size.
-    padded
+    padded_allocations
         Each order's traded quantity under its owner's one-time pad; see
         :func:`~veilgrid.mpc.inputs.private_output.read_padded`.
     """
 
-    price: Price
-    kinds: dict[int, tuple[str, ...]]
-    draw: int
-    padded: bytes
+    price: ClearingPrice
+    flags: dict[int, tuple[str, ...]]
+    sample_seed: int
+    padded_allocations: bytes
 
 
-def trade(
+def screen_and_clear(
     mpc: Mpc,
     batch: BulkBatch,
-    groups: Groups,
+    groups: OrderGroups,
     weights: Integers,
     rule: str,
-    unit: int = 1,
-) -> Steps[RoundOutput]:
+    weight_scale: int = 1,
+) -> MpcCoroutine[RoundOutput]:
     """Screen the orders, clear the market and screen the outcome.
 
     Parameters
@@ -77,28 +77,30 @@ def trade(
     weights : (order,), >= 0
         Public multipliers of the quantities, fixed before the round.
     rule
-        :data:`~veilgrid.analytics.market.auction.UNIFORM` or
-        :data:`~veilgrid.analytics.market.auction.REDUCTION`.
-    unit
+        :data:`~veilgrid.analytics.market.auction.UNIFORM_PRICE` or
+        :data:`~veilgrid.analytics.market.auction.TRADE_REDUCTION`.
+    weight_scale
         The weight that represents one.
     """
     screening = yield from screen_orders(mpc, batch, groups)
     allocation = yield from start_allocation(mpc, screening.batch, groups.is_buy, weights, rule)
-    allocations, flag_bits = yield from together(
-        allocation.rest,
-        screen_outcome(mpc, groups, screening.totals, allocation.volume, allocation.willing, unit),
+    allocations, flag_bits = yield from run_concurrently(
+        allocation.remaining_program,
+        screen_outcome(
+            mpc, groups, screening.totals, allocation.volume, allocation.eligible, weight_scale
+        ),
     )
     opened, padded = yield from open_padded(
         mpc, batch, allocations, concatenate([allocation.volume, flag_bits])
     )
-    flags = dict(screening.kinds)
+    flags = dict(screening.flags)
     if opened[0]:  # Without any trade, nobody could have gained.
         for owner, outcome_flags in decode_flags(groups, opened[1:]).items():
             flags[owner] = (*flags.get(owner, ()), *outcome_flags)
-    return RoundOutput(allocation.price(opened[0]), flags, screening.draw, padded)
+    return RoundOutput(allocation.price(opened[0]), flags, screening.sample_seed, padded)
 
 
-def _trade_unscreened(
+def _clear_unscreened(
     mpc: Mpc,
     orders: BulkBatch,
     is_buy: Mask,
@@ -106,13 +108,13 @@ def _trade_unscreened(
     rule: str,
     recipients: BulkBatch,
     per_recipient: Callable[[Shares], Shares] = lambda allocations: allocations,
-) -> Steps[RoundOutput]:
+) -> MpcCoroutine[RoundOutput]:
     """Clear the market without flags or caps.
 
     ``per_recipient`` turns the orders' allocations into one value per client of ``recipients``.
     """
     allocation = yield from start_allocation(mpc, orders, is_buy, weights, rule)
-    awards = yield from allocation.rest
+    awards = yield from allocation.remaining_program
     opened, padded = yield from open_padded(
         mpc, recipients, per_recipient(awards), allocation.volume
     )
@@ -125,25 +127,27 @@ class OrderBookRound:
 
     Attributes
     ----------
-    groups, weights, rule, unit
-        As for :func:`trade`.
-    screens
+    groups, weights, rule, weight_scale
+        As for :func:`screen_and_clear`.
+    screens_orders
         Whether flags and caps are computed. Otherwise all quantities count in full.
     """
 
     layout: Layout
-    groups: Groups
+    groups: OrderGroups
     weights: Integers
     rule: str
-    unit: int = 1
-    screens: bool = True
+    weight_scale: int = 1
+    screens_orders: bool = True
     count_min: int = 1
 
-    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[RoundOutput]:
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[RoundOutput]:
         """Clear the market and open each order's traded quantity under its owner's pad."""
-        if self.screens:
-            return trade(mpc, batch, self.groups, self.weights, self.rule, self.unit)
-        return _trade_unscreened(mpc, batch, self.groups.is_buy, self.weights, self.rule, batch)
+        if self.screens_orders:
+            return screen_and_clear(
+                mpc, batch, self.groups, self.weights, self.rule, self.weight_scale
+            )
+        return _clear_unscreened(mpc, batch, self.groups.is_buy, self.weights, self.rule, batch)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -167,12 +171,12 @@ class TwoSidedRound:
     digits: int
     first_served: int
 
-    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
         """Clear the market and open each source's net trade under its pad."""
-        batch = batch.kept()
+        batch = batch.in_memory()
         count = len(batch.names)
         order = np.roll(np.arange(count), -self.first_served)
-        output = yield from _trade_unscreened(
+        output = yield from _clear_unscreened(
             mpc,
             self._split_orders(batch, order),
             np.arange(2 * count) % 2 == 0,
@@ -186,12 +190,12 @@ class TwoSidedRound:
             "counted": np.flatnonzero(batch.is_counted).tolist(),
             "ticks": [output.price.low, output.price.high],
             "volume": output.price.volume,
-            "padded": output.padded,
+            "padded": output.padded_allocations,
         }
 
     def _split_orders(self, batch: BulkBatch, order: Integers) -> BulkBatch:
         """Return a batch with the buy and the sell order of each source, in serving order."""
-        layout = layout_of(self.quantities_max[order].reshape(-1), self.digits)
+        layout = order_layout(self.quantities_max[order].reshape(-1), self.digits)
         data = batch.elements[order].reshape(2 * len(order), -1, 2)[:, : layout.size]
         names = tuple(f"{batch.names[row]} {side}" for row in order for side in SIDES)
         return replace(

@@ -15,22 +15,39 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer
-from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, rule_for
-from veilgrid.analytics.market.orders import ORDERS_AT_FULL_RESOLUTION, STEP_DECIMALS, STEPS_MAX
+from veilgrid.analytics.aggregate.query import AggregateEstimate
+from veilgrid.analytics.market.auction import (
+    FIRST_DIGIT,
+    RADIX,
+    ClearingPrice,
+    default_rule,
+    digit_count,
+)
+from veilgrid.analytics.market.orders import (
+    ORDERS_AT_FULL_RESOLUTION,
+    QUANTITY_DECIMALS,
+    QUANTITY_MAX,
+)
 from veilgrid.analytics.market.program import SIDES, TwoSidedRound
 from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled
-from veilgrid.source.messages import OrderForm
+from veilgrid.mpc.inputs.layout import (
+    Integers,
+    Layout,
+    LinearEquation,
+    Number,
+    OneHot,
+    ScaledOneHot,
+)
+from veilgrid.source.messages import OrderEncoding
 
 _DIGITS_MAX: Final = 8
-_WIDTH: Final = 16
+_ELEMENT_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Prices:
+class PriceGrid:
     """The prices that orders may have: from ``lower`` to ``upper`` in ticks of ``step``."""
 
     lower: Fraction
@@ -42,7 +59,7 @@ class Prices:
         """The number of price ticks."""
         return int((self.upper - self.lower) / self.step) + 1
 
-    def at(self, tick: Fraction) -> float:
+    def price_at(self, tick: Fraction) -> float:
         """Return the price of a tick."""
         return float(self.lower + tick * self.step)
 
@@ -72,7 +89,7 @@ class MarketQuery:
         names: Sequence[str],
         lower: Floats,
         upper: Floats,
-        prices: Prices,
+        prices: PriceGrid,
         rule: str,
         count_min: int,
     ) -> None:
@@ -86,28 +103,28 @@ class MarketQuery:
             problem = "nobody may buy" if not largest[0].any() else "nobody may sell"
             advice = "an upper bound above zero lets a source buy, a lower one below zero sell"
             raise InputError([Finding("lower and upper bounds of a market", problem, advice)])
-        self.scale = _scale_of(float(np.max(largest)), len(names))
+        self.scale = _choose_scale(float(np.max(largest)), len(names))
         self._quantities_max = np.floor(np.stack(largest, axis=1) * self.scale + 0.5).astype(
             np.int64
         )
-        self.rule = rule or rule_for(len(names) // 2, len(names) // 2)
-        self.layout = _layout_of(self._quantities_max, self._digits, prices.count)
-        self.remarks: list[str] = []
+        self.rule = rule or default_rule(len(names) // 2, len(names) // 2)
+        self.layout = _two_order_layout(self._quantities_max, self._digits, prices.count)
+        self.warnings: list[str] = []
 
-    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
+    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all
         """Return 1: orders are not divided by a typical value."""
         return 1.0
 
-    def form(self, row: int) -> OrderForm:
+    def order_encoding(self, row: int) -> OrderEncoding:
         """Return the encoding of a source's orders."""
-        layout_parts = self.layout.of_rows(np.array([row])).parts
+        layout_parts = self.layout.for_rows(np.array([row])).parts
         numbers = {part.name: part for part in layout_parts if isinstance(part, Number)}
         buy, sell, price = (
             tuple(numbers[name].weights()[0].tolist())
             for name in ("buy quantity", "sell quantity", "buy price")
         )
         lower, step = float(self._prices.lower), float(self._prices.step)
-        return OrderForm(self.scale, buy, sell, lower, step, price, self._digits)
+        return OrderEncoding(self.scale, buy, sell, lower, step, price, self._digits)
 
     def next_round(self, _reputations: Reputations, session: bytes) -> TwoSidedRound:
         """Return the round, in which the serving order starts at a source given by the session."""
@@ -120,20 +137,20 @@ class MarketQuery:
             first_served=int.from_bytes(session[:8]) % len(self._names),
         )
 
-    def answer(
+    def decode_result(
         self,
         result: Mapping[str, Any],
         reputations: Reputations,  # noqa: ARG002 - orders are not weighted
-    ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
+    ) -> tuple[AggregateEstimate | None, dict[str, Any]]:
         """Return the price, the volume and each source's padded allocation."""
         volume, padded, (first, last) = result["volume"], result["padded"], result["ticks"]
-        clearing = Price(self.rule, first, last, volume)
+        clearing = ClearingPrice(self.rule, first, last, volume)
         low, high, price = (
-            self._prices.at(Fraction(tick)) if volume else None
+            self._prices.price_at(Fraction(tick)) if volume else None
             for tick in (first, last, clearing.price)
         )
         allocations = {
-            self._names[row]: padded[_WIDTH * row : _WIDTH * (row + 1)].hex()
+            self._names[row]: padded[_ELEMENT_BYTES * row : _ELEMENT_BYTES * (row + 1)].hex()
             for row in result["counted"]
         }
         return None, {
@@ -148,35 +165,35 @@ class MarketQuery:
         }
 
 
-def _scale_of(largest: float, count: int) -> float:
+def _choose_scale(largest: float, count: int) -> float:
     """Return the largest fixed-point scale at which sums of orders can be compared."""
     size_factor = max(2 * count, ORDERS_AT_FULL_RESOLUTION) / ORDERS_AT_FULL_RESOLUTION
-    decimals = STEP_DECIMALS
-    while largest * size_factor * 10.0**decimals >= STEPS_MAX:
+    decimals = QUANTITY_DECIMALS
+    while largest * size_factor * 10.0**decimals >= QUANTITY_MAX:
         decimals -= 1
     return 10.0**decimals
 
 
-def _layout_of(largest: Integers, digits: int, price_count: int) -> Layout:
-    """Return a source's input layout: two orders as in [figures 6.1], and their prices.
+def _two_order_layout(largest: Integers, digits: int, price_count: int) -> Layout:
+    """Return a source's input layout: two orders as in [analytics 6.1], and their prices.
 
     Sending the prices as bounded numbers too keeps the orders within the price range.
     """
     bits = int(largest.max()).bit_length()
-    parts: list[Number | OneHot | Scaled] = []
+    parts: list[Number | OneHot | ScaledOneHot] = []
     equations = []
     for column, side in enumerate(SIDES):
-        quantity, first_digit, price = f"{side} quantity", f"{side} {PLACE}", f"{side} price"
+        quantity, first_digit, price = f"{side} quantity", f"{side} {FIRST_DIGIT}", f"{side} price"
         later_digits = [f"{side} digit {k}" for k in range(1, digits)]
         parts += [
             Number(quantity, 0, largest[:, column], bits),
             OneHot(first_digit, RADIX),
-            Scaled(f"{side} digit 0", first_digit, quantity),
+            ScaledOneHot(f"{side} digit 0", first_digit, quantity),
             *(OneHot(name, RADIX) for name in later_digits),
             Number(price, 0, price_count - 1),
         ]
         place_values = [RADIX ** (digits - 1 - k) for k in range(digits)]
         digit_values = zip([first_digit, *later_digits], place_values, strict=True)
         digit_terms = [(name, -unit * np.arange(RADIX)) for name, unit in digit_values]
-        equations.append(Equal(((price, 1), *digit_terms)))
+        equations.append(LinearEquation(((price, 1), *digit_terms)))
     return Layout(tuple(parts), tuple(equations))

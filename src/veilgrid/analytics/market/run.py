@@ -12,36 +12,36 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.analytics.market.allocation import UNIT, steps_of
+from veilgrid.analytics.market.allocation import ALLOCATION_SCALE, unscale_allocation
 from veilgrid.analytics.market.auction import (
-    REDUCTION,
-    Cleared,
+    TRADE_REDUCTION,
+    Clearing,
     Mask,
     allocate,
-    best_welfare,
     clear,
+    compute_clearing,
+    compute_payments,
+    default_rule,
     digit_count,
-    encode,
-    layout_of,
-    payments,
-    rations_of,
-    rule_for,
+    encode_orders,
+    max_welfare,
+    order_layout,
 )
-from veilgrid.analytics.market.counterfactual_price import Curves
-from veilgrid.analytics.market.order_shares import CHUNK
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, QuantisedOrders, quantise_orders
-from veilgrid.analytics.market.program import OrderBookRound, RoundOutput
-from veilgrid.analytics.market.surveillance_cleartext import (
-    ON_SHARES,
+from veilgrid.analytics.market.counterfactual_price import SupplyDemandCurves
+from veilgrid.analytics.market.flag_orders_cleartext import (
+    MPC_KINDS,
     Flag,
     OrderBook,
     cap_fixed_point,
     find_flags,
     find_high_sellers,
 )
+from veilgrid.analytics.market.order_shares import CHUNK
+from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders, QuantisedOrders, quantise_orders
+from veilgrid.analytics.market.program import OrderBookRound, RoundOutput
 from veilgrid.errors import invariant
-from veilgrid.mpc.cleartext import Plain
-from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, plain_batch
+from veilgrid.mpc.cleartext import CleartextEngine
+from veilgrid.mpc.inputs.batch import ProgressCallback, cleartext_batch, no_progress
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.inputs.private_output import read_each
 from veilgrid.mpc.session.run_local_batch import bulk_round
@@ -59,74 +59,80 @@ class MarketRound:
         The quantities after caps and weights.
     rejected
         The reason for each rejected row.
-    kinds
+    flags
         The committee's flags by participant index; None if it did not screen the orders.
-    draw
+    sample_seed
         The seed of the sample that determined the typical order size.
     opened : (order,), weighted fixed-point units
         The quantity that each order's owner opened; None for a cleartext run.
     """
 
-    cleared: Cleared
+    clearing: Clearing
     traded: Integers
     effective: Integers
     rejected: dict[str, str]
     seconds: float = 0.0
-    octets: int = 0
-    kinds: dict[int, tuple[str, ...]] | None = None
-    draw: int = 0
+    byte_count: int = 0
+    flags: dict[int, tuple[str, ...]] | None = None
+    sample_seed: int = 0
     opened: Integers | None = None
 
 
 def clear_orders(
-    grid: QuantisedOrders,
+    quantised: QuantisedOrders,
     is_buy: Mask,
     weights: Integers,
     rule: str,
     seed: int | None,
     *,
-    plain: bool = False,
-    screens: bool = True,
+    in_cleartext: bool = False,
+    screens_orders: bool = True,
     progress: ProgressCallback = no_progress,
 ) -> MarketRound:
-    """Clear the orders on a committee, or in cleartext if ``plain`` is set.
+    """Clear the orders on a committee, or in cleartext if ``in_cleartext`` is set.
 
-    If ``screens`` is false, no flags or caps are computed and the quantities count in full.
+    If ``screens_orders`` is false, no flags or caps are computed and the quantities count in full.
     """
     multipliers = _multipliers(weights)
-    if plain:
-        return _clear_in_cleartext(grid, is_buy, multipliers, rule)
-    digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
-    bits = max(int(grid.quantities.max(initial=0)).bit_length(), 1)
-    layout = layout_of(2**bits - 1, digits)
+    if in_cleartext:
+        return _clear_in_cleartext(quantised, is_buy, multipliers, rule)
+    digits = digit_count(int(quantised.ticks.max(initial=0)) + 1)
+    bits = max(int(quantised.quantities.max(initial=0)).bit_length(), 1)
+    layout = order_layout(2**bits - 1, digits)
     names = [str(row) for row in range(len(is_buy))]
     round_ = OrderBookRound(
         layout=layout,
-        groups=grid.book.groups,
+        groups=quantised.book.groups,
         weights=multipliers,
         rule=rule,
-        unit=1 if multipliers is not weights else WEIGHT_STEPS,
-        screens=screens,
+        weight_scale=1 if multipliers is not weights else WEIGHT_SCALE,
+        screens_orders=screens_orders,
     )
 
     def inputs(rows: Integers) -> Integers:
-        return encode(layout, grid.ticks[rows], grid.quantities[rows])
+        return encode_orders(layout, quantised.ticks[rows], quantised.quantities[rows])
 
-    run = bulk_round(b"market", layout, names, inputs, round_.evaluate, seed=seed, told=progress)
+    run = bulk_round(
+        b"market", layout, names, inputs, round_.evaluate, seed=seed, progress=progress
+    )
     if len(names) > CHUNK:
         gc.collect()  # The parties form reference cycles, which hold all submitted messages.
-    output: RoundOutput = run.told[0]
-    capped = cap_fixed_point(grid.book, output.draw) if screens else grid.quantities.copy()
+    output: RoundOutput = run.party_results[0]
+    capped = (
+        cap_fixed_point(quantised.book, output.sample_seed)
+        if screens_orders
+        else quantised.quantities.copy()
+    )
     for name in run.flags:
         capped[int(name)] = 0
     effective = capped * multipliers
-    padded = [entry.padded for entry in run.told]
+    padded = [entry.padded_allocations for entry in run.party_results]
     scaled_allocations = read_each(padded, run.pads, run.degree)
-    opened = np.array([steps_of(entry) for entry in scaled_allocations], np.int64)
-    clearing = rations_of(output.price, grid.ticks, effective, is_buy)
-    traded = allocate(clearing, grid.ticks, effective, is_buy)
+    opened = np.array([unscale_allocation(entry) for entry in scaled_allocations], np.int64)
+    clearing = compute_clearing(output.price, quantised.ticks, effective, is_buy)
+    traded = allocate(clearing, quantised.ticks, effective, is_buy)
     invariant(
-        bool((np.abs(traded - opened) <= 1 + effective // UNIT).all()),
+        bool((np.abs(traded - opened) <= 1 + effective // ALLOCATION_SCALE).all()),
         "each opened allocation matches the cleartext one up to rounding",
     )
     return MarketRound(
@@ -135,24 +141,26 @@ def clear_orders(
         effective,
         run.flags,
         run.seconds,
-        run.octets,
-        output.kinds if screens else None,
-        output.draw,
+        run.bytes_sent,
+        output.flags if screens_orders else None,
+        output.sample_seed,
         opened,
     )
 
 
 def _clear_in_cleartext(
-    grid: QuantisedOrders, is_buy: Mask, scaled: Integers, rule: str
+    quantised: QuantisedOrders, is_buy: Mask, multipliers: Integers, rule: str
 ) -> MarketRound:
-    capped = cap_fixed_point(grid.book)
-    digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
-    layout = layout_of(2 ** max(int(capped.max(initial=0)).bit_length(), 1) - 1, digits)
-    mpc = Plain()
-    batch = plain_batch(mpc, layout, encode(layout, grid.ticks, capped))
-    clearing: Any = mpc.run(clear(mpc, batch, is_buy, scaled, rule))
-    effective = capped * scaled
-    return MarketRound(clearing, allocate(clearing, grid.ticks, effective, is_buy), effective, {})
+    capped = cap_fixed_point(quantised.book)
+    digits = digit_count(int(quantised.ticks.max(initial=0)) + 1)
+    layout = order_layout(2 ** max(int(capped.max(initial=0)).bit_length(), 1) - 1, digits)
+    mpc = CleartextEngine()
+    batch = cleartext_batch(mpc, layout, encode_orders(layout, quantised.ticks, capped))
+    clearing: Any = mpc.run(clear(mpc, batch, is_buy, multipliers, rule))
+    effective = capped * multipliers
+    return MarketRound(
+        clearing, allocate(clearing, quantised.ticks, effective, is_buy), effective, {}
+    )
 
 
 def resolve_rule(book: OrderBook, rule: str) -> str:
@@ -166,11 +174,11 @@ def resolve_rule(book: OrderBook, rule: str) -> str:
         }
         for side in (True, False)
     ]
-    return rule_for(len(active[0]), len(active[1]))
+    return default_rule(len(active[0]), len(active[1]))
 
 
-def _empty_clearing(rule: str) -> Cleared:
-    return Cleared(rule, 0, 0, 0, 0, 0, 0, 0)
+def _empty_clearing(rule: str) -> Clearing:
+    return Clearing(rule, 0, 0, 0, 0, 0, 0, 0)
 
 
 def clear_round(
@@ -189,20 +197,22 @@ def clear_round(
         outcome = clear_orders(
             quantised, book.is_buy, orders.weights, effective_rule, seed, progress=progress
         )
-    return report_of(orders, quantised, outcome, effective_rule)
+    return build_market_report(orders, quantised, outcome, effective_rule)
 
 
-def report_of(
-    orders: Orders, grid: QuantisedOrders, outcome: MarketRound, rule: str
+def build_market_report(
+    orders: Orders, quantised: QuantisedOrders, outcome: MarketRound, rule: str
 ) -> dict[str, Any]:
     """Build the JSON object of a round from the cleartext orders and the outcome."""
     book = orders.book
-    weight_scale = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
-    unit = grid.step / weight_scale
-    volume = float(outcome.cleared.volume * unit)
-    exact_price = grid.price(outcome.cleared.price) if outcome.cleared.volume else None
+    weight_scale = 1 if (orders.weights == WEIGHT_SCALE).all() else WEIGHT_SCALE
+    unit = quantised.quantity_unit / weight_scale
+    volume = float(outcome.clearing.volume * unit)
+    exact_price = quantised.price(outcome.clearing.price) if outcome.clearing.volume else None
     price = None if exact_price is None else float(exact_price)
-    amounts = payments(outcome.traded, book.is_buy, (exact_price or Fraction(0)) * unit * 10**6)
+    amounts = compute_payments(
+        outcome.traded, book.is_buy, (exact_price or Fraction(0)) * unit * 10**6
+    )
     signs = np.where(book.is_buy, 1, -1)
     numerators: dict[int, int] = {}  # By denominator, to avoid slow Fraction arithmetic.
     for sign, limit, traded in zip(
@@ -220,10 +230,10 @@ def report_of(
         "price": price,
         "volume": volume,
         "welfare": float(welfare),
-        "welfare_optimum": float(_optimum(orders, grid, outcome) * unit),
+        "welfare_optimum": float(_optimal_welfare(orders, quantised, outcome) * unit),
         "rule": rule,
-        "trades": _trades(book, outcome.traded, amounts, unit),
-        "flags": flags_to_json(_flags(orders, grid, outcome, rule, price, volume)),
+        "trades": _list_trades(book, outcome.traded, amounts, unit),
+        "flags": flags_to_json(_collect_flags(orders, quantised, outcome, rule, price, volume)),
         "rejected": [
             {"participant": book.participants[int(row)], "reason": reason}
             for row, reason in outcome.rejected.items()
@@ -232,46 +242,46 @@ def report_of(
             {"participant": name, "reason": reason, "row": "left out"}
             for name, reason in orders.skipped
         ],
-        "price_low": float(grid.price(Fraction(outcome.cleared.low))) if volume else None,
-        "price_high": float(grid.price(Fraction(outcome.cleared.high))) if volume else None,
+        "price_low": float(quantised.price(Fraction(outcome.clearing.low))) if volume else None,
+        "price_high": float(quantised.price(Fraction(outcome.clearing.high))) if volume else None,
         "surplus": sum(amounts) / 1e6,
-        "tick": float(grid.tick),
+        "tick": float(quantised.tick),
         "bidders": len(set(book.participants)),
         "seconds": outcome.seconds,
-        "bytes": outcome.octets,
+        "bytes": outcome.byte_count,
     }
 
 
-def _optimum(orders: Orders, grid: QuantisedOrders, outcome: MarketRound) -> Fraction:
+def _optimal_welfare(orders: Orders, quantised: QuantisedOrders, outcome: MarketRound) -> Fraction:
     """Return the maximum welfare of the capped and weighted quantities under any rule."""
-    best = best_welfare(grid.ticks, outcome.effective, orders.book.is_buy)
-    return best * grid.tick
+    best = max_welfare(quantised.ticks, outcome.effective, orders.book.is_buy)
+    return best * quantised.tick
 
 
-def _flags(
+def _collect_flags(
     orders: Orders,
-    grid: QuantisedOrders,
+    quantised: QuantisedOrders,
     outcome: MarketRound,
     rule: str,
     price: float | None,
     volume: float,
 ) -> list[Flag]:
     """Return the committee's flags together with those that need the cleartext orders."""
-    book = grid.book
+    book = quantised.book
     cleartext_flags = find_flags(
         book,
         price,
         volume,
-        _references(orders, grid, rule),
-        draw=outcome.draw,
-        is_strict=rule == REDUCTION,
+        _counterfactual_prices(orders, quantised, rule),
+        sample_seed=outcome.sample_seed,
+        is_strict=rule == TRADE_REDUCTION,
     )
-    if outcome.kinds is None:
+    if outcome.flags is None:
         return cleartext_flags
     reasons = {(flag.participant, flag.kind): flag.reason for flag in cleartext_flags}
-    raised = [(book.names[owner], kind) for owner, kinds in outcome.kinds.items() for kind in kinds]
+    raised = [(book.names[owner], kind) for owner, kinds in outcome.flags.items() for kind in kinds]
     flags = [Flag(*flag, reasons.get(flag, "found by the committee")) for flag in set(raised)]
-    flags += [flag for flag in cleartext_flags if flag.kind not in ON_SHARES]
+    flags += [flag for flag in cleartext_flags if flag.kind not in MPC_KINDS]
     return sorted(flags, key=lambda flag: (flag.participant, flag.kind))
 
 
@@ -283,45 +293,49 @@ def flags_to_json(flags: list[Flag]) -> list[dict[str, str]]:
     ]
 
 
-def _trades(
-    book: OrderBook, traded: Integers, money: list[int], step: Fraction
+def _list_trades(
+    book: OrderBook, traded: Integers, amounts: list[int], unit: Fraction
 ) -> list[dict[str, Any]]:
     """Return one entry for each participant and side that trades."""
     sums: dict[tuple[str, bool], list[int]] = {}
     for row in np.flatnonzero(traded):
         entry = sums.setdefault((book.participants[int(row)], bool(book.is_buy[row])), [0, 0])
         entry[0] += int(traded[row])
-        entry[1] += money[row]
+        entry[1] += amounts[row]
     return [
         {
             "participant": name,
             "side": "buy" if buys else "sell",
-            "quantity": float(quantity * step),
+            "quantity": float(quantity * unit),
             "payment": payment / 1e6,
         }
         for (name, buys), (quantity, payment) in sums.items()
     ]
 
 
-def _references(orders: Orders, grid: QuantisedOrders, rule: str) -> dict[str, float | None]:
+def _counterfactual_prices(
+    orders: Orders, quantised: QuantisedOrders, rule: str
+) -> dict[str, float | None]:
     """Return the price that would result if each high-priced seller bid the median."""
     suspects = find_high_sellers(orders.book)
     if not suspects:
         return {}
-    book, multipliers = grid.book, _multipliers(orders.weights)
-    curves = Curves(grid.ticks, cap_fixed_point(book) * multipliers, book.is_buy, rule)
+    book, multipliers = quantised.book, _multipliers(orders.weights)
+    curves = SupplyDemandCurves(
+        quantised.ticks, cap_fixed_point(book) * multipliers, book.is_buy, rule
+    )
     rows: dict[str, list[int]] = {name: [] for name in suspects}
     for row in np.flatnonzero(~book.is_buy).tolist():
         if book.participants[row] in rows:
             rows[book.participants[row]].append(row)
     prices: dict[str, float | None] = {}
     for name, reference in suspects.items():
-        reference_tick = (Fraction(str(reference)) - grid.lowest) / grid.tick
-        price = curves.price_if(np.array(rows[name], np.int64), reference_tick)
-        prices[name] = None if price is None else float(grid.price(price))
+        reference_tick = (Fraction(str(reference)) - quantised.lowest_price) / quantised.tick
+        price = curves.counterfactual_price(np.array(rows[name], np.int64), reference_tick)
+        prices[name] = None if price is None else float(quantised.price(price))
     return prices
 
 
 def _multipliers(weights: Integers) -> Integers:
     """Return the multipliers for the quantities; all ones if no weight is reduced."""
-    return weights if (weights != WEIGHT_STEPS).any() else np.ones_like(weights)
+    return weights if (weights != WEIGHT_SCALE).any() else np.ones_like(weights)

@@ -10,9 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
+from veilgrid.analytics.market.flag_orders_cleartext import next_weight
+from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders
 from veilgrid.analytics.market.store import MarketHistory
-from veilgrid.analytics.market.surveillance_cleartext import next_weight
 
 ClearRound = Callable[[Orders, int], dict[str, Any]]
 
@@ -39,7 +39,7 @@ def clear_rounds(
         except BaseException:
             history.fail(number)
             raise
-    return {**_totals(rounds), "rounds": rounds}
+    return {**_sum_rounds(rounds), "rounds": rounds}
 
 
 def _clear_and_record(
@@ -109,14 +109,14 @@ def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Ord
             quantities=book.quantities[order],
             capabilities=book.capabilities[order],
         ),
-        np.minimum(scaled_weights, WEIGHT_STEPS),
+        np.minimum(scaled_weights, WEIGHT_SCALE),
         [orders.exact_prices[int(row)] for row in order],
         [orders.buses[int(row)] for row in order],
         orders.skipped,
     )
 
 
-def _totals(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
+def _sum_rounds(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
     volume = sum(report["volume"] for report in rounds)
     turnover = sum(report["price"] * report["volume"] for report in rounds if report["volume"])
     sums: dict[tuple[str, str], list[float]] = {}

@@ -1,4 +1,4 @@
-"""SQLite storage for market rounds and the participants' weights [figures 6.9].
+"""SQLite storage for market rounds and the participants' weights [analytics 6.9].
 
 A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
 and its *weight* is the fraction of its quantity that counts.
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from veilgrid.analytics.reputation.sqlite import HistoryFile
 
-_TABLES: Final = """
+_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS round (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
     bids TEXT NOT NULL,
@@ -29,16 +29,16 @@ CREATE TABLE IF NOT EXISTS flag (
 class MarketHistory(HistoryFile):
     """The history file of ``veilgrid market --history``."""
 
-    version, tables, kind = 4101, _TABLES, "a market"
-    reserving = "INSERT INTO round (bids, state) VALUES (?, 'reserved')"
+    version, schema, description = 4101, _SCHEMA, "a market"
+    reserve_statement = "INSERT INTO round (bids, state) VALUES (?, 'reserved')"
 
     def weights(self) -> dict[str, float]:
         """Return the weights after the last completed round; an absent name has weight 1."""
-        return dict(self._rows("SELECT participant, weight FROM weight"))
+        return dict(self._fetch_rows("SELECT participant, weight FROM weight"))
 
     def members(self) -> set[str]:
         """Return the participants of the last completed round."""
-        return {name for (name,) in self._rows("SELECT participant FROM member")}
+        return {name for (name,) in self._fetch_rows("SELECT participant FROM member")}
 
     def complete(
         self,
@@ -52,7 +52,7 @@ class MarketHistory(HistoryFile):
 
         A round that is not reserved any more is left as it is: nothing counts twice.
         """
-        with self._completed(number, result) as was_reserved:
+        with self._complete_round(number, result) as was_reserved:
             if not was_reserved:
                 return
             write = self._database.executemany
@@ -66,8 +66,10 @@ class MarketHistory(HistoryFile):
 
     def rounds(self) -> list[tuple[int, str, str]]:
         """Return number, name of the bids and state of all rounds, oldest first."""
-        return self._rows("SELECT number, bids, state FROM round ORDER BY number")
+        return self._fetch_rows("SELECT number, bids, state FROM round ORDER BY number")
 
     def flags(self) -> list[tuple[int, str, str]]:
         """Return round, participant and kind of all flags, oldest first."""
-        return self._rows("SELECT round, participant, kind FROM flag ORDER BY round, participant")
+        return self._fetch_rows(
+            "SELECT round, participant, kind FROM flag ORDER BY round, participant"
+        )

@@ -1,4 +1,4 @@
-"""Market splitting on a radial network into zones that clear separately [figures 6.8]."""
+"""Market splitting on a radial network into zones that clear separately [analytics 6.8]."""
 
 from collections.abc import Sequence
 
@@ -9,7 +9,7 @@ from veilgrid.grid.network import Network, Tree
 from veilgrid.mpc.inputs.layout import Integers
 
 
-def zones_of(tree: Tree, cuts: Sequence[int]) -> Integers:
+def assign_zones(tree: Tree, cuts: Sequence[int]) -> Integers:
     """Return the zone of each bus: (bus,).
 
     Parameters
@@ -31,7 +31,9 @@ def zones_of(tree: Tree, cuts: Sequence[int]) -> Integers:
     return zones
 
 
-def next_cut(network: Network, findings: Sequence[Finding], cuts: Sequence[int]) -> int | None:
+def choose_next_cut(
+    network: Network, findings: Sequence[Finding], cuts: Sequence[int]
+) -> int | None:
     """Return the bus at which to split next, given limit violations; None if none is left.
 
     The outermost overloaded branch is split first. For a voltage violation, it is the first unsplit

@@ -26,10 +26,10 @@ class HistoryFile:
 
     Attributes
     ----------
-    version, tables, kind
+    version, schema, description
         Schema version, schema and description. Each subclass has its own version, so it rejects
         the files of the others.
-    reserving
+    reserve_statement
         The SQL statement that inserts a reserved round.
 
     Raises
@@ -39,9 +39,9 @@ class HistoryFile:
     """
 
     version: ClassVar[int]
-    tables: ClassVar[str]
-    kind: ClassVar[str]
-    reserving: ClassVar[str]
+    schema: ClassVar[str]
+    description: ClassVar[str]
+    reserve_statement: ClassVar[str]
 
     def __init__(self, path: Path | str) -> None:
         self._path = path
@@ -52,10 +52,12 @@ class HistoryFile:
             (version,) = self._database.execute("PRAGMA user_version").fetchone()
             (table_count,) = self._database.execute("SELECT count(*) FROM sqlite_master").fetchone()
             if version not in (0, self.version) or (version == 0 and table_count):
-                raise SetupError(f"{path} is not a history of {self.kind}; name another file")
+                raise SetupError(
+                    f"{path} is not a history of {self.description}; name another file"
+                )
             if version == 0:
                 script = (
-                    f"BEGIN IMMEDIATE;{self.tables}PRAGMA user_version = {self.version};COMMIT;"
+                    f"BEGIN IMMEDIATE;{self.schema}PRAGMA user_version = {self.version};COMMIT;"
                 )
                 self._database.executescript(script)
         except sqlite3.Error as error:
@@ -67,25 +69,25 @@ class HistoryFile:
     def __exit__(self, *_: object) -> None:
         self._database.close()
 
-    def reserve(self, about: str) -> int:
+    def reserve(self, label: str) -> int:
         """Durably record the start of a round and return its number, which is never reused."""
-        with self._writing():
-            number = self._database.execute(self.reserving, (about,)).lastrowid
+        with self._transaction():
+            number = self._database.execute(self.reserve_statement, (label,)).lastrowid
         return int(number or 0)
 
     def fail(self, number: int) -> None:
         """Record that a round ended without a result."""
         statement = "UPDATE round SET state = 'failed' WHERE number = ? AND state = 'reserved'"
-        with self._writing():
+        with self._transaction():
             self._database.execute(statement, (number,))
 
     @contextmanager
-    def _completed(self, number: int, result: Mapping[str, Any]) -> Iterator[bool]:
+    def _complete_round(self, number: int, result: Mapping[str, Any]) -> Iterator[bool]:
         """Write a round's result in one transaction with the body of the ``with`` block.
 
         Yields whether the round was still reserved. If it was not, it is left unchanged.
         """
-        with self._writing():
+        with self._transaction():
             changed = self._database.execute(
                 "UPDATE round SET state = 'done', result = ? "
                 "WHERE number = ? AND state = 'reserved'",
@@ -94,7 +96,7 @@ class HistoryFile:
             yield changed == 1
 
     @contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _transaction(self) -> Iterator[None]:
         """Run the ``with`` block as one transaction; raise :class:`SetupError` if it fails."""
         database = self._database
         try:
@@ -110,7 +112,7 @@ class HistoryFile:
                 raise SetupError(problem) from None
             raise
 
-    def _rows(self, statement: str) -> list[Any]:
+    def _fetch_rows(self, statement: str) -> list[Any]:
         try:
             return self._database.execute(statement).fetchall()
         except sqlite3.DatabaseError as error:

@@ -1,4 +1,4 @@
-"""SQLite storage for aggregation rounds and the reputations of their sources [figures 2.3].
+"""SQLite storage for aggregation rounds and the reputations of their sources [analytics 2.3].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *behaviour class* says how far its reading was from the median,
@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from veilgrid.analytics.reputation.sqlite import HistoryFile
-from veilgrid.analytics.reputation.weights import Conduct, Reputation
+from veilgrid.analytics.reputation.weights import Behaviour, Reputation
 
-_TABLES: Final = """
+_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS round (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
     function TEXT NOT NULL,
@@ -42,22 +42,29 @@ class PastRound:
     function: str
     state: str
     result: dict[str, Any] | None
-    shares: dict[str, float]
-    conducts: dict[str, Conduct]
+    weight_shares: dict[str, float]
+    behaviours: dict[str, Behaviour]
 
 
 class RoundHistory(HistoryFile):
     """The history file of ``veilgrid aggregate --history``."""
 
-    version, tables, kind = 1, _TABLES, "rounds"
-    reserving = "INSERT INTO round (function, state) VALUES (?, 'reserved')"
+    version, schema, description = 1, _SCHEMA, "rounds"
+    reserve_statement = "INSERT INTO round (function, state) VALUES (?, 'reserved')"
 
-    def standings(self) -> dict[str, Reputation]:
+    def reputations(self) -> dict[str, Reputation]:
         """Return all reputations as of the last completed round."""
-        rows = self._rows("SELECT source, good, bad, variance, brier, crps, rounds FROM standing")
+        rows = self._fetch_rows(
+            "SELECT source, good, bad, variance, brier, crps, rounds FROM standing"
+        )
         return {
             source: Reputation(
-                good=good, bad=bad, variance=variance, brier=brier, crps=crps, rounds=rounds
+                positive_evidence=good,
+                negative_evidence=bad,
+                variance=variance,
+                brier=brier,
+                crps=crps,
+                rounds=rounds,
             )
             for source, good, bad, variance, brier, crps, rounds in rows
         }
@@ -66,22 +73,22 @@ class RoundHistory(HistoryFile):
         self,
         number: int,
         result: Mapping[str, Any],
-        conducts: Mapping[str, Conduct],
-        shares: Mapping[str, float],
-        standings: Mapping[str, Reputation],
+        behaviours: Mapping[str, Behaviour],
+        weight_shares: Mapping[str, float],
+        reputations: Mapping[str, Reputation],
     ) -> None:
         """Write a round's result, behaviour classes and reputations in one transaction.
 
         A round that is no longer reserved is left unchanged, so nothing is counted twice.
         """
-        with self._completed(number, result) as was_reserved:
+        with self._complete_round(number, result) as was_reserved:
             if not was_reserved:
                 return
             self._database.executemany(
                 "INSERT INTO conduct VALUES (?, ?, ?, ?)",
                 [
-                    (number, source, int(behaviour), shares.get(source, 0.0))
-                    for source, behaviour in conducts.items()
+                    (number, source, int(behaviour), weight_shares.get(source, 0.0))
+                    for source, behaviour in behaviours.items()
                 ],
             )
             self._database.executemany(
@@ -89,24 +96,24 @@ class RoundHistory(HistoryFile):
                 [
                     (
                         source,
-                        reputation.good,
-                        reputation.bad,
+                        reputation.positive_evidence,
+                        reputation.negative_evidence,
                         reputation.variance,
                         reputation.brier,
                         reputation.crps,
                         reputation.rounds,
                     )
-                    for source, reputation in standings.items()
+                    for source, reputation in reputations.items()
                 ],
             )
 
     def rounds(self) -> list[PastRound]:
         """Return all rounds, oldest first."""
-        behaviours: dict[int, dict[str, Conduct]] = {}
+        behaviours: dict[int, dict[str, Behaviour]] = {}
         weight_shares: dict[int, dict[str, float]] = {}
         select_behaviours = "SELECT round, source, conduct, share FROM conduct"
-        for number, source, behaviour, share in self._rows(select_behaviours):
-            behaviours.setdefault(number, {})[source] = Conduct(behaviour)
+        for number, source, behaviour, share in self._fetch_rows(select_behaviours):
+            behaviours.setdefault(number, {})[source] = Behaviour(behaviour)
             weight_shares.setdefault(number, {})[source] = share
         select_rounds = "SELECT number, function, state, result FROM round ORDER BY number"
         return [
@@ -118,5 +125,5 @@ class RoundHistory(HistoryFile):
                 weight_shares.get(number, {}),
                 behaviours.get(number, {}),
             )
-            for number, function, state, result in self._rows(select_rounds)
+            for number, function, state, result in self._fetch_rows(select_rounds)
         ]

@@ -1,4 +1,4 @@
-"""Update reputations after a round and derive the next round's reliabilities [figures 2.3].
+"""Update reputations after a round and derive the next round's reliabilities [analytics 2.3].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *behaviour class* says how far its reading was from the median,
@@ -9,56 +9,63 @@ results, the key ``conduct`` holds the behaviour classes and the key ``standings
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from veilgrid.analytics.reputation.weights import Conduct, Reputation, TrustSettings
+from veilgrid.analytics.reputation.weights import Behaviour, Reputation, ReputationSettings
 
-_CONDUCTS = {
-    "invalid": Conduct.INVALID,
-    "contradictory": Conduct.INVALID,
-    "unreadable": Conduct.INVALID,
-    "missing": Conduct.MISSING,
+_BEHAVIOUR_BY_REJECTION = {
+    "invalid": Behaviour.INVALID,
+    "contradictory": Behaviour.INVALID,
+    "unreadable": Behaviour.INVALID,
+    "missing": Behaviour.MISSING,
 }
 
 
-def conduct_of(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Conduct]:
+def decode_behaviours(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Behaviour]:
     """Return each source's behaviour class from the opened result of a round.
 
     ``names`` lists all sources in order. ``result`` comes from
-    :func:`~veilgrid.analytics.aggregate.query.answer_steps` if reputations are tracked.
+    :func:`~veilgrid.analytics.aggregate.query.compute_aggregate` if reputations are tracked.
     """
     flags: Mapping[str, str] = result["flags"]
     return {
-        name: _CONDUCTS[flags[name]] if name in flags else Conduct(class_number)
+        name: _BEHAVIOUR_BY_REJECTION[flags[name]] if name in flags else Behaviour(class_number)
         for name, class_number in zip(names, result["conduct"], strict=True)
     }
 
 
 def update_reputations(
-    standings: Mapping[str, Reputation], conducts: Mapping[str, Conduct], settings: TrustSettings
+    reputations: Mapping[str, Reputation],
+    behaviours: Mapping[str, Behaviour],
+    settings: ReputationSettings,
 ) -> dict[str, Reputation]:
     """Return the updated reputations; sources outside the round keep theirs."""
-    updated = dict(standings)
-    for name, behaviour in conducts.items():
-        updated[name] = standings.get(name, Reputation()).after(behaviour, settings)
+    updated = dict(reputations)
+    for name, behaviour in behaviours.items():
+        updated[name] = reputations.get(name, Reputation()).update(behaviour, settings)
     return updated
 
 
-def reliabilities_of(
+def compute_reliabilities(
     names: Sequence[str],
-    standings: Mapping[str, Reputation],
-    settings: TrustSettings,
+    reputations: Mapping[str, Reputation],
+    settings: ReputationSettings,
     initial: Sequence[float | None],
 ) -> list[float]:
     """Return each source's reliability: that of its reputation times the given one."""
     return [
-        standings.get(name, Reputation()).reliability(settings.floor)
+        reputations.get(name, Reputation()).reliability(settings.floor)
         * (1.0 if prior is None else prior)
         for name, prior in zip(names, initial, strict=True)
     ]
 
 
-def encode_reputations(standings: Mapping[str, Reputation]) -> dict[str, list[float]]:
-    """Return reputations in the form of the ``standings`` field of a signed result."""
+def encode_reputations(reputations: Mapping[str, Reputation]) -> dict[str, list[float]]:
+    """Return reputations in the form of the ``reputations`` field of a signed result."""
     return {
-        name: [reputation.good, reputation.bad, reputation.variance, reputation.rounds]
-        for name, reputation in standings.items()
+        name: [
+            reputation.positive_evidence,
+            reputation.negative_evidence,
+            reputation.variance,
+            reputation.rounds,
+        ]
+        for name, reputation in reputations.items()
     }

@@ -1,4 +1,4 @@
-"""Weights of sources, computed from their tier and their reputation [figures 2].
+"""Weights of sources, computed from their tier and their reputation [analytics 2].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
@@ -19,32 +19,41 @@ from veilgrid.errors import Finding, InputError, invariant
 Floats = npt.NDArray[np.float64]
 
 TIERS: Final[Mapping[str, float]] = {"tso": 4.0, "dso": 3.0, "aggregator": 2.0, "household": 1.0}
-RATIO_MAX: Final = 4.0
-WEIGHT_STEPS: Final = 4096
+TIER_RATIO_MAX: Final = 4.0
+WEIGHT_MAX: Final = 4096
 
 
-class Conduct(IntEnum):
+class Behaviour(IntEnum):
     """A source's behaviour in one round.
 
     The committee reveals the first three classes: a reading within 2, within 4 or beyond 4 robust
     standard deviations of the median.
     """
 
-    NEAR = 0
-    OFF = 1
-    FAR = 2
+    NEAR_MEDIAN = 0
+    MODERATE_DEVIATION = 1
+    LARGE_DEVIATION = 2
     INVALID = 3
     MISSING = 4
 
 
-_RESIDUAL: Final = {Conduct.NEAR: 0.6, Conduct.OFF: 2.5, Conduct.FAR: 6.0, Conduct.INVALID: 6.0}
+_RESIDUAL: Final = {
+    Behaviour.NEAR_MEDIAN: 0.6,
+    Behaviour.MODERATE_DEVIATION: 2.5,
+    Behaviour.LARGE_DEVIATION: 6.0,
+    Behaviour.INVALID: 6.0,
+}
 """The residual, in robust standard deviations, that represents each class."""
 
-_BAD: Final = {Conduct.FAR: 1.0, Conduct.INVALID: 1.0, Conduct.MISSING: 1.0 / 3}
+_NEGATIVE_EVIDENCE: Final = {
+    Behaviour.LARGE_DEVIATION: 1.0,
+    Behaviour.INVALID: 1.0,
+    Behaviour.MISSING: 1.0 / 3,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TrustSettings:
+class ReputationSettings:
     """The parameters of the reputation system.
 
     Attributes
@@ -74,8 +83,8 @@ class TrustSettings:
         """Reject settings under which a source's influence would be unbounded."""
         findings = []
         weights = list(self.tiers.values())
-        if not weights or min(weights) <= 0 or max(weights) > RATIO_MAX * min(weights):
-            problem = f"the largest tier may weigh at most {RATIO_MAX:g} times the smallest"
+        if not weights or min(weights) <= 0 or max(weights) > TIER_RATIO_MAX * min(weights):
+            problem = f"the largest tier may weigh at most {TIER_RATIO_MAX:g} times the smallest"
             findings.append(Finding("tiers", problem))
         findings += [
             Finding(name, f"found {getattr(self, name)}, expected 0..1")
@@ -94,7 +103,7 @@ class Reputation:
 
     Attributes
     ----------
-    good, bad
+    positive_evidence, negative_evidence
         Decaying evidence: the parameters of a Beta distribution [Josang and Ismail 2002].
     variance
         Running mean of the squared residuals, in robust standard deviations squared.
@@ -104,8 +113,8 @@ class Reputation:
         The number of rounds in which it was expected to report.
     """
 
-    good: float = 2.0
-    bad: float = 0.2
+    positive_evidence: float = 2.0
+    negative_evidence: float = 0.2
     variance: float = 0.4
     brier: float = 0.0
     crps: float = 0.0
@@ -114,18 +123,18 @@ class Reputation:
     @property
     def expectation(self) -> float:
         """The estimated probability that the source behaves well in the next round."""
-        return self.good / (self.good + self.bad)
+        return self.positive_evidence / (self.positive_evidence + self.negative_evidence)
 
     def reliability(self, floor: float) -> float:
         """Return the expectation, reduced for large residuals, but at least ``floor``."""
         precision = min(1.0, 1.0 / max(self.variance, 1e-9))
         return max(floor, self.expectation * precision)
 
-    def after(self, conduct: Conduct, settings: TrustSettings) -> "Reputation":
+    def update(self, behaviour: Behaviour, settings: ReputationSettings) -> "Reputation":
         """Return the reputation updated with one round's behaviour."""
-        negative_evidence = _BAD.get(conduct, 0.0)
+        negative_evidence = _NEGATIVE_EVIDENCE.get(behaviour, 0.0)
         smoothing, decay = settings.smoothing, settings.memory
-        residual = _RESIDUAL.get(conduct)
+        residual = _RESIDUAL.get(behaviour)
         variance, crps = self.variance, self.crps
         if residual is not None:
             variance = (1 - smoothing) * variance + smoothing * residual**2
@@ -135,8 +144,9 @@ class Reputation:
         squared_error = (self.expectation - is_good) ** 2
         return replace(
             self,
-            good=decay * self.good + is_good,
-            bad=decay * self.bad + settings.severity * negative_evidence,
+            positive_evidence=decay * self.positive_evidence + is_good,
+            negative_evidence=decay * self.negative_evidence
+            + settings.severity * negative_evidence,
             variance=variance,
             brier=(1 - smoothing) * self.brier + smoothing * squared_error
             if self.rounds
@@ -159,7 +169,7 @@ def crps_normal(residual: float, deviation: float) -> float:
     return float(deviation * score)
 
 
-def influence_cap(count: int, settings: TrustSettings) -> float:
+def influence_cap(count: int, settings: ReputationSettings) -> float:
     """Return the largest share of the whole weight that one of ``count`` sources may have."""
     return min(max(settings.cap, 3.0 / max(count, 1)), 1.0)
 
@@ -187,11 +197,11 @@ def cap_weights(weights: Floats, cap: float) -> Floats:
     return limited
 
 
-def weights_for(
+def compute_weights(
     tiers: Sequence[str],
     reliabilities: Sequence[float],
-    settings: TrustSettings,
-    sizes: Sequence[float] | None = None,
+    settings: ReputationSettings,
+    baselines: Sequence[float] | None = None,
 ) -> npt.NDArray[np.int64]:
     """Return public integer weights, fixed before any input of the round is sent.
 
@@ -201,7 +211,7 @@ def weights_for(
         Reliability within 0..1; the floor is applied here.
     settings
         The tier weights, the minimum reliability and the cap.
-    sizes : (source,), > 0
+    baselines : (source,), > 0
         Baselines where ratios are averaged: a large site counts for more.
 
     Returns
@@ -211,9 +221,9 @@ def weights_for(
     """
     tier_weights = np.array([settings.tiers[tier] for tier in tiers], np.float64)
     raw_weights = tier_weights * np.maximum(np.asarray(reliabilities, np.float64), settings.floor)
-    if sizes is not None:
-        raw_weights = raw_weights * np.asarray(sizes, np.float64)
+    if baselines is not None:
+        raw_weights = raw_weights * np.asarray(baselines, np.float64)
     limited = cap_weights(raw_weights, influence_cap(len(raw_weights), settings))
-    scaled = np.floor(limited / limited.max() * WEIGHT_STEPS)
+    scaled = np.floor(limited / limited.max() * WEIGHT_MAX)
     weights: npt.NDArray[np.int64] = np.maximum(scaled, 1).astype(np.int64)
     return weights

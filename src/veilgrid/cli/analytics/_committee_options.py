@@ -11,25 +11,25 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.analytics.aggregate.confidence import FLEET_LEVEL
+from veilgrid.analytics.aggregate.confidence import DEFAULT_FLEET_CONFIDENCE
 from veilgrid.analytics.aggregate.query import Source
 from veilgrid.analytics.inputs.fleet import read_fleet
 from veilgrid.analytics.inputs.readings import read_readings
-from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, read
+from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, parse_table
 from veilgrid.committee.config import (
     CAPACITY,
     FORMAT,
-    CommitteeFile,
-    NamedQuestion,
-    QuestionsFile,
-    QuestionTable,
+    MultiQueryFile,
+    NamedQuery,
+    QueryDefinition,
+    SingleQueryFile,
     SourceEntry,
 )
-from veilgrid.committee.config_checks import is_for
+from veilgrid.committee.config_checks import applies_to
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes, TableSchema
+from veilgrid.tables.reader import Diagnostics, TableSchema
 
-_KEYS: Final = {
+_KEYS_BY_OPTION: Final = {
     "every": "every_s",
     "window": "window_s",
     "hold": "hold_s",
@@ -40,7 +40,7 @@ _KEYS: Final = {
     "price-step": "price_step",
 }
 """The keys of ``committee.toml`` that are spelled differently from their option."""
-FAILURE: Final = "failure_probability"
+FAILURE_COLUMN: Final = "failure_probability"
 _WINDOW_S: Final = 30.0
 
 
@@ -56,21 +56,21 @@ def read_sources(
     """
     table = open_table(path)
     table.check_size(INPUTS_MAX, "sources")
-    header = read(table, TableSchema(required=("source",)), Notes()).header
-    if FAILURE not in header and shocks is None:
+    header = parse_table(table, TableSchema(required=("source",)), Diagnostics()).header
+    if FAILURE_COLUMN not in header and shocks is None:
         readings, _, warnings = read_readings(table, has_values=False)
-        return _entries(readings.sources, [()] * len(readings.sources)), {}, warnings
+        return _build_entries(readings.sources, [()] * len(readings.sources)), {}, warnings
     fleet, fleet_warnings = read_fleet(
-        table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE)
+        table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE_COLUMN)
     )
-    failure_columns = (FAILURE, *fleet.scenarios)
-    readings, _, warnings = read_readings(table, has_values=False, others=failure_columns)
-    failures = [tuple(row) for row in fleet.history.failure.T.tolist()]
-    scenarios = {"scenarios": fleet.scenarios, "chances": fleet.history.weights.tolist()}
-    return _entries(readings.sources, failures), scenarios, [*warnings, *fleet_warnings]
+    failure_columns = (FAILURE_COLUMN, *fleet.scenarios)
+    readings, _, warnings = read_readings(table, has_values=False, other_columns=failure_columns)
+    failures = [tuple(row) for row in fleet.failure_model.failure.T.tolist()]
+    scenarios = {"scenarios": fleet.scenarios, "chances": fleet.failure_model.weights.tolist()}
+    return _build_entries(readings.sources, failures), scenarios, [*warnings, *fleet_warnings]
 
 
-def _entries(
+def _build_entries(
     sources: Sequence[Source], failures: Sequence[tuple[float, ...]]
 ) -> tuple[SourceEntry, ...]:
     return tuple(
@@ -88,18 +88,18 @@ def _entries(
     )
 
 
-def committee_file(
-    options: Mapping[str, Any], questions: Sequence[str], source: tuple[SourceEntry, ...]
-) -> CommitteeFile | QuestionsFile:
+def build_committee_file(
+    options: Mapping[str, Any], query_texts: Sequence[str], sources: tuple[SourceEntry, ...]
+) -> SingleQueryFile | MultiQueryFile:
     """Return the configuration for one query, or for several that use the options as defaults.
 
     Parameters
     ----------
     options
         Option values by name, without the leading dashes.
-    questions
+    query_texts
         The values of ``--question``, each of the form ``NAME: option=value ...``.
-    source
+    sources
         All sources.
 
     Raises
@@ -107,7 +107,7 @@ def committee_file(
     InputError
         An option is unknown or has an invalid value; all such options are listed.
     """
-    if not questions:
+    if not query_texts:
         if options["function"] is None:
             advice = "give it, or use --question to define several queries"
             raise InputError([Finding("--function", "is missing", advice)])
@@ -115,10 +115,12 @@ def committee_file(
             options = {
                 name: options[name] for name in options if name not in ("scenarios", "chances")
             }
-        return CommitteeFile(format=FORMAT, source=source, **_fields(options, QuestionTable, "--"))
+        return SingleQueryFile(
+            format=FORMAT, source=sources, **_convert_options(options, QueryDefinition, "--")
+        )
     findings: list[Finding] = []
     queries = []
-    for text in questions:
+    for text in query_texts:
         name, _, option_text = text.partition(":")
         where = f"--question {name.strip()[:40]}"
         try:
@@ -129,15 +131,15 @@ def committee_file(
             shared = {
                 option: value
                 for option, value in options.items()
-                if is_for(_KEYS.get(option, option), function)
+                if applies_to(_KEYS_BY_OPTION.get(option, option), function)
             }
             values = shared | pairs | {"name": name.strip()}
-            queries.append(NamedQuestion(**_fields(values, NamedQuestion, f"{where}: ")))
+            queries.append(NamedQuery(**_convert_options(values, NamedQuery, f"{where}: ")))
         except InputError as error:
             findings += error.findings
     if findings:
         raise InputError(findings)
-    return QuestionsFile(format=FORMAT, question=tuple(queries), source=source)
+    return MultiQueryFile(format=FORMAT, question=tuple(queries), source=sources)
 
 
 def _parse_pairs(text: str, where: str) -> Iterator[tuple[str, Any]]:
@@ -156,13 +158,15 @@ def _parse_pairs(text: str, where: str) -> Iterator[tuple[str, Any]]:
         yield option, value.split(",") if option in ("tiers", "sources") else value
 
 
-def _fields(options: Mapping[str, Any], kind: type[QuestionTable], where: str) -> dict[str, Any]:
+def _convert_options(
+    options: Mapping[str, Any], kind: type[QueryDefinition], where: str
+) -> dict[str, Any]:
     """Return a query's configuration values, converted from text where necessary."""
     types = {field.name: field.type for field in msgspec.structs.fields(kind)}
     fields, findings = {}, []
     for option, value in options.items():
-        key = _KEYS.get(option, option)
-        if key not in types or option in _KEYS.values():
+        key = _KEYS_BY_OPTION.get(option, option)
+        if key not in types or option in _KEYS_BY_OPTION.values():
             findings.append(Finding(f"{where}{option[:40]}", "is not an option of a query"))
         elif value is not None:
             try:
@@ -172,6 +176,6 @@ def _fields(options: Mapping[str, Any], kind: type[QuestionTable], where: str) -
     if findings:
         raise InputError(findings)
     if fields.get("function") == CAPACITY:
-        fields.setdefault("confidence", FLEET_LEVEL)
+        fields.setdefault("confidence", DEFAULT_FLEET_CONFIDENCE)
     fields.setdefault("window_s", min(_WINDOW_S, fields["every_s"] / 2))
     return fields

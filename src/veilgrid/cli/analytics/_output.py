@@ -9,8 +9,8 @@ from typing import Final
 import click
 
 from veilgrid.analytics.api.observer import Observer
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import stages
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import show_stages
 
 SEED_HELP: Final = (
     "Make the run reproducible, and therefore not private. Default: system randomness."
@@ -40,7 +40,9 @@ def describe_committee(parties: int, degree: int, seconds: float, traffic: int) 
 @contextmanager
 def terminal_observer(title: str) -> Iterator[Observer]:
     """Show a query's progress and warnings on standard error."""
-    with stages(title) as progress:
+    with show_stages(title) as progress:
         yield Observer(
-            progress=progress, input_warnings=tell, privacy_notice=partial(click.echo, err=True)
+            progress=progress,
+            input_warnings=print_warnings,
+            privacy_notice=partial(click.echo, err=True),
         )

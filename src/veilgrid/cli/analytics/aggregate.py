@@ -1,4 +1,4 @@
-"""``veilgrid aggregate``: a private statistic of many sources' readings [figures 3].
+"""``veilgrid aggregate``: a private statistic of many sources' readings [analytics 3].
 
 A *source* is a meter or device that submits a reading. In the result, ``conduct`` lists the sources
 that deviated from the median. Of its ``regions``, ``way`` is the mode, ``seen`` says who sees which

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import click
 
-from veilgrid.analytics.aggregate.confidence import FLEET_LEVEL
+from veilgrid.analytics.aggregate.confidence import DEFAULT_FLEET_CONFIDENCE
 from veilgrid.analytics.api import capacity as api
 from veilgrid.analytics.api.results import CapacityResult
 from veilgrid.cli.analytics._output import (
@@ -17,7 +17,7 @@ from veilgrid.cli.analytics._output import (
 )
 from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
-from veilgrid.report.round_text import promise
+from veilgrid.report.round_text import recommended_commitment
 
 _BOUND_NOTES: Final = {
     "counts": "a looser bound that is valid for any fleet size; the exact value supersedes it",
@@ -31,7 +31,7 @@ _BOUND_NOTES: Final = {
 @click.option(
     "--confidence",
     type=float,
-    default=FLEET_LEVEL,
+    default=DEFAULT_FLEET_CONFIDENCE,
     show_default=True,
     help="Probability with which the firm capacity is available, 0.5 to 0.9999.",
 )
@@ -73,7 +73,7 @@ def capacity(fleet: Path, out: Path | None, as_json: bool, **options: Any) -> No
 
 def _print_result(result: CapacityResult, page: Path | None) -> None:
     """Print the recommended firm capacity first, then the supporting values."""
-    firm_kw, basis = promise(result.to_dict())
+    firm_kw, basis = recommended_commitment(result.to_dict())
     tail = f"{100 * (1 - result.confidence):.4g} %"
     print_rows(
         [

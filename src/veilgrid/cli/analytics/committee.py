@@ -13,17 +13,22 @@ from typing import Any
 import click
 
 from veilgrid.analytics.aggregate.query import FUNCTIONS
-from veilgrid.analytics.market.auction import REDUCTION, UNIFORM
+from veilgrid.analytics.market.auction import TRADE_REDUCTION, UNIFORM_PRICE
 from veilgrid.analytics.reputation.weights import TIERS
-from veilgrid.cli.analytics._committee_options import committee_file, read_sources
-from veilgrid.cli.warnings import tell
-from veilgrid.committee.config import CAPACITY, MARKET, SourceEntry, questions_of
-from veilgrid.committee.server.invitations import INVITATION, INVITATIONS, add_source, remove_source
+from veilgrid.cli.analytics._committee_options import build_committee_file, read_sources
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.committee.config import CAPACITY, MARKET, SourceEntry, split_queries
+from veilgrid.committee.server.invitations import (
+    INVITATION_SUFFIX,
+    INVITATIONS_FOLDER,
+    add_source,
+    remove_source,
+)
 from veilgrid.committee.server.scaffold import (
     CommitteePlan,
     create_committee,
 )
-from veilgrid.deploy.enrolment import BUNDLES
+from veilgrid.deploy.enrolment import BUNDLES_FOLDER
 from veilgrid.deploy.settings import ProcessEntry, read_deployment
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS
@@ -118,7 +123,7 @@ def committee() -> None:
 @click.option("--price-step", type=float, help="Tick size of the market's prices.")
 @click.option(
     "--rule",
-    type=click.Choice((UNIFORM, REDUCTION)),
+    type=click.Choice((UNIFORM_PRICE, TRADE_REDUCTION)),
     help="Pricing rule of a market. Default: trade-reduction for fewer than 60 sources.",
 )
 @click.option(
@@ -253,16 +258,16 @@ def init(
         "rule": rule,
     }
     entries, scenario_fields, findings = read_sources(sources, scenarios)
-    warnings = tell(findings)
+    warnings = print_warnings(findings)
     names = [entry.name for entry in entries]
     plan = CommitteePlan(
         name=name or folder.absolute().name,
-        file=committee_file(options | scenario_fields, questions, entries),
+        file=build_committee_file(options | scenario_fields, questions, entries),
         file_names=dict(zip(names, file_names(names, "source"), strict=True)),
         parties=max(3 - len(requests), 0) if parties is None else parties,
         requests=requests,
         degree=degree,
-        patience_s=patience,
+        timeout_s=patience,
         host=host,
         base_port=base_port,
         valid_days=valid_days,
@@ -279,23 +284,25 @@ def init(
         summary["remarks"] = [*warnings, *notices]
         click.echo(json.dumps(summary))
     else:
-        _show(folder, plan, processes)
+        _print_next_steps(folder, plan, processes)
     return 0
 
 
-def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> None:
+def _print_next_steps(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> None:
     for process in processes:
         click.echo(f"{process.node:<16}{process.role:<13}{process.host}:{process.port}")
-    for name, file in questions_of(plan.file).items():
+    for name, file in split_queries(plan.file).items():
         prefix = f"{name}: " if name else ""
         schedule = f"{prefix}{file.function} of {len(file.source)} sources every {file.every_s} s"
         click.echo(f"{schedule}; readings are accepted for {file.window_s:g} s")
-    click.echo(f"give each source its own file from {folder / INVITATIONS}; keep them secret")
+    click.echo(
+        f"give each source its own file from {folder / INVITATIONS_FOLDER}; keep them secret"
+    )
     if plan.requests:
-        click.echo(f"give each organisation its own file from {folder / BUNDLES}")
+        click.echo(f"give each organisation its own file from {folder / BUNDLES_FOLDER}")
     click.echo(f"`veilgrid up {folder}` starts the processes of this host")
     source = plan.file_names[plan.file.source[0].name]
-    invitation = folder / INVITATIONS / f"{source}{INVITATION}"
+    invitation = folder / INVITATIONS_FOLDER / f"{source}{INVITATION_SUFFIX}"
     click.echo(f"`veilgrid send {shlex.quote(str(invitation))} --value 1.5` sends a reading")
 
 
@@ -335,7 +342,7 @@ def add(folder: Path, source: str, questions: tuple[str, ...], as_json: bool, **
     entry = SourceEntry(name=source, invitation="", **fields)
     path, warnings = add_source(folder, entry, questions, file_names([source], "source")[0])
     text = f"wrote {path}; give it to {source} and keep it secret"
-    _report({"added": source, "invitation": str(path)}, text, warnings, as_json=as_json)
+    _print_change({"added": source, "invitation": str(path)}, text, warnings, as_json=as_json)
     return 0
 
 
@@ -352,11 +359,13 @@ def remove(folder: Path, source: str, as_json: bool) -> int:
     """
     warnings = remove_source(folder, source)
     text = f"{source} is removed after the current round"
-    _report({"removed": source}, text, warnings, as_json=as_json)
+    _print_change({"removed": source}, text, warnings, as_json=as_json)
     return 0
 
 
-def _report(summary: dict[str, str], text: str, warnings: list[str], *, as_json: bool) -> None:
+def _print_change(
+    summary: dict[str, str], text: str, warnings: list[str], *, as_json: bool
+) -> None:
     for warning in warnings:
         click.echo(warning, err=True)
     click.echo(json.dumps({**summary, "remarks": warnings}) if as_json else text)
@@ -440,13 +449,17 @@ def ask(
       veilgrid committee ask street
     """
     from veilgrid.committee.server.on_demand import request_result
-    from veilgrid.committee.server.results_log import figure_in, summarise_result, why_withheld
+    from veilgrid.committee.server.results_log import (
+        decode_result_line,
+        summarise_result,
+        withholding_reason,
+    )
     from veilgrid.deploy.node.supervise import local_node_files
     from veilgrid.deploy.settings import read_settings
 
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
     line = request_result(read_settings(local_node_files(folder)[0]), question, wait_s)
-    result = figure_in(line)
+    result = decode_result_line(line)
     click.echo(line.decode() if as_json else summarise_result(result))
-    return 1 if why_withheld(result) else 0
+    return 1 if withholding_reason(result) else 0

@@ -14,8 +14,8 @@ import numpy as np
 
 from veilgrid.analytics.api.market import RULES, clear_market
 from veilgrid.analytics.api.results import MarketResult
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, quantise_orders
-from veilgrid.analytics.market.surveillance_cleartext import cap_quantities
+from veilgrid.analytics.market.flag_orders_cleartext import cap_quantities
+from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders, quantise_orders
 from veilgrid.cli.analytics._output import SEED_HELP, print_rows, terminal_observer
 from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
@@ -136,7 +136,7 @@ def _write_page(result: MarketResult, orders: Orders, name: str, out: Path) -> P
     last = result.rounds[-1] if result.rounds else result
     reduced = {entry.participant: entry.weight for entry in last.weights}
     weights = np.array([reduced.get(owner, 1.0) for owner in book.participants]) * orders.weights
-    quantities = cap_quantities(book) * weights / WEIGHT_STEPS
+    quantities = cap_quantities(book) * weights / WEIGHT_SCALE
     return write_page(
         out, "market", report, render_market(name, report, book.is_buy, book.prices, quantities)
     )

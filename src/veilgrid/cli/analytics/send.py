@@ -23,22 +23,22 @@ import click
 from click.core import ParameterSource
 
 from veilgrid.deploy.devices.meter_inputs import (
-    Access,
+    HttpCredentials,
     IntervalMeter,
     MeterValue,
     TopicReader,
-    added,
     file_reader,
+    sum_reader,
     url_reader,
 )
-from veilgrid.deploy.mqtt import broker_at
+from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.errors import Finding, InputError
 from veilgrid.source.messages import RoundOffer
 from veilgrid.source.sender import Order, Result, Sender, leave_committee, read_invitation
 
-_KEYS: Final = ".source"
+_KEY_FILE_SUFFIX: Final = ".source"
 _MARKET: Final = "market"
-_WEB: Final = ("http://", "https://")
+_URL_PREFIXES: Final = ("http://", "https://")
 
 
 @click.command()
@@ -136,7 +136,7 @@ def send(
     order = _parse_order(buy, sell, price)
     _check_options(value, rounds, wait_s, meter_options, has_order=order is not None)
     credentials = read_invitation(invitation)
-    key_file = keys or invitation.with_suffix(_KEYS)
+    key_file = keys or invitation.with_suffix(_KEY_FILE_SUFFIX)
     timeout_s = 86_400.0 if wait_s is None else wait_s
     with (
         contextlib.ExitStack() as stack,
@@ -145,7 +145,7 @@ def send(
         read = _open_meters(meter_options, stack)
         reading = (lambda _: value) if read is None else IntervalMeter(read)
         started = time.monotonic()
-        functions = sender.questions(timeout_s)
+        functions = sender.list_queries(timeout_s)
         has_reading = value is not None or read is not None
         query_names = _select_queries(
             functions, has_order=order is not None, has_reading=has_reading
@@ -153,14 +153,14 @@ def send(
         timeout_s -= time.monotonic() - started
 
         def work(query_sender: Sender) -> bool:
-            if functions[query_sender.question] == _MARKET:
+            if functions[query_sender.query] == _MARKET:
                 return _send_rounds(
                     query_sender, lambda _: order, rounds or 1, timeout_s, as_json=as_json
                 )
             count = 1 if read is None else rounds
             return _send_rounds(query_sender, reading, count, timeout_s, as_json=as_json)
 
-        return 0 if all(for_each(sender, query_names, work)) else 1
+        return 0 if all(run_per_query(sender, query_names, work)) else 1
 
 
 def _leave(invitation: Path, *, as_json: bool) -> int:
@@ -185,20 +185,20 @@ def _open_meters(
         options[name] for name in ("follow", "pick", "user", "authority")
     )
     if options["mqtt"] is not None:
-        broker = broker_at(options["mqtt"], user, options["password_file"], authority)
+        broker = parse_broker(options["mqtt"], user, options["password_file"], authority)
         topics = [TopicReader(broker, name, pick) for name in options["topic"]]
         for topic in topics:
             stack.callback(topic.close)
-        return added(topics, options["unit"])
+        return sum_reader(topics, options["unit"])
     if not follow:
         return None
-    access = Access(
+    access = HttpCredentials(
         **{name: options[name] for name in ("user", "password_file", "token_file", "authority")}
     )
-    return added(
+    return sum_reader(
         [
             url_reader(location, pick, access)
-            if location.startswith(_WEB)
+            if location.startswith(_URL_PREFIXES)
             else file_reader(Path(location), pick)
             for location in follow
         ],
@@ -258,7 +258,9 @@ def _check_options(
         findings.append(Finding("--value", f"found {value}, expected a finite number"))
     if (mqtt is None) != (not options["topic"]):
         findings.append(Finding("--mqtt, --topic", "must be given together"))
-    is_remote = mqtt is not None or any(entry.startswith(_WEB) for entry in options["follow"])
+    is_remote = mqtt is not None or any(
+        entry.startswith(_URL_PREFIXES) for entry in options["follow"]
+    )
     for option, is_used in (
         ("rounds", follow or mqtt or has_order),
         ("pick", follow or mqtt),
@@ -276,26 +278,26 @@ def _check_options(
         raise InputError(findings)
 
 
-def for_each(
-    sender: Sender, questions: Sequence[str], work: Callable[[Sender], bool]
+def run_per_query(
+    sender: Sender, query_names: Sequence[str], work: Callable[[Sender], bool]
 ) -> list[bool]:
     """Run ``work`` for all queries concurrently and return the outcomes."""
-    if len(questions) == 1:
-        with sender.about(questions[0]) as query_sender:
+    if len(query_names) == 1:
+        with sender.for_query(query_names[0]) as query_sender:
             return [work(query_sender)]
     finished: queue.SimpleQueue[bool | BaseException] = queue.SimpleQueue()
 
     def run(query_name: str) -> None:
         try:
-            with sender.about(query_name) as query_sender:
+            with sender.for_query(query_name) as query_sender:
                 finished.put(work(query_sender))
         except BaseException as error:  # noqa: BLE001 - re-raised in the main thread
             finished.put(error)
 
-    for query_name in questions:
+    for query_name in query_names:
         threading.Thread(target=run, args=(query_name,), daemon=True).start()
     outcomes = []
-    for _ in questions:
+    for _ in query_names:
         result = finished.get()
         if isinstance(result, BaseException):
             raise result
@@ -305,38 +307,38 @@ def for_each(
 
 def _send_rounds(
     sender: Sender,
-    reading: Callable[[RoundOffer], float | Order | None],
+    get_reading: Callable[[RoundOffer], float | Order | None],
     rounds: int | None,
-    wait_s: float,
+    timeout_s: float,
     *,
     as_json: bool,
 ) -> bool:
     """Send in each round of a query and return whether every reading was counted."""
     counted = sent = 0
     while rounds is None or sent < rounds:
-        offer, value, result = _send_once(sender, reading, wait_s)
-        _print_result(replace(result, question=sender.question), as_json=as_json)
+        offer, value, result = _send_once(sender, get_reading, timeout_s)
+        _print_result(replace(result, question=sender.query), as_json=as_json)
         sent, counted = sent + 1, counted + result.is_counted
         if (
             value is not None
             and sender.is_held
-            and isinstance(reading, IntervalMeter)
+            and isinstance(get_reading, IntervalMeter)
             and sent != rounds
         ):
-            sender.rest(offer, partial(reading.differs, value))
+            sender.wait_while_held(offer, partial(get_reading.has_changed, value))
     return counted == sent
 
 
 def _send_once(
-    sender: Sender, reading: Callable[[RoundOffer], float | Order | None], wait_s: float
+    sender: Sender, get_reading: Callable[[RoundOffer], float | Order | None], timeout_s: float
 ) -> tuple[RoundOffer, float | Order | None, Result]:
     """Send in the next round, again if it is repeated, and return the offer, value and result."""
     while True:
-        offer = sender.offer(wait_s)
-        value = reading(offer)
+        offer = sender.wait_for_round(timeout_s)
+        value = get_reading(offer)
         if value is None:
-            sender.last = offer.opening.number
-            return offer, None, Result(offer.opening.number, False, "no reading")
+            sender.last_round = offer.announcement.number
+            return offer, None, Result(offer.announcement.number, False, "no reading")
         result = sender.send(offer, value)
         if result is not None:
             return offer, value, result
@@ -353,16 +355,16 @@ def _print_result(result: Result, *, as_json: bool) -> None:
         return
     signed_result = result.figure
     if result.award is not None:
-        click.echo(f"{prefix}: counted; {_describe_award(result.award, signed_result)}")
+        click.echo(f"{prefix}: counted; {_describe_allocation(result.award, signed_result)}")
         return
     value = "withheld" if signed_result["value"] is None else f"{signed_result['value']:.6g}"
     count = f"{signed_result['accepted']} sources"
     click.echo(f"{prefix}: counted; {signed_result['function']} {value} from {count}")
 
 
-def _describe_award(award: float, figure: Mapping[str, Any]) -> str:
-    if figure["price"] is None:
+def _describe_allocation(allocation: float, signed_result: Mapping[str, Any]) -> str:
+    if signed_result["price"] is None:
         return "nobody trades"
-    traded = "bought" if award > 0 else "sold"
-    summary = f"{traded} {abs(award):.6g}" if award else "nothing traded"
-    return f"{summary} at {figure['price']:.6g}"
+    traded = "bought" if allocation > 0 else "sold"
+    summary = f"{traded} {abs(allocation):.6g}" if allocation else "nothing traded"
+    return f"{summary} at {signed_result['price']:.6g}"

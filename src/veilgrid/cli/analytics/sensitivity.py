@@ -15,26 +15,26 @@ import click
 import numpy as np
 
 from veilgrid.analytics.aggregate.sensitivity import (
-    SAMPLES,
+    DEFAULT_SAMPLES,
     Floats,
     Influence,
     ReadingHistory,
     Replay,
     ReplayBatch,
     Weighting,
-    indices,
-    influences,
+    compute_influences,
+    influence_warnings,
     replay,
     replay_batch,
-    warnings_of,
-    weightings,
+    sample_weightings,
+    sobol_indices,
 )
 from veilgrid.analytics.aggregate.tuning import (
-    HELD_OUT,
+    DEFAULT_HELD_OUT,
     RoundLabels,
     TuningResult,
-    errors_of,
-    targets,
+    labelled_targets,
+    relative_errors,
     tune,
 )
 from veilgrid.analytics.inputs.history import read_events, read_rounds
@@ -42,18 +42,18 @@ from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.reputation.weights import influence_cap
 from veilgrid.cli.analytics._output import escape_controls
 from veilgrid.cli.failure import fail_with
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import counted, with_workers
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import add_worker_options, show_progress_bar
 from veilgrid.errors import Finding, InputError, RunAborted, SetupError, VeilgridError
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 
 _BATCH_SIZE: Final = 8
 """Number of parameter sets that a worker replays in one task."""
 
 
-def study(
-    rounds: ReadingHistory,
-    events: RoundLabels | None,
+def analyse_sensitivity(
+    history: ReadingHistory,
+    labels: RoundLabels | None,
     *,
     weighting: Weighting,
     samples: int,
@@ -64,30 +64,30 @@ def study(
     workers: Workers | None = None,
 ) -> tuple[dict[str, Any], list[Influence]]:
     """Return the JSON object of ``veilgrid sensitivity`` and the influence of every source."""
-    baseline = replay(rounds, weighting, count_min)
-    if not baseline.is_answered.any():
+    baseline = replay(history, weighting, count_min)
+    if not baseline.has_result.any():
         problem = f"no round has {count_min} valid readings"
         raise InputError([Finding("HISTORY", problem, "lower --minimum or check the bounds")])
-    source_influences = influences(rounds, baseline, weighting)
-    candidates = weightings(samples, seed)
-    replays = _replay_all(rounds, candidates, count_min, workers or Workers())
-    outputs, output_name = _outputs(rounds, events, replays)
-    tuned = tune(rounds, events, replays, (weighting, baseline), held_out) if events else None
-    warnings = warnings_of(
-        rounds, baseline, source_influences, weighting, count_min=count_min, rating=rating
+    source_influences = compute_influences(history, baseline, weighting)
+    candidates = sample_weightings(samples, seed)
+    replays = _replay_all(history, candidates, count_min, workers or Workers())
+    outputs, output_name = _sobol_outputs(history, labels, replays)
+    tuned = tune(history, labels, replays, (weighting, baseline), held_out) if labels else None
+    warnings = influence_warnings(
+        history, baseline, source_influences, weighting, count_min=count_min, rating=rating
     )
     report = {
-        "indices": [asdict(entry) for entry in indices(outputs, seed)],
+        "indices": [asdict(entry) for entry in sobol_indices(outputs, seed)],
         "output": output_name,
         "influence_max": source_influences[0].worst,
         "left_out_max": max(entry.left_out for entry in source_influences),
-        "cap": influence_cap(len(rounds.names), weighting.settings()),
+        "cap": influence_cap(len(history.names), weighting.to_settings()),
         "influences": [asdict(entry) for entry in source_influences[:20]],
         "tuned": None if tuned is None else _tuning_fields(tuned),
         "weighting": asdict(weighting),
         "warnings": warnings,
-        "rounds": len(rounds.labels),
-        "sources": len(rounds.names),
+        "rounds": len(history.round_numbers),
+        "sources": len(history.names),
         "evaluations": len(replays),
         "seed": seed,
     }
@@ -95,43 +95,48 @@ def study(
 
 
 def _replay_all(
-    rounds: ReadingHistory, choices: list[Weighting], count_min: int, workers: Workers
+    history: ReadingHistory, candidates: list[Weighting], count_min: int, workers: Workers
 ) -> list[tuple[Weighting, Replay]]:
     """Replay the history with each parameter set and return the pairs in the given order."""
-    starts = range(0, len(choices), _BATCH_SIZE)
+    starts = range(0, len(candidates), _BATCH_SIZE)
     batches = [
-        (str(start), ReplayBatch(rounds, tuple(choices[start : start + _BATCH_SIZE]), count_min))
+        (
+            str(start),
+            ReplayBatch(history, tuple(candidates[start : start + _BATCH_SIZE]), count_min),
+        )
         for start in starts
     ]
     by_batch: dict[str, list[Replay]] = {}
-    with counted(len(batches), "parts of the replay") as advance:
-        for task in each(replay_batch, batches, workers):
+    with show_progress_bar(len(batches), "parts of the replay") as advance:
+        for task in map_unordered(replay_batch, batches, workers):
             if task.result is None:
-                raise RunAborted(f"the parameter sets from number {task.name} failed: {task.fault}")
+                raise RunAborted(f"the parameter sets from number {task.name} failed: {task.error}")
             by_batch[task.name] = task.result
             advance()
     replays = [result for start in starts for result in by_batch[str(start)]]
-    return list(zip(choices, replays, strict=True))
+    return list(zip(candidates, replays, strict=True))
 
 
-def _outputs(
-    rounds: ReadingHistory, events: RoundLabels | None, replays: list[tuple[Weighting, Replay]]
+def _sobol_outputs(
+    history: ReadingHistory, labels: RoundLabels | None, replays: list[tuple[Weighting, Replay]]
 ) -> tuple[Floats, str]:
     """Return one output per parameter set: the error on labels, else the shift from the mean."""
-    if events is not None:
-        rows, true_values = targets(rounds, events)
+    if labels is not None:
+        rows, true_values = labelled_targets(history, labels)
         if rows.size:
-            errors = [errors_of(replayed, rows, true_values).mean() for _, replayed in replays]
+            errors = [
+                relative_errors(replayed, rows, true_values).mean() for _, replayed in replays
+            ]
             return np.array(errors), "mean relative error on labelled rounds"
-    has_result = replays[0][1].is_answered
+    has_result = replays[0][1].has_result
     means = np.array(
         [
-            rounds.values[k][rounds.is_valid[k]].mean() if has_result[k] else 0.0
-            for k in range(len(rounds.labels))
+            history.values[k][history.is_valid[k]].mean() if has_result[k] else 0.0
+            for k in range(len(history.round_numbers))
         ]
     )
     distances = [
-        float(np.sqrt(np.mean((replayed.figures - means)[has_result] ** 2))) / rounds.span
+        float(np.sqrt(np.mean((replayed.aggregates - means)[has_result] ** 2))) / history.span
         for _, replayed in replays
     ]
     return np.array(distances), "distance of the figures from plain means, as part of the range"
@@ -148,7 +153,7 @@ def _as_text_cell(text: str) -> str:
     return f"'{text}" if text.startswith(("=", "+", "-", "@", "\t", "\r")) else text
 
 
-def _write(folder: Path, report: dict[str, Any], entries: list[Influence]) -> None:
+def _write_results(folder: Path, report: dict[str, Any], entries: list[Influence]) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         text = json.dumps(report, indent=1)
@@ -202,14 +207,14 @@ def _write(folder: Path, report: dict[str, Any], entries: list[Influence]) -> No
 @click.option(
     "--samples",
     type=int,
-    default=SAMPLES,
+    default=DEFAULT_SAMPLES,
     show_default=True,
     help="Base sample size for the Sobol indices; a power of two from 8 to 4096.",
 )
 @click.option(
     "--held-out",
     type=float,
-    default=HELD_OUT,
+    default=DEFAULT_HELD_OUT,
     show_default=True,
     help="Fraction of the labelled rounds, the latest ones, that is reserved for validation.",
 )
@@ -228,7 +233,7 @@ def _write(folder: Path, report: dict[str, Any], entries: list[Influence]) -> No
 @click.option(
     "--out", type=click.Path(path_type=Path), help="Folder for sensitivity.json and influence.csv."
 )
-@with_workers
+@add_worker_options
 @click.option(
     "--seed",
     type=int,
@@ -263,15 +268,15 @@ def sensitivity(
     """
     try:
         weighting = Weighting(trim=trim, tiers=tiers, decay=decay, cap=cap)
-        _check(weighting, minimum, samples, seed)
+        _check_options(weighting, minimum, samples, seed)
         workers = Workers(jobs=jobs, cluster=cluster)
         check_workers(workers)
         reading_history, history_warnings = read_rounds(open_table(history))
         labels, event_warnings = (
             read_events(open_table(events), reading_history) if events else (None, [])
         )
-        warnings = tell([*history_warnings, *event_warnings])
-        report, source_influences = study(
+        warnings = print_warnings([*history_warnings, *event_warnings])
+        report, source_influences = analyse_sensitivity(
             reading_history,
             labels,
             weighting=weighting,
@@ -284,7 +289,7 @@ def sensitivity(
         )
         report["remarks"] = warnings
         if out is not None:
-            _write(out, report, source_influences)
+            _write_results(out, report, source_influences)
     except VeilgridError as error:
         fail_with(error, as_json=as_json)
     if as_json:
@@ -295,7 +300,7 @@ def sensitivity(
         click.echo(f"written to {out}")
 
 
-def _check(weighting: Weighting, minimum: int, samples: int, seed: int) -> None:
+def _check_options(weighting: Weighting, minimum: int, samples: int, seed: int) -> None:
     """Raise an error that lists all options that are out of range."""
     limits = {"trim": (0.0, 0.499), "tiers": (1.0, 4.0), "decay": (0.01, 1.0), "cap": (0.001, 1.0)}
     findings = [

@@ -11,10 +11,10 @@ from rich.text import Text
 
 from veilgrid.billing import run
 from veilgrid.billing.archive import check_same_terms
-from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import POWER_MAX_KW
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.report.statements import period_text, save_bill
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -33,7 +33,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @click.option(
     "--key",
-    type=click.Choice(KEYS),
+    type=click.Choice(SHARING_KEYS),
     default="pro-rata",
     show_default=True,
     help="Rule by which the feed-in is allocated.",
@@ -108,7 +108,7 @@ def bill(
     header states the unit, as in readings_kwh.csv.
     """
     result = run.bill(parties=parties or 0, **options)
-    tell(result.remarks)
+    print_warnings(result.remarks)
     folder, message = None, "This is a preview. Add --out DIR to close the period."
     if out is not None:
         if not change_terms:

@@ -9,9 +9,9 @@ from veilgrid.billing.archive import TERMS_FILE, load, load_terms
 from veilgrid.billing.run import read_own_readings
 from veilgrid.billing.statements import STATEMENT_FORMAT, Statement
 from veilgrid.billing.verification import verify_statement
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
 
 def check_statement(
@@ -26,10 +26,10 @@ def check_statement(
     if terms_file is None:
         advice = f"get the period's {TERMS_FILE} from the operator and pass it with --terms"
         raise InputError([Finding(str(path), f"has no {TERMS_FILE} next to it", advice)])
-    terms, series, notes = load_terms(terms_file), None, Notes()
+    terms, series, diagnostics = load_terms(terms_file), None, Diagnostics()
     if readings is not None and statement.member in [member.name for member in terms.members]:
-        by_member = read_own_readings(readings, terms, [statement.member], notes, unit)
-        tell(notes.remarks)
+        by_member = read_own_readings(readings, terms, [statement.member], diagnostics, unit)
+        print_warnings(diagnostics.warnings)
         if not by_member:
             raise InputError([Finding(readings.name, f"has no readings of {statement.member}")])
         series = by_member[statement.member]

@@ -16,15 +16,15 @@ from typing import Any
 
 import click
 
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import SetupError
 from veilgrid.files import write_file
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
 from veilgrid.scenario.scenario import Scenario
 
-EVENTS = "events.jsonl"
-RESULT = "result.json"
+EVENTS_FILE = "events.jsonl"
+RESULT_FILE = "result.json"
 
 
 @dataclass
@@ -39,7 +39,7 @@ class LocalRun:
 
     folder: Path
     dashboard_url: str
-    remarks: list[str]
+    warnings: list[str]
     once: bool
     as_json: bool
     exit_code: int = 1
@@ -47,7 +47,7 @@ class LocalRun:
     def write_event(self, kind: str, **fields: Any) -> None:
         """Append an event to the file that the dashboard follows."""
         moment = datetime.now(UTC).isoformat(timespec="milliseconds")
-        with (self.folder / EVENTS).open("a", encoding="utf-8") as file:
+        with (self.folder / EVENTS_FILE).open("a", encoding="utf-8") as file:
             file.write(_as_json({"kind": kind, "time": moment, **fields}))
 
     def show_processes(self, deployment: Deployment, role_to_kill: str) -> None:
@@ -58,7 +58,7 @@ class LocalRun:
             self.write_event("process", source=node, status="running", text=role)
         if self.as_json:
             listing = {"processes": processes, "dashboard": self.dashboard_url}
-            click.echo(json.dumps({**listing, "out": str(self.folder), "remarks": self.remarks}))
+            click.echo(json.dumps({**listing, "out": str(self.folder), "remarks": self.warnings}))
             sys.stdout.flush()
             return
         for process in processes:
@@ -67,23 +67,25 @@ class LocalRun:
         click.echo(f"dashboard: {self.dashboard_url}")
         click.echo(f"try: kill -9 {pid} (it is restarted and resumes); Ctrl-C stops all processes")
 
-    def show_exit(self, ending: ProcessExit) -> None:
+    def show_exit(self, process_exit: ProcessExit) -> None:
         """Report that a process has ended, and whether it is restarted."""
-        log(str(ending))
-        self.write_event("process", source=ending.name, status="failed", text="has ended")
-        if ending.restart_in_s is not None:
-            self.write_event("process", source=ending.name, status="running", text="restarted")
+        log(str(process_exit))
+        self.write_event("process", source=process_exit.name, status="failed", text="has ended")
+        if process_exit.restart_in_s is not None:
+            self.write_event(
+                "process", source=process_exit.name, status="running", text="restarted"
+            )
 
     def finish(self, deployment: Deployment, result: dict[str, Any] | None) -> None:
         """Write and summarise the result. Without ``--once``, keep supervising until a signal."""
         if result is None:
             log("no result: the operator's process exited or the run timed out")
         else:
-            write_file(self.folder / RESULT, _as_json(result, indent=1))
+            write_file(self.folder / RESULT_FILE, _as_json(result, indent=1))
             is_usable = result["status"] == "converged" and result["ac_check"]["passed"]
             self.exit_code = 0 if is_usable else 1
             log(_summary(result))
-            log(f"result: {self.folder / RESULT}")
+            log(f"result: {self.folder / RESULT_FILE}")
         status, cost = (result["status"], result["cost"]) if result else ("failed", None)
         self.write_event("job", source="day", status=status, text="the day has ended", cost=cost)
         if not (self.once or self.as_json):
@@ -98,11 +100,11 @@ def local_run(
     scenario: Scenario, out: Path | None, *, once: bool, as_json: bool
 ) -> Iterator[LocalRun]:
     """Serve a dashboard of ``out`` or of a temporary folder. SIGINT or SIGTERM ends the block."""
-    warnings = tell(scenario.remarks)
+    warnings = print_warnings(scenario.remarks)
     with _interrupt_on_signals(), tempfile.TemporaryDirectory(prefix="veilgrid-up-") as temporary:
         folder = out if out is not None else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / EVENTS).touch()
+        (folder / EVENTS_FILE).touch()
         with dashboard(folder) as url:
             run = LocalRun(folder, url, warnings, once, as_json)
             for warning in warnings:

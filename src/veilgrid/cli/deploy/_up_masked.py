@@ -7,7 +7,7 @@ ledger verify the solutions.
 from pathlib import Path
 
 from veilgrid.cli.deploy._up_local import local_run
-from veilgrid.deploy.local.masked import Size, deployed
+from veilgrid.deploy.local.masked import ProcessCounts, running_processes
 from veilgrid.errors import Finding, InputError
 from veilgrid.masked.messages import StepEnded
 from veilgrid.scenario.scenario import Scenario
@@ -27,7 +27,7 @@ def up_masked(
 ) -> int:
     """Plan a day, show its progress and return the exit code."""
     day = scenario.day()
-    counts = _size(validators, workers, site_processes, len(day.flexible))
+    counts = _check_counts(validators, workers, site_processes, len(day.flexible))
 
     def show_step(step: StepEnded) -> None:
         residuals = {"primal": step.primal, "dual": step.dual}
@@ -35,7 +35,7 @@ def up_masked(
 
     with (
         local_run(scenario, out, once=once, as_json=as_json) as run,
-        deployed(day, counts, on_exit=run.show_exit) as running,
+        running_processes(day, counts, on_exit=run.show_exit) as running,
     ):
         run.show_processes(running.deployment, role_to_kill="validator")
         running.wait(_DAY_TIMEOUT_S, show_step)
@@ -45,7 +45,9 @@ def up_masked(
     return run.exit_code
 
 
-def _size(validators: int, workers: int, site_processes: int, flexible: int) -> Size:
+def _check_counts(
+    validators: int, workers: int, site_processes: int, flexible: int
+) -> ProcessCounts:
     findings = []
     if validators < 4 or validators % 3 != 1:
         findings.append(Finding("--validators", f"is {validators}, must be 3f + 1", "use 4"))
@@ -57,4 +59,4 @@ def _size(validators: int, workers: int, site_processes: int, flexible: int) -> 
         findings.append(Finding("SCENARIO", "has no flexible devices", "there is nothing to plan"))
     if findings:
         raise InputError(findings)
-    return Size(validators=validators, workers=workers, site_processes=site_processes)
+    return ProcessCounts(validators=validators, workers=workers, site_processes=site_processes)

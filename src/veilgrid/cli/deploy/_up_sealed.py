@@ -10,16 +10,16 @@ from typing import Any
 
 from veilgrid.cli.deploy._up_local import local_run, log
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.deploy.local.progress import Iterated, ProgressEvent
-from veilgrid.deploy.local.sealed import Participants, deployed
+from veilgrid.deploy.local.progress import IterationReport, ProgressEvent
+from veilgrid.deploy.local.sealed import Participants, running_processes
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.ledger.record import is_sound
-from veilgrid.sealed.messages import Collected, Stopped
-from veilgrid.sealed.site.settlement_agent import balanced
+from veilgrid.sealed.ledger.record import has_passed_power_flow
+from veilgrid.sealed.messages import AbortNotice, AgentOutcome
+from veilgrid.sealed.site.settlement_agent import balance_payments
 from veilgrid.secret import SystemRandomness
 
 
@@ -40,24 +40,26 @@ def up_sealed(
     participants = Participants.generate(party_count, len(day.sites), SystemRandomness(), **options)
 
     def show_iteration(node: NodeId, event: ProgressEvent) -> None:
-        if isinstance(event, Iterated) and node == "party-1":
+        if isinstance(event, IterationReport) and node == "party-1":
             run.write_event(
                 "iteration",
                 source="operator",
                 iteration=event.iteration,
                 primal=event.residual,
-                dual=event.gap * public.register.unit,
-                cost=event.cost * public.register.unit,
+                dual=event.gap * public.public_parameters.price_unit,
+                cost=event.cost * public.public_parameters.price_unit,
             )
 
     with (
         local_run(scenario, out, once=once, as_json=as_json) as run,
-        deployed(day, public, participants, tell=log, on_exit=run.show_exit) as running,
+        running_processes(day, public, participants, log=log, on_exit=run.show_exit) as running,
     ):
         run.show_processes(running.deployment, role_to_kill="party")
         started_s = time.monotonic()
         running.wait(math.inf, show_iteration)
-        run.finish(running.deployment, _result(day, running.operator, time.monotonic() - started_s))
+        run.finish(
+            running.deployment, _result(day, running.operator_outcome, time.monotonic() - started_s)
+        )
     return run.exit_code
 
 
@@ -71,10 +73,10 @@ def _check(party_count: int, site_processes: int) -> None:
         raise InputError(findings)
 
 
-def _result(day: Day, ended: Collected | Stopped, seconds: float) -> dict[str, Any]:
+def _result(day: Day, outcome: AgentOutcome | AbortNotice, seconds: float) -> dict[str, Any]:
     """Return the contents of ``result.json``."""
-    if isinstance(ended, Stopped):
-        payload = {"status": "aborted", "reason": ended.reason, "culprits": ended.culprits}
+    if isinstance(outcome, AbortNotice):
+        payload = {"status": "aborted", "reason": outcome.reason, "culprits": outcome.culprits}
         no_voltages = dict.fromkeys(("vm_min_pu", "vm_max_pu"))
         return {
             **payload,
@@ -82,17 +84,17 @@ def _result(day: Day, ended: Collected | Stopped, seconds: float) -> dict[str, A
             "ac_check": {"passed": False, **no_voltages},
             "seconds": seconds,
         }
-    public = ended.public
+    public = outcome.public
     certificate, names = public["certificate"], [str(site.name) for site in day.sites]
     electrical = certificate.get("electrical", {})
-    payments = balanced(ended.payments, day.network.tree.root)
+    payments = balance_payments(outcome.payments, day.network.tree.root)
     return {
         "status": public["status"],
         "cost": certificate.get("cost"),
         "iterations": public["iterations"],
         "excluded": {names[int(bus)]: reason for bus, reason in public["excluded"].items()},
         "ac_check": {
-            "passed": is_sound(electrical),
+            "passed": has_passed_power_flow(electrical),
             "vm_min_pu": electrical.get("vm_min_pu"),
             "vm_max_pu": electrical.get("vm_max_pu"),
         },

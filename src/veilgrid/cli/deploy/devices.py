@@ -11,22 +11,22 @@ from typing import NamedTuple
 
 import click
 
-from veilgrid.cli.interrupt import asked_to_end
+from veilgrid.cli.interrupt import graceful_shutdown
 from veilgrid.deploy.day_files import reports_folder
-from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent, Plans
+from veilgrid.deploy.devices.agent import DeviceAgent, ScheduleProvider, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
-from veilgrid.deploy.devices.meter_inputs import first_line
+from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.devices.mqtt_topics import Schedule, label_of, schedules
+from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules_from_table, topic_label
 from veilgrid.deploy.devices.site_signals import SiteSignals, site_signals
-from veilgrid.deploy.mqtt import DISCOVERY, PREFIX, broker_at
+from veilgrid.deploy.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, parse_broker
 from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.report.results import read_run
 
-REPORTS = "reports"
-ONCE_S = 2.0
+REPORTS_FOLDER = "reports"
+ONCE_WAIT_S = 2.0
 _LOG_MAX = 1000
 _EXAMPLES = """\b
 Examples:
@@ -37,10 +37,10 @@ Examples:
 """
 
 
-class _Source(NamedTuple):
+class _PlanSource(NamedTuple):
     """The plans to serve, the default folder for reports, the end and the agent's name."""
 
-    plans: Plans
+    plans: ScheduleProvider
     signals: Callable[[], Sequence[SiteSignals]]
     reports: Path
     end: datetime
@@ -79,10 +79,10 @@ class _Source(NamedTuple):
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="CA certificate of the broker; enables TLS.",
 )
-@click.option("--prefix", default=PREFIX, show_default=True, help="Prefix of all topics.")
+@click.option("--prefix", default=TOPIC_PREFIX, show_default=True, help="Prefix of all topics.")
 @click.option(
     "--discovery",
-    default=DISCOVERY,
+    default=DISCOVERY_PREFIX,
     show_default=True,
     help="Topic prefix of Home Assistant discovery.",
 )
@@ -127,19 +127,21 @@ def devices(
     agent = DeviceAgent(plans, reports or default_reports, log, signals)
     if not agent.schedules():
         log("no plan is agreed on yet; devices will receive the first one")
-    with asked_to_end() as is_interrupted, ExitStack() as stack:
+    with graceful_shutdown() as is_interrupted, ExitStack() as stack:
         if http is not None and token_file is not None:
-            handler = device_handler(agent, first_line(token_file))
+            handler = device_handler(agent, read_secret_file(token_file))
             server = stack.enter_context(ThreadServer(handler, http, "choose another --http"))
             log(f"set-points are at http://{server.address}/DEVICE/power")
-        stop_time = datetime.now(UTC) + timedelta(seconds=ONCE_S) if once else end
+        stop_time = datetime.now(UTC) + timedelta(seconds=ONCE_WAIT_S) if once else end
 
         def is_over() -> bool:
             return is_interrupted() or datetime.now(UTC) >= stop_time
 
         if mqtt is not None:
             names = {"prefix": prefix, "discovery": discovery}
-            link = DeviceLink(broker_at(mqtt, user, password_file, authority, **names), agent, name)
+            link = DeviceLink(
+                parse_broker(mqtt, user, password_file, authority, **names), agent, name
+            )
             link.run(is_over, withdraws=not once)
         while not is_over():
             time.sleep(0.2)
@@ -158,32 +160,32 @@ def devices(
         )
 
 
-def _source_from_run(folder: Path, sites: Sequence[str], is_once: bool) -> _Source:
+def _source_from_run(folder: Path, sites: Sequence[str], is_once: bool) -> _PlanSource:
     """Return the plans of a finished run."""
     record = read_run(folder)
-    planned = schedules(record.scenario, record.tables.devices, sites)
+    planned = schedules_from_table(record.scenario, record.tables.devices, sites)
     _check(planned, record.scenario.name, sites, is_once=is_once)
     signals = [
         site_signals(record.scenario, str(bus), *rows[["net_demand_mw", "price"]].to_numpy(float).T)
         for bus, rows in record.tables.buses.groupby("bus", sort=False)
         if not sites or str(bus) in sites
     ]
-    return _Source(lambda _: planned, lambda: signals, Path(REPORTS), _end(planned))
+    return _PlanSource(lambda _: planned, lambda: signals, Path(REPORTS_FOLDER), _end(planned))
 
 
-def _source_from_process(path: Path, sites: Sequence[str]) -> _Source:
+def _source_from_process(path: Path, sites: Sequence[str]) -> _PlanSource:
     """Return the plans of a site process, which reads the reports at each gate closure."""
     settings = read_settings(path)
-    if settings.me.role != "site" or not settings.deployment.closes:
+    if settings.me.role != "site" or not settings.deployment.gate_closure_time:
         problem = "is not a site process that plans every day"
         raise InputError([Finding(str(path), problem, "see `veilgrid init --closes`")])
     buses = settings.me.buses
     if unknown := [site for site in sites if site not in buses]:
         problem = f"{', '.join(unknown)}: not a site of this process"
         raise InputError([Finding("--site", problem, f"its sites: {', '.join(buses)}")])
-    plans, never = AgreedPlans(settings, sites), datetime.max.replace(tzinfo=UTC)
-    name = "-".join([settings.me.node, *map(label_of, sites)])
-    return _Source(plans, plans.signals, reports_folder(settings), never, name)
+    plans, never = StoredPlans(settings, sites), datetime.max.replace(tzinfo=UTC)
+    name = "-".join([settings.me.node, *map(topic_label, sites)])
+    return _PlanSource(plans, plans.signals, reports_folder(settings), never, name)
 
 
 def _end(planned: Sequence[Schedule]) -> datetime:

@@ -8,18 +8,24 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from veilgrid.cli.warnings import tell
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.daily.sources import inputs_text
-from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, read_request, requests_in, write_bundles
+from veilgrid.deploy.enrolment import (
+    BUNDLE_SUFFIX,
+    BUNDLES_FOLDER,
+    approved_requests,
+    read_request,
+    write_bundles,
+)
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.member_data import DATA, kept_notices
-from veilgrid.deploy.next_day import REGISTER, NextDay, write_next_day
+from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, NextDay, write_next_day
 from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
-    DEPLOYMENT,
-    ENGINE_PORT,
+    COMETBFT_PORT_OFFSET,
+    DEPLOYMENT_FILE,
     LEDGERS,
     SCHEMES,
     SERVICE_OFFSET,
@@ -33,7 +39,7 @@ from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
-_PARTIES = 4
+_RECOMMENDED_PARTIES = 4
 _MASKED_WARNING = (
     "warning: the default scheme, masked, does not keep schedules private (docs/privacy.md). "
     "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
@@ -165,15 +171,18 @@ def init(
         advice = "name a file elsewhere with --software-root"
         raise InputError([Finding("--seal", problem, advice)])
     loaded = open_scenario(scenario)
-    warnings = tell(loaded.remarks)
+    warnings = print_warnings(loaded.remarks)
     buses = tuple(str(site.name) for site in loaded.day().sites)
     vacant_count = len(set(buses) - {bus for entry in requested for bus in entry.buses})
     if requested and context.get_parameter_source("sites") != ParameterSource.COMMANDLINE:
         sites = min(1, vacant_count)
     if ledger == "cometbft" and validators is None:
         validators = 4
-    if parties is None and sum(entry.role == "party" for entry in requested) == _PARTIES - 1:
-        parties = _PARTIES
+    if (
+        parties is None
+        and sum(entry.role == "party" for entry in requested) == _RECOMMENDED_PARTIES - 1
+    ):
+        parties = _RECOMMENDED_PARTIES
     counts = _counts(not uses_mpc(scheme), sites, parties, validators, workers)
     for role in ("operator", "party", "validator", "worker"):
         counts[role] = max(
@@ -183,9 +192,9 @@ def init(
     if (prices or community_price) and not has_daily_inputs:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
         raise InputError([Finding("--prices" if prices else "--community-price", problem)])
-    spec = scaffold.DeploymentPlan(
+    spec = scaffold.DeploymentSpec(
         name=name or folder.absolute().name,
-        scenario=_reference(scenario, folder),
+        scenario=_scenario_reference(scenario, folder),
         buses=buses,
         scheme=scheme,
         counts=counts,
@@ -195,12 +204,12 @@ def init(
         is_software_accepted=not production and not requests,
         software_root=software_root,
         is_sealed=seal,
-        register=_public_parameters(loaded) if uses_mpc(scheme) else b"",
-        data_of=lambda buses: loaded.own_part(buses).files(),
+        encoded_parameters=_public_parameters(loaded) if uses_mpc(scheme) else b"",
+        scenario_files_for=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
-        inputs=inputs_text(prices) if has_daily_inputs else "",
-        services=_services(loaded, community_price, is_hosted=not requests),
-        closes=closes,
+        inputs_text=inputs_text(prices) if has_daily_inputs else "",
+        services=_services(loaded, community_price, operator_runs_sites=not requests),
+        gate_closure_time=closes,
         zone=zone,
         ledger=ledger,
     )
@@ -237,38 +246,40 @@ def _next_day(
         raise InputError(findings)
     before = KeyFolder.open(folder).deployment()
     loaded = open_scenario(scenario)
-    warnings = tell(loaded.remarks)
+    warnings = print_warnings(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)
     day = NextDay(
-        scenario=_reference(scenario, folder),
+        scenario=_scenario_reference(scenario, folder),
         buses=tuple(str(site.name) for site in loaded.day().sites),
-        register=_public_parameters(loaded) if is_sealed else b"",
-        data_of=(lambda buses: loaded.own_part(buses).files()) if is_sealed else None,
-        inputs=inputs_text(prices) if prices else "",
+        encoded_parameters=_public_parameters(loaded) if is_sealed else b"",
+        scenario_files_for=(lambda buses: loaded.own_part(buses).files()) if is_sealed else None,
+        inputs_text=inputs_text(prices) if prices else "",
     )
     after = write_next_day(folder, day)
-    bundles = write_bundles(folder) if requests_in(folder) else []
+    bundles = write_bundles(folder) if approved_requests(folder) else []
     if prices:
         write_services(folder, [path.stem for path in local_node_files(folder)], folder.absolute())
-    for notice in kept_notices(folder):
+    for notice in unchanged_folder_notices(folder):
         click.echo(notice, err=True)
     name = f"{loaded.name} run {after.run}"
     if as_json:
         summary = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}
         click.echo(json.dumps({**summary, "remarks": warnings}))
         return 0
-    copied = f"{DEPLOYMENT} and {REGISTER}" if is_sealed else DEPLOYMENT
+    copied = f"{DEPLOYMENT_FILE} and {PUBLIC_PARAMETERS_FILE}" if is_sealed else DEPLOYMENT_FILE
     click.echo(f"the next day is {name}; copy {copied} to every host")
     if is_sealed:
-        click.echo(f"{folder / DATA}/NODE is for the owner of NODE, who enters its own data there")
+        click.echo(
+            f"{folder / SITES_FOLDER}/NODE is for the owner of NODE, who enters its own data there"
+        )
     if bundles:
-        click.echo(f"{folder / BUNDLES} has one file for each organisation: `veilgrid join`")
-    if not after.closes:
+        click.echo(f"{folder / BUNDLES_FOLDER} has one file for each organisation: `veilgrid join`")
+    if not after.gate_closure_time:
         click.echo("then restart the processes")
     return 0
 
 
-def _services(scenario: Scenario, price: str, *, is_hosted: bool) -> dict[str, object]:
+def _services(scenario: Scenario, price: str, *, operator_runs_sites: bool) -> dict[str, object]:
     """Return the keys of ``deployment.toml`` that turn real-time control and billing on."""
     if not price:
         return {}
@@ -281,7 +292,7 @@ def _services(scenario: Scenario, price: str, *, is_hosted: bool) -> dict[str, o
         "community_price": price,
         "currency": scenario.currency,
         "billing_period": "month",
-        "hosted_members": customers if is_hosted else [],
+        "hosted_members": customers if operator_runs_sites else [],
     }
 
 
@@ -293,16 +304,16 @@ def _default_scheme(*, needs_sealed: bool) -> str:
 
 
 def _public_parameters(loaded: Scenario) -> bytes:
-    from veilgrid.sealed.register_file import Registered
+    from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
-    return Registered.of(loaded).octets()
+    return PublicParametersFile.of(loaded).encode()
 
 
 def _warn_small_groups(loaded: Scenario) -> None:
     """Print which limits would reveal something about single sites, before these take part."""
-    from veilgrid.sealed.disclosure_check import small_groups
+    from veilgrid.sealed.disclosure_check import find_small_groups
 
-    for group in small_groups(loaded.day()):
+    for group in find_small_groups(loaded.day()):
         click.echo(f"tell the owners: {group}")
 
 
@@ -324,7 +335,7 @@ def _counts(
     }
 
 
-def _reference(scenario: str, folder: Path) -> str:
+def _scenario_reference(scenario: str, folder: Path) -> str:
     """Return the scenario's name, or its path relative to the deployment folder."""
     if not Path(scenario).is_dir():
         return scenario
@@ -332,14 +343,14 @@ def _reference(scenario: str, folder: Path) -> str:
 
 
 def _summary(
-    folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEntry]
+    folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEntry]
 ) -> dict[str, object]:
     return {
         "path": str(folder),
-        "name": plan.name,
-        "scenario": plan.scenario,
-        "software_accepted": plan.is_software_accepted,
-        "sealed": plan.is_sealed,
+        "name": spec.name,
+        "scenario": spec.scenario,
+        "software_accepted": spec.is_software_accepted,
+        "sealed": spec.is_sealed,
         "processes": [
             {
                 "node": entry.node,
@@ -355,25 +366,28 @@ def _summary(
     }
 
 
-def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEntry]) -> None:
+def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEntry]) -> None:
     roles = Counter(entry.role for entry in processes)
     counts = ", ".join(f"{count} {role}" for role, count in roles.items())
-    click.echo(f"{len(processes)} processes ({counts}) for {len(plan.buses)} sites")
-    click.echo(f"certificates are valid for {plan.valid_days:g} days")
-    if plan.is_software_accepted:
+    click.echo(f"{len(processes)} processes ({counts}) for {len(spec.buses)} sites")
+    click.echo(f"certificates are valid for {spec.valid_days:g} days")
+    if spec.is_software_accepted:
         click.echo("attestation: software is accepted; it is not hardware and proves nothing")
-    if uses_mpc(plan.scheme) and roles["party"] < _PARTIES:
+    if uses_mpc(spec.scheme) and roles["party"] < _RECOMMENDED_PARTIES:
         click.echo(
-            f"{_PARTIES} parties, each run by another organisation, are recommended: with "
+            f"{_RECOMMENDED_PARTIES} parties, each run by another "
+            "organisation, are recommended: with "
             f"{roles['party']}, one failed party stops the day"
         )
-    if plan.services:
+    if spec.services:
         click.echo(f"live control and billing use the port {SERVICE_OFFSET} above each listed port")
-    elif plan.inputs:
+    elif spec.inputs_text:
         click.echo("live control and billing are off; --community-price turns them on")
-    if plan.ledger == "cometbft":
-        click.echo(f"each validator starts a CometBFT, which listens {ENGINE_PORT} above its port")
-    for request in plan.requests:
-        path = folder / BUNDLES / f"{read_request(request).organisation}{BUNDLE}"
+    if spec.ledger == "cometbft":
+        click.echo(
+            f"each validator starts a CometBFT, which listens {COMETBFT_PORT_OFFSET} above its port"
+        )
+    for request in spec.requests:
+        path = folder / BUNDLES_FOLDER / f"{read_request(request).organisation}{BUNDLE_SUFFIX}"
         click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")
-    click.echo(f"wrote {folder / DEPLOYMENT}; what to do next: {folder / 'README.md'}")
+    click.echo(f"wrote {folder / DEPLOYMENT_FILE}; what to do next: {folder / 'README.md'}")

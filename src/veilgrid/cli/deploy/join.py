@@ -7,13 +7,13 @@ from pathlib import Path
 import click
 
 from veilgrid.deploy.enrolment import install_bundle, make_request, party_keys
-from veilgrid.deploy.member_data import kept_notices
+from veilgrid.deploy.member_data import unchanged_folder_notices
 from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation
-from veilgrid.deploy.mqtt import broker_at
+from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     ROLES,
     ProcessEntry,
     Role,
@@ -89,7 +89,7 @@ def join(
       veilgrid join coop coop.bundle --up
     """
     if mqtt:
-        broker_at(mqtt, None, None, None)
+        parse_broker(mqtt, None, None, None)
     trusted: dict[str, str] = {}
     with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
         trusted = party_keys(folder)
@@ -128,7 +128,7 @@ def join(
 
 def _show_parties(folder: Path, before: dict[str, str]) -> None:
     """Print the parties' key fingerprints when they are first trusted, and whenever they change."""
-    if read_deployment(folder / DEPLOYMENT).scheme == "masked":
+    if read_deployment(folder / DEPLOYMENT_FILE).scheme == "masked":
         click.echo("warning: under the scheme masked, others can see your schedules", err=True)
     after = party_keys(folder)
     if after == before:
@@ -146,7 +146,7 @@ def _show_parties(folder: Path, before: dict[str, str]) -> None:
 
 
 def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None:
-    for notice in kept_notices(folder):
+    for notice in unchanged_folder_notices(folder):
         click.echo(notice, err=True)
     if as_json:
         nodes = folder / "nodes"
@@ -163,7 +163,7 @@ def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None
 def _connect_devices(folder: Path, nodes: list[str], address: str) -> None:
     """Add the broker to the file of each site process; an existing entry is never replaced."""
     paths = [folder / "nodes" / f"{node}.toml" for node in nodes]
-    if not paths or not read_settings(paths[0]).deployment.closes:
+    if not paths or not read_settings(paths[0]).deployment.gate_closure_time:
         raise InputError([Finding("--mqtt", "is for a site process that plans every day")])
     for path in paths:
         configured = read_settings(path).file.mqtt

@@ -9,15 +9,15 @@ import click
 
 from veilgrid.attest.evidence import NONCE_LENGTH_MIN, binding, encode
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.enrolment import requests_in, write_bundles
-from veilgrid.deploy.keys import KeyFolder, KeyState, Step
+from veilgrid.deploy.enrolment import approved_requests, write_bundles
+from veilgrid.deploy.keys import KeyFolder, KeyState, RotationStep
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS, check_name, write_public
 
 _SEED_HELP = "Ignored: keys always come from system randomness."
 _FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
-_SIGNAL = "send SIGHUP to the running processes, so that they reload their keys"
+_RELOAD_ADVICE = "send SIGHUP to the running processes, so that they reload their keys"
 
 
 @click.group()
@@ -97,15 +97,17 @@ def rotate(
         advice = "a new signing key is a new identity: do it for one process at a time"
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
     keys = KeyFolder.open(folder)
-    rotated = (keys.rotate_signatures if signature else keys.rotate)(nodes, valid_days)
-    bundles = write_bundles(folder) if requests_in(folder) else []
+    rotated = (keys.rotate_signing_keys if signature else keys.rotate)(nodes, valid_days)
+    bundles = write_bundles(folder) if approved_requests(folder) else []
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))
     else:
         click.echo(f"new keys and certificates for {', '.join(rotated)} in {keys.keys}")
         for path in bundles:
             click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")
-        click.echo("copy deployment.toml to everybody and restart them" if signature else _SIGNAL)
+        click.echo(
+            "copy deployment.toml to everybody and restart them" if signature else _RELOAD_ADVICE
+        )
     return 0
 
 
@@ -122,21 +124,21 @@ def rotate(
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def authority(
     folder: Path,
-    step: Step,
+    step: RotationStep,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Replace the certificate authority of the deployment in DIR while its processes run."""
     keys = KeyFolder.open(folder)
     changed = keys.replace_authority(step)
-    if requests_in(folder):
+    if approved_requests(folder):
         write_bundles(folder)
     next_step = {"introduce": "switch", "switch": "retire", "retire": None}[step]
     if as_json:
         click.echo(json.dumps({"step": step, "changed": changed, "next": next_step}))
     else:
         click.echo(f"{step}: wrote files of {len(changed)} processes in {keys.keys}")
-        click.echo(f"{_SIGNAL}, then --step {next_step}" if next_step else _SIGNAL)
+        click.echo(f"{_RELOAD_ADVICE}, then --step {next_step}" if next_step else _RELOAD_ADVICE)
     return 0
 
 
@@ -188,7 +190,7 @@ def attest(
     signed in software, which is for development only.
     """
     settings = read_settings(folder / "nodes" / f"{node}.toml")
-    report_data = binding(bytes.fromhex(settings.me.verify_key), hexadecimal("--nonce", nonce))
+    report_data = binding(bytes.fromhex(settings.me.verify_key), parse_hex_option("--nonce", nonce))
     hardware, now_s = settings.hardware_provider(), time.time()
     if hardware is not None:
         if pccs is not None:
@@ -197,7 +199,7 @@ def attest(
             hardware.self_test(now_s).measurement,
             hardware.quote(report_data, now_s),
         )
-    elif pccs is None and (software := settings.provider()) is not None:
+    elif pccs is None and (software := settings.software_provider()) is not None:
         measurement, evidence = software.measurement, software.quote(report_data, now_s)
     else:
         problem = "has no [hardware] table" + ("" if pccs else " and names no software_root")
@@ -225,7 +227,7 @@ def attest(
     return 0
 
 
-def hexadecimal(option: str, text: str, length_min: int = NONCE_LENGTH_MIN) -> bytes:
+def parse_hex_option(option: str, text: str, length_min: int = NONCE_LENGTH_MIN) -> bytes:
     """Return the bytes of a hexadecimal option, which must have a minimum length."""
     try:
         content = bytes.fromhex(text)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from veilgrid.deploy.daily.bulletin import Request
+from veilgrid.deploy.daily.messages import Request
 from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
@@ -147,7 +147,7 @@ def add_device_command(
     cells["bus"] = cells["bus"] or (buses[0] if len(buses) == 1 else "")
     if cells["bus"] not in buses:
         raise InputError([Finding("bus", "must be one of yours", f"give bus={' or '.join(buses)}")])
-    warnings = [str(warning) for warning in add_device(settings.own_folder, cells)]
+    warnings = [str(warning) for warning in add_device(settings.owner_folder, cells)]
     for warning in warnings:
         click.echo(warning, err=True)
     text = f"{device} takes part from the next gate closure on"
@@ -160,7 +160,7 @@ def _member_sites(folder: Path) -> list[Settings]:
     sites = [
         process
         for process in processes
-        if process.me.role == "site" and process.deployment.bulletin_port
+        if process.me.role == "site" and process.deployment.daily_inputs_port
     ]
     if not sites or any(process.me.role == "operator" for process in processes):
         problem = "is not a member's folder of a deployment with daily inputs"

@@ -71,18 +71,20 @@ def node(
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
     try_renewal(settings)
     if settings.deployment.scheme == COMMITTEE:
-        return _run_committee(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
-    if rehearse and not settings.deployment.closes:
+        return _run_committee(settings, wait_s, out, should_exit=once or as_json or rehearse > 0)
+    if rehearse and not settings.deployment.gate_closure_time:
         advice = "leave it out, or set the time of gate closure as `closes` in deployment.toml"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-    from veilgrid.deploy.node.main import DailyRunner, DayRunner, Options
+    from veilgrid.deploy.node.main import DailyRunner, DayRunner, RunOptions
     from veilgrid.deploy.preflight import check_files
 
     for warning in check_files(settings, time.time()):
         _log.warning("%s", warning)
     exits_after_day = once or as_json
-    options = Options(wait_s=wait_s, linger_s=linger_s, stays=not exits_after_day, out=out)
+    options = RunOptions(
+        wait_s=wait_s, linger_s=linger_s, keeps_serving=not exits_after_day, out=out
+    )
     status_registry = StatusRegistry(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as stack:
         stack.enter_context(
@@ -103,25 +105,27 @@ def node(
             stack.enter_context(
                 running_services(settings, plans, render_files, status_registry.update)
             )
-        if settings.deployment.closes:
+        if settings.deployment.gate_closure_time:
             days = DailyRunner(
                 lambda: read_settings(config),
                 options,
                 status_registry,
                 rehearse or (1 if exits_after_day else 0),
             )
-            code, result = days.run(), days.found
+            code, result = days.run(), days.result
         else:
             day = DayRunner(settings, options, status_registry)
-            code, result = day.run(), day.found
+            code, result = day.run(), day.result
     if as_json and result:
         click.echo(json.dumps(result))
     return code
 
 
-def _run_committee(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool) -> int:
+def _run_committee(
+    settings: Settings, wait_s: float, out: Path | None, *, should_exit: bool
+) -> int:
     """Run a process of a committee (a long-running MPC service) until it is stopped."""
-    if has_end:
+    if should_exit:
         problem = "apply to planning days; a committee runs until it is stopped"
         raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
     from veilgrid.committee.server.node import CommitteeProcess
@@ -168,11 +172,11 @@ def _log_to(stream: TextIO, name: str) -> None:
 
 def _health(address: str, as_json: bool) -> int:
     """Query a process; return 0 if it is healthy and 1 if not. No response gives exit code 3."""
-    from veilgrid.deploy.node.health import ask_health
+    from veilgrid.deploy.node.health import query_health
 
     if not address:
         raise SetupError("the process's file has no `status` address to query")
-    is_healthy, status = ask_health(address)
+    is_healthy, status = query_health(address)
     if as_json:
         click.echo(json.dumps(status))
     else:

@@ -9,8 +9,8 @@ import click
 
 from veilgrid.attest.evidence import BINDING_LENGTH, NONCE_LENGTH_MIN, binding, decode
 from veilgrid.attest.policy import read_policy
-from veilgrid.attest.verify import examine
-from veilgrid.cli.deploy.key import hexadecimal
+from veilgrid.attest.verify import appraise
+from veilgrid.cli.deploy.key import parse_hex_option
 from veilgrid.errors import Finding, InputError
 from veilgrid.signature import KEY_LENGTH
 
@@ -44,14 +44,16 @@ def verify_evidence_files(
     if findings or policy is None:
         raise InputError(findings)
     if report_data is not None:
-        expected_report_data = hexadecimal("--report-data", report_data, BINDING_LENGTH)
+        expected_report_data = parse_hex_option("--report-data", report_data, BINDING_LENGTH)
     else:
-        key = hexadecimal("--public-key", public_key or "", KEY_LENGTH)
-        expected_report_data = binding(key, hexadecimal("--nonce", nonce or "", NONCE_LENGTH_MIN))
+        key = parse_hex_option("--public-key", public_key or "", KEY_LENGTH)
+        expected_report_data = binding(
+            key, parse_hex_option("--nonce", nonce or "", NONCE_LENGTH_MIN)
+        )
     parsed_policy, now_s = read_policy(policy), _parse_now(now)
     entries = []
     for path in paths:
-        verdict = examine(
+        verdict = appraise(
             decode(path.read_bytes(), str(path)), parsed_policy, now_s, expected_report_data
         )
         claims = verdict.claims
@@ -71,7 +73,7 @@ def verify_evidence_files(
     return entries
 
 
-def show(entries: list[dict[str, Any]]) -> None:
+def print_verdicts(entries: list[dict[str, Any]]) -> None:
     """Print the verdict on each file."""
     for entry in entries:
         verdict = "accepted" if entry["accepted"] else "NOT accepted"

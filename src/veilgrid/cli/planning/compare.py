@@ -18,9 +18,9 @@ from veilgrid.cli.planning.single_day import (
     write_ledger,
 )
 from veilgrid.cli.planning.terminal import show_comparison, show_finished
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import with_workers
-from veilgrid.coordination.optimality_gap import TURNOVER_MIN
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import add_worker_options
+from veilgrid.coordination.optimality_gap import REFERENCE_COST_MIN
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.plan.run_options import RunOptions
 from veilgrid.plan.schemes import SCHEMES
@@ -31,10 +31,10 @@ from veilgrid.report.results import (
     write_run,
 )
 from veilgrid.report.summary import (
-    is_wanted,
+    is_successful,
     record_of,
 )
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.secret import randomness_of
@@ -58,7 +58,7 @@ _SETPOINTS_MAX = 10_000
 )
 @click.option("--best-effort", "is_best_effort", is_flag=True, help=BEST_EFFORT_HELP)
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and reports.")
-@with_workers
+@add_worker_options
 @click.option("--seed", type=click.IntRange(min=0), help=SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def compare(
@@ -85,8 +85,8 @@ def compare(
         RunOptions(scheme=name).check_size(loaded)
     check_result_folders([] if out is None else [out / name for name in names])
     skipped = [name for name in SCHEMES if name not in names] if requested is None else []
-    _list_skipped(skipped)
-    warnings = tell(loaded.remarks)
+    _print_skipped(skipped)
+    warnings = print_warnings(loaded.remarks)
     trials = [
         _Trial(loaded, name, seed, is_attacked and name in names, is_best_effort)
         for name in dict.fromkeys([*names, "central"])
@@ -101,7 +101,7 @@ def compare(
                 write_run(out / name, result.record)
                 write_ledger(result.ledger, out / name)
     rows = [results[name].record.summary for name in names]
-    is_successful = all(results[name].is_wanted for name in names)
+    is_successful = all(results[name].is_successful for name in names)
     optimum = results["central"].record.summary["cost"]
     for row in rows:
         row["gap_percent"] = _gap_percent(row["cost"], optimum)
@@ -140,7 +140,7 @@ class _SchemeResult:
 
     record: RunRecord
     ledger: bytes
-    is_wanted: bool
+    is_successful: bool
 
 
 def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _SchemeResult]]:
@@ -148,29 +148,31 @@ def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _
     if workers == Workers():
         yield from ((trial.scheme, _run_trial(trial)) for trial in trials)
         return
-    for job in each(_run_trial_silently, [(trial.scheme, trial) for trial in trials], workers):
+    for job in map_unordered(
+        _run_trial_silently, [(trial.scheme, trial) for trial in trials], workers
+    ):
         if job.result is None:
-            raise RunAborted(f"{job.name}: {job.fault}; nothing was compared")
+            raise RunAborted(f"{job.name}: {job.error}; nothing was compared")
         yield job.name, job.result
 
 
 def _run_trial(trial: _Trial) -> _SchemeResult:
     """Plan a day under one scheme, and attack it if requested."""
-    from veilgrid.cli.attack import attacks_on
+    from veilgrid.cli.attack import run_standard_attacks
     from veilgrid.deploy.local.sealed import ProcessSolver
 
     scheme, scenario = trial.scheme, trial.scenario
     randomness = randomness_of(trial.seed)
     uses_processes = SCHEMES[scheme].uses_mpc and trial.seed is None
     # The keyword "drive" of plan_day runs the MPC participants as separate processes.
-    solver_options = {"drive": ProcessSolver(tell=notify)} if uses_processes else {}
+    solver_options = {"drive": ProcessSolver(log=notify)} if uses_processes else {}
     options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
     plan, summary = plan_with_progress(scenario, options, randomness, **solver_options)
     if summary["status"] == "aborted":
         raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
     if trial.is_attacked:
-        summary["attacks"] = attacks_on(plan, trial.seed)
-    return _SchemeResult(record_of(plan, scenario, summary), plan.ledger, is_wanted(plan))
+        summary["attacks"] = run_standard_attacks(plan, trial.seed)
+    return _SchemeResult(record_of(plan, scenario, summary), plan.ledger, is_successful(plan))
 
 
 def _run_trial_silently(trial: _Trial) -> _SchemeResult:
@@ -182,9 +184,9 @@ def _run_trial_silently(trial: _Trial) -> _SchemeResult:
 def _gap_percent(cost: float | None, optimum: float | None) -> float | None:
     """Return the gap to the optimum in per cent; ``None`` if it is undefined.
 
-    An optimum below :data:`TURNOVER_MIN` is only rounding noise, so it is not divided by.
+    An optimum below :data:`REFERENCE_COST_MIN` is only rounding noise, so it is not divided by.
     """
-    if cost is None or optimum is None or abs(optimum) < TURNOVER_MIN:
+    if cost is None or optimum is None or abs(optimum) < REFERENCE_COST_MIN:
         return None
     return 100.0 * (cost - optimum) / abs(optimum)
 
@@ -211,12 +213,12 @@ def _default_schemes(scenario: Scenario) -> list[str]:
     """Return all schemes, except the slow ones if the day is large."""
     day = scenario.day()
     count = sum(len(day.sites[index].linear) for index in day.flexible)
-    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].slow_because]
+    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].skip_reason]
 
 
-def _list_skipped(names: list[str]) -> None:
+def _print_skipped(names: list[str]) -> None:
     """Print on stderr which schemes are skipped, and why."""
     if names:
         click.echo("left out on a day of this size; --schemes all runs them too:", err=True)
     for name in names:
-        click.echo(f"  {name}: {SCHEMES[name].slow_because}", err=True)
+        click.echo(f"  {name}: {SCHEMES[name].skip_reason}", err=True)

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from veilgrid.report.results import (
-    SUMMARY,
+    SUMMARY_FILE,
     write_report,
 )
 
@@ -20,7 +20,9 @@ _REPORT_SEED_HELP = "Ignored: this command uses no randomness."
 def report(run_folder: Path, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - see --seed
     """Render the report of RUN again; RUN is the --out folder of an earlier run."""
     path = write_report(run_folder)
-    warnings = json.loads((run_folder / SUMMARY).read_text(encoding="utf-8")).get("remarks", [])
+    warnings = json.loads((run_folder / SUMMARY_FILE).read_text(encoding="utf-8")).get(
+        "remarks", []
+    )
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
     output = {"path": str(path), "remarks": warnings}

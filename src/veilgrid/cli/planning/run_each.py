@@ -8,17 +8,17 @@ from typing import Any
 
 import click
 
-from veilgrid.cli.warnings import tell
-from veilgrid.cli.workers import counted
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.cli.workers import show_progress_bar
 from veilgrid.deploy.telemetry import report_files
 from veilgrid.errors import Finding, InputError, Unreachable
 from veilgrid.plan.run_options import RunOptions
 from veilgrid.plan.schemes import is_joint
 from veilgrid.report.feeders_page import render_feeders, summary_of_feeders
-from veilgrid.report.parquet import PAGE, SUMMARY, DataSet
+from veilgrid.report.parquet import REPORT_FILE, SUMMARY_FILE, DataSet
 from veilgrid.report.results import write_page
-from veilgrid.report.text import EXACT_FORECASTS, money
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.report.text import EXACT_FORECASTS, format_money
+from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.study.many_feeders import TABLES, Feeder, days_in, files_in, plan_feeder
 
 
@@ -52,14 +52,14 @@ def run_each(
         unfinished = [name for name in days if name not in outcome.finished]
         outcome.failed = dict.fromkeys(unfinished, f"not planned: {error}") | outcome.failed
         outcome.exit_code = error.exit_code
-    all_days = results.days()
-    summary = summary_of_feeders(all_days, outcome.failed) | {"remarks": outcome.remarks}
-    write_page(out / SUMMARY, json.dumps(summary, indent=1, ensure_ascii=False) + "\n")
-    write_page(out / PAGE, render_feeders(out.name, summary))
+    all_days = results.read_days()
+    summary = summary_of_feeders(all_days, outcome.failed) | {"remarks": outcome.warnings}
+    write_page(out / SUMMARY_FILE, json.dumps(summary, indent=1, ensure_ascii=False) + "\n")
+    write_page(out / REPORT_FILE, render_feeders(out.name, summary))
     if as_json:
         click.echo(json.dumps(summary))
     else:
-        _show(summary, out)
+        _print_totals(summary, out)
     # The column is_sound says whether a plan passed the AC power flow check.
     passed_ac_check = all_days["is_sound"].eq(True) | (not is_joint(options.scheme))
     is_successful = (
@@ -74,7 +74,7 @@ class _Outcome:
 
     finished: set[str] = field(default_factory=set)
     failed: dict[str, str] = field(default_factory=dict)
-    remarks: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     exit_code: int = 0
 
 
@@ -89,7 +89,7 @@ def _plan_all(
 ) -> None:
     """Plan the feeders, each a name, its days and its options, and store each result at once."""
     digests: dict[str, str] = {}
-    with counted(count, "feeders") as advance:
+    with show_progress_bar(count, "feeders") as advance:
 
         def tasks() -> Iterable[tuple[str, Feeder]]:
             for name, paths, fields in feeders:
@@ -101,20 +101,24 @@ def _plan_all(
                     continue
                 feeder = Feeder(name=name, days=files, **fields)
                 digests[name] = feeder.digest
-                if is_resumed and results.has(name, digests[name]):
+                if is_resumed and results.is_finished(name, digests[name]):
                     outcome.finished.add(name)
                     advance()
                     continue
                 yield name, feeder
 
-        for job in each(plan_feeder, tasks(), workers):
+        for job in map_unordered(plan_feeder, tasks(), workers):
             if job.result is None:
-                outcome.failed[job.name] = job.fault
-                click.echo(f"{job.name} failed: {job.fault}", err=True)
+                outcome.failed[job.name] = job.error
+                click.echo(f"{job.name} failed: {job.error}", err=True)
             else:
-                results.put(job.name, digests.pop(job.name), job.result.days, job.result.tables)
+                results.write_feeder(
+                    job.name, digests.pop(job.name), job.result.days, job.result.tables
+                )
                 outcome.finished.add(job.name)
-                outcome.remarks += tell(Finding(job.name, line) for line in job.result.remarks)
+                outcome.warnings += print_warnings(
+                    Finding(job.name, line) for line in job.result.warnings
+                )
             advance()
 
 
@@ -124,7 +128,7 @@ def _reports_by_feeder(path: Path | None, names: Sequence[str]) -> dict[str, dic
         return {}
     common = report_files(path)
     folders = [entry for entry in sorted(path.iterdir()) if entry.is_dir()] if path.is_dir() else []
-    tell(
+    print_warnings(
         Finding(str(folder), "is not read: no feeder has this name")
         for folder in folders
         if folder.name not in names
@@ -153,20 +157,20 @@ def _find_feeders(names: Sequence[str]) -> dict[str, dict[str, Path]]:
     return feeders
 
 
-def _show(summary: Mapping[str, Any], out: Path) -> None:
+def _print_totals(summary: Mapping[str, Any], out: Path) -> None:
     """Print the totals of all feeders."""
     currency = summary["currency"] or ""
     click.echo(
         f"{summary['feeders']} feeders, "
         f"{summary['days_planned']} of {summary['days']} days planned: "
-        f"cost {money(summary['cost'], currency)}, planning together saves "
-        f"{money(summary['saving'], currency)}; {EXACT_FORECASTS}"
+        f"cost {format_money(summary['cost'], currency)}, planning together saves "
+        f"{format_money(summary['saving'], currency)}; {EXACT_FORECASTS}"
     )
     for title, rows in (
         (
             "saves most",
             [
-                f"{entry['feeder']} {money(entry['saving'], entry['currency'])}"
+                f"{entry['feeder']} {format_money(entry['saving'], entry['currency'])}"
                 for entry in summary["saves_most"]
             ],
         ),
@@ -183,4 +187,4 @@ def _show(summary: Mapping[str, Any], out: Path) -> None:
         if rows:
             more = f" and {len(rows) - 5} more" if len(rows) > 5 else ""
             click.echo(f"{title}: {', '.join(rows[:5])}{more}")
-    click.echo(f"report: {out / PAGE} (the tables are Parquet data sets in the same folder)")
+    click.echo(f"report: {out / REPORT_FILE} (the tables are Parquet data sets in the same folder)")

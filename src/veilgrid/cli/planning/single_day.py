@@ -6,13 +6,13 @@ from typing import Any
 
 import click
 
-from veilgrid.cli.progress import shown
+from veilgrid.cli.progress import show_progress
 from veilgrid.errors import Finding, InputError
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.results import (
-    LEDGER,
+    LEDGER_FILE,
     check_target,
 )
 from veilgrid.report.summary import (
@@ -48,11 +48,11 @@ def check_result_folders(targets: list[Path]) -> None:
 def write_ledger(ledger: bytes, folder: Path) -> None:
     """Write the export of the day's ledger for `veilgrid verify`."""
     if ledger:
-        (folder / LEDGER).write_bytes(ledger)
+        (folder / LEDGER_FILE).write_bytes(ledger)
 
 
 def plan_with_progress(
-    scenario: Scenario, options: RunOptions, randomness: Randomness, **more: Any
+    scenario: Scenario, options: RunOptions, randomness: Randomness, **plan_options: Any
 ) -> tuple[DayPlan, Summary]:
     """Plan a day while showing progress; further keywords are passed to ``plan_day``.
 
@@ -63,15 +63,17 @@ def plan_with_progress(
     if SCHEMES[scheme].uses_mpc:
         count = len(scenario.network.buses)
         notify(f"{scenario.name}: {count} sites secret-share their bids among three parties")
-        if "drive" not in more:
+        if "drive" not in plan_options:
             notify(
                 "with --seed all participants run in one process, so that the run can be repeated"
             )
-    with shown(f"{scenario.name}, {scheme}") as progress:
+    with show_progress(f"{scenario.name}, {scheme}") as progress:
         start_s = time.perf_counter()
-        plan, shortfalls = options.plan(scenario, progress=progress, randomness=randomness, **more)
+        plan, shortfalls = options.plan(
+            scenario, progress=progress, randomness=randomness, **plan_options
+        )
         seconds = time.perf_counter() - start_s
     summary = summary_of(plan, scenario, seconds, options.coordination, shortfalls)
     if SCHEMES[scheme].uses_mpc:
-        summary["apart"] = "drive" in more
+        summary["apart"] = "drive" in plan_options
     return plan, summary

@@ -24,7 +24,7 @@ _IN_PROCESSES = (
 _IN_ONE_PROCESS = "one process, so that --seed repeats the run: whoever runs it could see all data"
 
 
-def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
+def show_day(scenario: Scenario, summary: Summary, report_path: Path | None) -> None:
     """Print the result of a day or the reason why there is no plan, and the next steps."""
     console = plain_console()
     title = f"{scenario.name}: scheme {summary['scheme']}, {summary['status']}"
@@ -34,19 +34,19 @@ def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
     for fact in _facts(scenario, summary):
         table.add_row(fact.label, fact.value + (f"; {fact.detail}" if fact.detail else ""))
     console.print(table)
-    for line in check_text.obstacles(summary, scenario.horizon):
+    for line in check_text.explain_violations(summary, scenario.horizon):
         console.print(f"  {line}", soft_wrap=True)
-    for line in _next_lines(summary, where):
+    for line in _next_steps(summary, report_path):
         console.print(line, soft_wrap=True)
 
 
 def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
-    period = text.period(scenario.horizon)
+    period = text.describe_period(scenario.horizon)
     facts = text.facts(summary, scenario.currency, period)
     if summary["cost"] is not None:
         checks = (
-            check_text.certificate(summary),
-            check_text.ac_check(summary, *common_limits(scenario.network)),
+            check_text.describe_certificate(summary),
+            check_text.describe_ac_check(summary, *common_limits(scenario.network)),
         )
         facts += [check for check in checks if check is not None]
     power_flow = summary.get("opened", {}).get("electrical")
@@ -67,31 +67,37 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
     return facts
 
 
-def _describe_mpc_power_flow(electrical: Summary) -> str:
+def _describe_mpc_power_flow(power_flow: Summary) -> str:
     """Describe the result of the AC power flow under MPC.
 
     ``low``, ``high`` and ``over`` list undervoltages, overvoltages and overloads. ``untried`` lists
     the flows that are too large to be evaluated, and ``moving`` counts unconverged voltages.
     """
-    if electrical.get("untried"):
-        return f"not computed: {len(electrical['untried'])} flows are far beyond their range"
-    violation_count = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
+    if power_flow.get("untried"):
+        return f"not computed: {len(power_flow['untried'])} flows are far beyond their range"
+    violation_count = sum(len(power_flow[kind]) for kind in ("low", "high", "over"))
     verdict = "passed" if not violation_count else f"{violation_count} limits exceeded"
-    if electrical["moving"]:
-        verdict = f"{electrical['moving']} voltages have not converged"
-    return f"{verdict}, voltages {electrical['vm_min_pu']:.4f} to {electrical['vm_max_pu']:.4f} pu"
+    if power_flow["moving"]:
+        verdict = f"{power_flow['moving']} voltages have not converged"
+    return f"{verdict}, voltages {power_flow['vm_min_pu']:.4f} to {power_flow['vm_max_pu']:.4f} pu"
 
 
-def _next_lines(summary: Summary, where: Path | None) -> list[str]:
+def _next_steps(summary: Summary, report_path: Path | None) -> list[str]:
     """Return the location of the report and suggestions for the next command."""
     scheme = summary["scheme"]
-    lines = [] if where is None else [f"report: {where} (the tables are in the same folder)"]
+    lines = (
+        []
+        if report_path is None
+        else [f"report: {report_path} (the tables are in the same folder)"]
+    )
     if summary["cost"] is None:
         return lines
-    if where is None:
+    if report_path is None:
         lines.append("next: add --out runs/today for schedules, tables and a report with charts")
     else:
-        lines.append(f"next: veilgrid serve {where.parent} shows what each site does, hour by hour")
+        lines.append(
+            f"next: veilgrid serve {report_path.parent} shows what each site does, hour by hour"
+        )
     if uses_mpc(scheme):
         lines.append("next: --scheme exchange plans in seconds, but its coordinator sees more")
     elif not is_joint(scheme):
@@ -111,19 +117,20 @@ def show_totals(totals: Summary, currency: str) -> None:
     saved, percent = totals["cost_alone"] - totals["cost"], totals["saving_percent"]
     share = "" if percent is None else f" ({percent:.2f} %)"
     click.echo(
-        f"{len(days)} days cost {text.money(totals['cost'], currency)}, planning together saves "
-        f"{text.money(saved, currency)}{share}; {text.EXACT_FORECASTS}"
+        f"{len(days)} days cost {text.format_money(totals['cost'], currency)}, "
+        "planning together saves "
+        f"{text.format_money(saved, currency)}{share}; {text.EXACT_FORECASTS}"
     )
 
 
-def show_finished(summary: Summary, number: str, currency: str) -> None:
+def show_finished(summary: Summary, position: str, currency: str) -> None:
     """Print on stderr that a scheme has finished, with its result."""
     cost = "no plan" if summary["cost"] is None else f"{summary['cost']:,.2f} {currency}"
     attack_outcomes = [
         f"{attack['case']} {attack['outcome']}" for attack in summary.get("attacks", ())
     ]
     phrases = [summary["status"], cost, f"{summary['seconds']:.1f} s", *attack_outcomes]
-    click.echo(f"{number}, {summary['scheme']}: {', '.join(phrases)}", err=True)
+    click.echo(f"{position}, {summary['scheme']}: {', '.join(phrases)}", err=True)
 
 
 def show_comparison(comparison: Summary) -> None:

@@ -30,20 +30,20 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-from veilgrid.committee.config import Agreed
+from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.coordinator import ROUND_WINDOWS
 from veilgrid.committee.messages import (
-    Due,
-    Failed,
-    Handed,
-    Lapsed,
-    Requested,
+    HeldReadingsExpired,
+    IntervalEnded,
+    IntervalFailed,
+    ResultRequested,
     RoundClosed,
+    RoundFinished,
     RoundOpened,
-    RoundOver,
-    SourceAnswer,
+    SourceRequest,
+    SourceResponse,
 )
-from veilgrid.committee.multiplexer import QuestionEvent
+from veilgrid.committee.multiplexer import QueryEvent
 from veilgrid.committee.server.source_changes import SourceChanges
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
@@ -51,42 +51,48 @@ from veilgrid.pki import Credentials
 from veilgrid.runtime.node import NodeProcess
 from veilgrid.source import messages as wire
 from veilgrid.source.messages import (
-    Answer,
-    Asking,
-    Joining,
-    Opening,
-    OrderForm,
+    CoordinatorResponse,
+    JoinRequest,
+    OrderEncoding,
     Reading,
+    RoundAnnouncement,
     RoundOffer,
+    SignedRequest,
 )
 from veilgrid.source.result_page import pages_for
 
-POLL_S: Final = 25.0
+LONG_POLL_S: Final = 25.0
 """Timeout of a long poll for the next round."""
-QUIET_S: Final = 15.0
+CHANGE_FREEZE_S: Final = 15.0
 """Time before a round in which the sources are not changed, so that all can reconnect for it."""
-_HEAD_MAX: Final = 1 << 16
-_BODY_MAX: Final = 1 << 20
+_HEADER_BYTES_MAX: Final = 1 << 16
+_BODY_BYTES_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
 """Minimum time for which a round is offered if readings are held."""
 _POLLS_PER_SECOND: Final = 50
 """Target rate at which idle sources poll whether their readings are still held."""
 _UNSTAGGERED_SOURCES: Final = 100
-_BUFFER: Final = 1 << 14
+_TLS_BUFFER_BYTES: Final = 1 << 14
 """Bytes of TLS buffer per connection; asyncio's default of 256 KiB would add up to gigabytes."""
 _RESERVED_FILES: Final = 64
 _CLOCK_POLL_S: Final = 5.0
 _REQUEST_AGE_MAX_S: Final = 60
 _REPEAT_S: Final = 0.5
-_RENEW_S: Final = 10.0
-_FIXED: Final = "the sources of this committee are fixed"
+_CERTIFICATE_POLL_S: Final = 10.0
+_SOURCES_FIXED: Final = "the sources of this committee are fixed"
 _NOT_A_MEMBER: Final = "it is not signed by a process of this committee"
-_CODES: Final = {"refused": 403, "unknown": 404, "malformed": 400, "too long": 413, "busy": 503}
+_STATUS_CODES: Final = {
+    "refused": 403,
+    "unknown": 404,
+    "malformed": 400,
+    "too long": 413,
+    "busy": 503,
+}
 """HTTP status by reason; responses that a source handles as part of the protocol are 200."""
 
 _log = logging.getLogger("veilgrid.node")
 
-T = TypeVar("T", Joining, Reading, Asking)
+T = TypeVar("T", JoinRequest, Reading, SignedRequest)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,20 +113,20 @@ class _Server(uvicorn.Server):
 class _BoundedHeaders(HttpToolsProtocol):
     """Closes connections with oversized headers, which this parser would buffer in full."""
 
-    _left = _HEAD_MAX
+    _remaining_bytes = _HEADER_BYTES_MAX
 
     def data_received(self, data: bytes) -> None:
-        self._left -= len(data)
+        self._remaining_bytes -= len(data)
         super().data_received(data)
-        if self._left < 0:
+        if self._remaining_bytes < 0:
             self.transport.abort()
 
     def on_body(self, body: bytes) -> None:
-        self._left += len(body)
+        self._remaining_bytes += len(body)
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        self._left = _HEAD_MAX
+        self._remaining_bytes = _HEADER_BYTES_MAX
         super().on_message_complete()
 
 
@@ -148,28 +154,28 @@ class SourceApi:
     def __init__(
         self,
         me: NodeId,
-        questions: Mapping[str, Agreed],
+        queries: Mapping[str, QueryConfig],
         credentials: Credentials,
         host: str,
         port: int,
-        answer_s: float,
+        response_timeout_s: float,
         verify_keys: Mapping[str, bytes],
         sources: SourceList | None = None,
     ) -> None:
         self._sources, self._started = sources, asyncio.Event()
         self._running: set[str] = set()
-        self._me, self._questions, self._credentials = me, questions, credentials
-        self._host, self._port, self._answer_s = host, port, answer_s
-        self._count = sum(len(config.rows) for config in questions.values())
-        held_count = sum(len(config.rows) for config in questions.values() if config.file.hold_s)
-        self._ask_s = math.ceil(held_count / _POLLS_PER_SECOND)
+        self._me, self._queries, self._credentials = me, queries, credentials
+        self._host, self._port, self._response_timeout_s = host, port, response_timeout_s
+        self._source_count = sum(len(config.rows) for config in queries.values())
+        held_count = sum(len(config.rows) for config in queries.values() if config.file.hold_s)
+        self._poll_interval_s = math.ceil(held_count / _POLLS_PER_SECOND)
         self._tickets = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[Answer]] = {}
-        self._lapses: dict[tuple[str, str], asyncio.Event] = {}
-        self._keys, self._last_request_s = dict(verify_keys), dict[tuple[str, str], int]()
-        self._asking: dict[str, set[int]] = {name: set() for name in questions}
-        self._open: dict[str, tuple[Opening, float]] = {}
-        self._changed = {name: asyncio.Event() for name in questions}
+        self._pending: dict[int, asyncio.Future[CoordinatorResponse]] = {}
+        self._expiry_events: dict[tuple[str, str], asyncio.Event] = {}
+        self._verify_keys, self._last_request_s = dict(verify_keys), dict[tuple[str, str], int]()
+        self._result_tickets: dict[str, set[int]] = {name: set() for name in queries}
+        self._open_rounds: dict[str, tuple[RoundAnnouncement, float]] = {}
+        self._round_opened = {name: asyncio.Event() for name in queries}
         self._process: NodeProcess | None = None
         self._context: ssl.SSLContext | None = None
 
@@ -179,32 +185,32 @@ class SourceApi:
         """Connect the state machine and signal the end of each interval, until cancelled."""
         self._process = process
         self._started.set()
-        await clocks(self._questions, self._post)
+        await run_interval_timers(self._queries, self._post)
 
-    def is_quiet(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether no round is running and none is about to start."""
-        lengths_s = [query.file.every_s for query in self._questions.values()]
+        lengths_s = [query.file.every_s for query in self._queries.values()]
         return not self._running and all(
-            length_s - time.time() % length_s >= min(QUIET_S, length_s / 3)
+            length_s - time.time() % length_s >= min(CHANGE_FREEZE_S, length_s / 3)
             for length_s in lengths_s
         )
 
     async def listen(self) -> None:
         """Serve HTTPS requests until cancelled."""
-        self._context = self._credentials.open_context()
+        self._context = self._credentials.anonymous_server_context()
         self._context.num_tickets = 0  # No source resumes a session.
-        sslproto.SSLProtocol.max_size = _BUFFER
-        _allow_connections(self._count)
+        sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES
+        _allow_connections(self._source_count)
         config = uvicorn.Config(
             Router(
                 routes=[
                     Route("/questions", self._list_queries),
-                    Route("/round", self._round),
-                    Route("/held", self._held),
-                    Route("/join", self._join, methods=["POST"]),
-                    Route("/reading", self._reading, methods=["POST"]),
-                    Route("/ask", self._ask, methods=["POST"]),
-                    Route("/leave", self._leave, methods=["POST"]),
+                    Route("/round", self._get_round),
+                    Route("/held", self._get_held),
+                    Route("/join", self._post_join, methods=["POST"]),
+                    Route("/reading", self._post_reading, methods=["POST"]),
+                    Route("/ask", self._post_ask, methods=["POST"]),
+                    Route("/leave", self._post_leave, methods=["POST"]),
                     Route("/sources", self._list_changes, methods=["POST"]),
                 ]
             ),
@@ -219,15 +225,18 @@ class SourceApi:
             proxy_headers=False,
             lifespan="off",
             ws="none",
-            timeout_keep_alive=math.ceil(2 * POLL_S) + self._ask_s,
+            timeout_keep_alive=math.ceil(2 * LONG_POLL_S) + self._poll_interval_s,
             timeout_graceful_shutdown=1,
-            limit_concurrency=4 * self._count + 64,
+            limit_concurrency=4 * self._source_count + 64,
         )
-        logging.getLogger("uvicorn.error").addFilter(_is_fault)
+        logging.getLogger("uvicorn.error").addFilter(_is_not_cancellation)
         config.load()
         config.ssl = self._context
         server = _Server(config)
-        tasks = [asyncio.create_task(self._serve(server)), asyncio.create_task(self._renew())]
+        tasks = [
+            asyncio.create_task(self._serve(server)),
+            asyncio.create_task(self._reload_certificate()),
+        ]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -249,59 +258,59 @@ class SourceApi:
             advice = "change `source_port` in everybody's deployment.toml"
             raise SetupError(f"cannot listen for sources on {where}; {advice}") from None
 
-    async def _renew(self) -> None:
+    async def _reload_certificate(self) -> None:
         """Reload the TLS certificate when it changes."""
         certificate = self._credentials.certificate
         loaded_mtime = _modified_time(certificate)
         while True:
-            await asyncio.sleep(_RENEW_S)
+            await asyncio.sleep(_CERTIFICATE_POLL_S)
             mtime = _modified_time(certificate)
             if mtime != loaded_mtime and self._context is not None:
                 loaded_mtime = mtime
                 self._credentials.load_into(self._context)
 
-    def _post(self, message: QuestionEvent) -> None:
+    def _post(self, message: QueryEvent) -> None:
         if self._process is not None:
             self._process.post(Received(self._me, message))
 
     # -- outcomes of the state machine ------------------------------------------------------------
 
-    def hear(self, question: str, outcome: object) -> None:
+    def on_outcome(self, query_name: str, outcome: object) -> None:
         """Deliver an outcome of the state machine to the requests that wait for it."""
         match outcome:
             case RoundOpened(opening):
-                self._running.add(question)
-                file = self._questions[question].file
+                self._running.add(query_name)
+                file = self._queries[query_name].file
                 window_s = max(file.window_s, _HELD_OFFER_S if file.hold_s else 0)
-                self._open[question] = opening, time.monotonic() + window_s
-                self._changed[question].set()
-                self._changed[question] = asyncio.Event()
-            case SourceAnswer(ticket, _, response):
+                self._open_rounds[query_name] = opening, time.monotonic() + window_s
+                self._round_opened[query_name].set()
+                self._round_opened[query_name] = asyncio.Event()
+            case SourceResponse(ticket, _, response):
                 self._resolve(ticket, response)
             case RoundClosed(held):
                 for source in held:
-                    self._lapses.setdefault((question, source), asyncio.Event())
-            case Lapsed(sources):
+                    self._expiry_events.setdefault((query_name, source), asyncio.Event())
+            case HeldReadingsExpired(sources):
                 for source in sources:
-                    self._lapses.pop((question, source), asyncio.Event()).set()
-            case RoundOver(_, response, tickets):
-                self._running.discard(question)
+                    self._expiry_events.pop((query_name, source), asyncio.Event()).set()
+            case RoundFinished(_, response, tickets):
+                self._running.discard(query_name)
                 for ticket in tickets:
                     self._resolve(ticket, response)
                 if response.reason == "figure":
-                    self._resolve_requests(question, response)
-            case Failed(_, reason, is_final) if is_final:
-                self._running.discard(question)
-                self._resolve_requests(question, Answer("none", reason))
+                    self._resolve_requests(query_name, response)
+            case IntervalFailed(_, reason, is_final) if is_final:
+                self._running.discard(query_name)
+                self._resolve_requests(query_name, CoordinatorResponse("none", reason))
 
-    def _resolve(self, ticket: int, answer: Answer) -> None:
-        future = self._waiting.get(ticket)
+    def _resolve(self, ticket: int, response: CoordinatorResponse) -> None:
+        future = self._pending.get(ticket)
         if future is not None and not future.done():
-            future.set_result(answer)
+            future.set_result(response)
 
-    def _resolve_requests(self, question: str, answer: Answer) -> None:
-        for ticket in self._asking[question]:
-            self._resolve(ticket, answer)
+    def _resolve_requests(self, query_name: str, response: CoordinatorResponse) -> None:
+        for ticket in self._result_tickets[query_name]:
+            self._resolve(ticket, response)
 
     # -- requests of the sources ------------------------------------------------------------------
 
@@ -310,23 +319,25 @@ class SourceApi:
         source = request.query_params.get("source", "")
         functions = {
             name: config.file.function
-            for name, config in self._questions.items()
+            for name, config in self._queries.items()
             if source in config.rows
         }
-        return _json(functions, 200) if functions else _to_response(_unknown_source(source))
+        return (
+            _json_response(functions, 200) if functions else _to_response(_unknown_source(source))
+        )
 
-    async def _round(self, request: Request) -> Response:
+    async def _get_round(self, request: Request) -> Response:
         """Respond as soon as a round accepts readings; 204 if none opens before the timeout."""
         source, after = request.query_params.get("source", ""), request.query_params.get("after")
         query_name = request.query_params.get("question", "")
-        config = self._questions.get(query_name)
+        config = self._queries.get(query_name)
         if config is None or source not in config.rows:
             return _to_response(_unknown_source(source))
         last = int(after) if after is not None and after.isdecimal() else 0
-        deadline, has_waited = time.monotonic() + POLL_S, False
+        deadline, has_waited = time.monotonic() + LONG_POLL_S, False
         while True:
-            if query_name in self._open:
-                opening, closing_time = self._open[query_name]
+            if query_name in self._open_rounds:
+                opening, closing_time = self._open_rounds[query_name]
                 remaining_s = closing_time - time.monotonic()
                 # A busy coordinator may answer after the window, but a held reading still counts.
                 if opening.number > last and (
@@ -334,139 +345,170 @@ class SourceApi:
                 ):
                     if not config.file.hold_s:
                         await asyncio.sleep(
-                            turn_s(config, source) - config.file.window_s + remaining_s
+                            offer_delay_s(config, source) - config.file.window_s + remaining_s
                         )
-                    return _json(self._offer(config, source, opening, closing_time), 200)
+                    return _json_response(
+                        self._build_offer(config, source, opening, closing_time), 200
+                    )
             try:
                 async with asyncio.timeout(deadline - time.monotonic()):
-                    has_waited = await self._changed[query_name].wait()
+                    has_waited = await self._round_opened[query_name].wait()
             except TimeoutError:
                 return Response(status_code=204)
 
-    def _offer(self, agreed: Agreed, source: str, opening: Opening, closes: float) -> RoundOffer:
-        encoding, remaining_s = agreed.form(source), max(round(closes - time.monotonic(), 3), 0.0)
-        every_s, hold_s = agreed.file.every_s, agreed.file.hold_s or 0
-        poll_interval_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
-        offer = RoundOffer(opening, remaining_s, every_s, hold_s=hold_s, ask_s=poll_interval_s)
-        key = "order" if isinstance(encoding, OrderForm) else "form"
+    def _build_offer(
+        self, config: QueryConfig, source: str, opening: RoundAnnouncement, closing_time: float
+    ) -> RoundOffer:
+        encoding, remaining_s = (
+            config.encoding(source),
+            max(round(closing_time - time.monotonic(), 3), 0.0),
+        )
+        every_s, hold_s = config.file.every_s, config.file.hold_s or 0
+        poll_interval_s = (
+            max(self._poll_interval_s, min(every_s, int(LONG_POLL_S))) if hold_s else 0
+        )
+        offer = RoundOffer(
+            opening, remaining_s, every_s, hold_s=hold_s, poll_interval_s=poll_interval_s
+        )
+        key = "order" if isinstance(encoding, OrderEncoding) else "form"
         return msgspec.structs.replace(offer, **{key: encoding})
 
-    async def _held(self, request: Request) -> Response:
+    async def _get_held(self, request: Request) -> Response:
         """Respond as soon as a source's reading is no longer held; 204 while it still is."""
         parameters = request.query_params
-        expiry = self._lapses.get((parameters.get("question", ""), parameters.get("source", "")))
+        expiry = self._expiry_events.get(
+            (parameters.get("question", ""), parameters.get("source", ""))
+        )
         if expiry is not None and parameters.get("wait") == "0":
             return Response(status_code=204)
         try:
             if expiry is not None:
-                await asyncio.wait_for(expiry.wait(), POLL_S)
+                await asyncio.wait_for(expiry.wait(), LONG_POLL_S)
         except TimeoutError:
             return Response(status_code=204)
-        return _to_response(Answer("again", "the parties hold no reading of this source"))
+        return _to_response(
+            CoordinatorResponse("again", "the parties hold no reading of this source")
+        )
 
-    async def _join(self, request: Request) -> Response:
-        joining = await _body(request, Joining)
-        if isinstance(joining, Answer):
+    async def _post_join(self, request: Request) -> Response:
+        joining = await _decode_body(request, JoinRequest)
+        if isinstance(joining, CoordinatorResponse):
             return _to_response(joining)
         return _to_response(await self._forward(request, joining))
 
-    async def _reading(self, request: Request) -> Response:
+    async def _post_reading(self, request: Request) -> Response:
         """Respond with the round's result when it ends, or at once if the reading is late."""
-        reading = await _body(request, Reading)
-        if isinstance(reading, Answer):
+        reading = await _decode_body(request, Reading)
+        if isinstance(reading, CoordinatorResponse):
             return _to_response(reading)
         response, submission = await self._forward(request, reading), reading.submission
         if not response.pages or "excerpt" not in request.query_params:
             return _to_response(response)
-        pages = pages_for(response.pages, submission.client, wire.mark_of(submission.correction))
-        return _json(Answer("figure", summary=response.summary, pages=pages), 200)
-
-    async def _forward(self, request: Request, message: Joining | Reading) -> Answer:
-        query_name = request.query_params.get("question", "")
-        if query_name not in self._questions:
-            return Answer("unknown", f"{query_name[:80]!r} is not a query of this committee")
-        ticket, file = next(self._tickets), self._questions[query_name].file
-        wait_s = self._answer_s + (file.every_s if file.hold_s else 0)
-        return await self._await_reply(
-            ticket, QuestionEvent(query_name, Handed(ticket, message)), wait_s
+        pages = pages_for(
+            response.pages, submission.client, wire.message_hash(submission.correction)
+        )
+        return _json_response(
+            CoordinatorResponse("figure", summary=response.summary, pages=pages), 200
         )
 
-    async def _await_reply(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
+    async def _forward(
+        self, request: Request, message: JoinRequest | Reading
+    ) -> CoordinatorResponse:
+        query_name = request.query_params.get("question", "")
+        if query_name not in self._queries:
+            return CoordinatorResponse(
+                "unknown", f"{query_name[:80]!r} is not a query of this committee"
+            )
+        ticket, file = next(self._tickets), self._queries[query_name].file
+        wait_s = self._response_timeout_s + (file.every_s if file.hold_s else 0)
+        return await self._await_reply(
+            ticket, QueryEvent(query_name, SourceRequest(ticket, message)), wait_s
+        )
+
+    async def _await_reply(
+        self, ticket: int, event: QueryEvent, wait_s: float
+    ) -> CoordinatorResponse:
         """Post an event to the state machine and wait for the reply to its ticket."""
-        future = self._waiting[ticket] = asyncio.Future[Answer]()
+        future = self._pending[ticket] = asyncio.Future[CoordinatorResponse]()
         try:
             async with asyncio.timeout(wait_s):
                 await self._started.wait()
                 self._post(event)
                 return await future
         except TimeoutError:
-            return Answer("busy", "the parties have not answered in time; ask again")
+            return CoordinatorResponse("busy", "the parties have not answered in time; ask again")
         finally:
-            del self._waiting[ticket]
+            del self._pending[ticket]
 
-    async def _leave(self, request: Request) -> Response:
+    async def _post_leave(self, request: Request) -> Response:
         """Remove a source at its own request, which is signed with the key of its invitation."""
-        signed_request = await _body(request, Asking)
-        if isinstance(signed_request, Answer):
+        signed_request = await _decode_body(request, SignedRequest)
+        if isinstance(signed_request, CoordinatorResponse):
             return _to_response(signed_request)
         source = signed_request.node
-        config = next((query for query in self._questions.values() if source in query.rows), None)
+        config = next((query for query in self._queries.values() if source in query.rows), None)
         if config is None:
             return _to_response(_unknown_source(source))
         if not wire.is_signed_request(
-            config.committee, wire.LEAVING, config.invitation(source), signed_request
+            config.committee, wire.LEAVE_DOMAIN, config.invitation_key(source), signed_request
         ):
-            return _to_response(Answer("refused", "it is not signed with the source's invitation"))
+            return _to_response(
+                CoordinatorResponse("refused", "it is not signed with the source's invitation")
+            )
         if self._sources is None:
-            return _to_response(Answer("refused", _FIXED))
+            return _to_response(CoordinatorResponse("refused", _SOURCES_FIXED))
         try:
             await asyncio.to_thread(self._sources.remove, source)
         except InputError as error:
             reasons = "; ".join(finding.problem for finding in error.findings)
-            return _to_response(Answer("refused", f"the committee cannot do without it: {reasons}"))
-        return _to_response(Answer("left"))
+            return _to_response(
+                CoordinatorResponse("refused", f"the committee cannot do without it: {reasons}")
+            )
+        return _to_response(CoordinatorResponse("left"))
 
     # -- requests of the organisations ------------------------------------------------------------
 
     async def _list_changes(self, request: Request) -> Response:
         """Send a party the changes of the sources; 204 if it already has as many."""
-        signed_request = await _body(request, Asking)
-        if isinstance(signed_request, Answer):
+        signed_request = await _decode_body(request, SignedRequest)
+        if isinstance(signed_request, CoordinatorResponse):
             return _to_response(signed_request)
         committee, key = (
-            next(iter(self._questions.values())).committee,
-            self._keys.get(signed_request.node),
+            next(iter(self._queries.values())).committee,
+            self._verify_keys.get(signed_request.node),
         )
-        if not wire.is_signed_request(committee, wire.LISTING, key or b"", signed_request):
-            return _to_response(Answer("refused", _NOT_A_MEMBER))
+        if not wire.is_signed_request(
+            committee, wire.SOURCE_LIST_DOMAIN, key or b"", signed_request
+        ):
+            return _to_response(CoordinatorResponse("refused", _NOT_A_MEMBER))
         if self._sources is None:
-            return _to_response(Answer("refused", _FIXED))
+            return _to_response(CoordinatorResponse("refused", _SOURCES_FIXED))
         if request.query_params.get("known") == str(len(self._sources.changes)):
             return Response(status_code=204)
-        return _json(self._sources.changes, 200)
+        return _json_response(self._sources.changes, 200)
 
-    async def _ask(self, request: Request) -> Response:
+    async def _post_ask(self, request: Request) -> Response:
         """Respond with the next result, starting a round for it if none is due."""
-        signed_request = await _body(request, Asking)
-        if isinstance(signed_request, Answer):
+        signed_request = await _decode_body(request, SignedRequest)
+        if isinstance(signed_request, CoordinatorResponse):
             return _to_response(signed_request)
         query_name = request.query_params.get("question", "")
-        rejection = self._refusal(signed_request, query_name)
+        rejection = self._check_result_request(signed_request, query_name)
         if rejection is not None:
             return _to_response(rejection)
         self._last_request_s[signed_request.node, query_name] = signed_request.time_s
-        ticket, file = next(self._tickets), self._questions[query_name].file
-        self._asking[query_name].add(ticket)
+        ticket, file = next(self._tickets), self._queries[query_name].file
+        self._result_tickets[query_name].add(ticket)
         repeating = asyncio.create_task(self._repeat_request(query_name, ticket))
         try:
-            event = QuestionEvent(query_name, Requested(int(time.time())))
-            wait_s = self._answer_s + ROUND_WINDOWS * file.window_s
+            event = QueryEvent(query_name, ResultRequested(int(time.time())))
+            wait_s = self._response_timeout_s + ROUND_WINDOWS * file.window_s
             return _to_response(await self._await_reply(ticket, event, wait_s))
         finally:
             repeating.cancel()
-            self._asking[query_name].discard(ticket)
+            self._result_tickets[query_name].discard(ticket)
 
-    async def _repeat_request(self, question: str, ticket: int) -> None:
+    async def _repeat_request(self, query_name: str, ticket: int) -> None:
         """Post a request again until it is answered.
 
         The state machine ignores it while a round is running. If that round has already published
@@ -474,38 +516,48 @@ class SourceApi:
         """
         while True:
             await asyncio.sleep(_REPEAT_S)
-            if ticket in self._waiting and not self._waiting[ticket].done():
-                self._post(QuestionEvent(question, Requested(int(time.time()))))
+            if ticket in self._pending and not self._pending[ticket].done():
+                self._post(QueryEvent(query_name, ResultRequested(int(time.time()))))
 
-    def _refusal(self, asking: Asking, question: str) -> Answer | None:
-        config = self._questions.get(question)
+    def _check_result_request(
+        self, signed_request: SignedRequest, query_name: str
+    ) -> CoordinatorResponse | None:
+        config = self._queries.get(query_name)
         if config is None:
-            query_names = ", ".join(self._questions) or "it has only one, without a name"
-            return Answer(
-                "unknown", f"{question[:80]!r} is not a query of this committee: {query_names}"
+            query_names = ", ".join(self._queries) or "it has only one, without a name"
+            return CoordinatorResponse(
+                "unknown", f"{query_name[:80]!r} is not a query of this committee: {query_names}"
             )
         if not config.file.on_request:
-            return Answer("refused", "the committee has not agreed on results between intervals")
-        key = self._keys.get(asking.node, b"")
-        if not wire.is_signed_request(config.name, wire.ASKING, key, asking):
-            return Answer("refused", _NOT_A_MEMBER)
-        is_fresh = abs(time.time() - asking.time_s) <= _REQUEST_AGE_MAX_S
-        if not is_fresh or asking.time_s <= self._last_request_s.get((asking.node, question), 0):
-            return Answer("refused", "its timestamp is stale or reused; is the clock right?")
+            return CoordinatorResponse(
+                "refused", "the committee has not agreed on results between intervals"
+            )
+        key = self._verify_keys.get(signed_request.node, b"")
+        if not wire.is_signed_request(config.name, wire.RESULT_REQUEST_DOMAIN, key, signed_request):
+            return CoordinatorResponse("refused", _NOT_A_MEMBER)
+        is_fresh = abs(time.time() - signed_request.time_s) <= _REQUEST_AGE_MAX_S
+        if not is_fresh or signed_request.time_s <= self._last_request_s.get(
+            (signed_request.node, query_name), 0
+        ):
+            return CoordinatorResponse(
+                "refused", "its timestamp is stale or reused; is the clock right?"
+            )
         return None
 
 
-def turn_s(agreed: Agreed, source: str) -> float:
+def offer_delay_s(config: QueryConfig, source: str) -> float:
     """Return the delay after the start of a round at which it is offered to a source.
 
     Staggering the offers keeps thousands of simultaneous readings from delaying other queries'
     rounds.
     """
-    gap_s = min(1 / _POLLS_PER_SECOND, min(agreed.file.window_s / 2, POLL_S) / len(agreed.rows))
-    return max(agreed.rows[source] - _UNSTAGGERED_SOURCES, 0) * gap_s
+    gap_s = min(
+        1 / _POLLS_PER_SECOND, min(config.file.window_s / 2, LONG_POLL_S) / len(config.rows)
+    )
+    return max(config.rows[source] - _UNSTAGGERED_SOURCES, 0) * gap_s
 
 
-def _is_fault(record: logging.LogRecord) -> bool:
+def _is_not_cancellation(record: logging.LogRecord) -> bool:
     """Filter out log records of requests that were cancelled at shutdown; sources reconnect."""
     return not record.exc_info or not isinstance(record.exc_info[1], asyncio.CancelledError)
 
@@ -523,49 +575,51 @@ def _allow_connections(count: int) -> None:
         )
 
 
-async def clocks(questions: Mapping[str, Agreed], post: Callable[[QuestionEvent], None]) -> None:
+async def run_interval_timers(
+    queries: Mapping[str, QueryConfig], post: Callable[[QueryEvent], None]
+) -> None:
     """Signal the end of each query's intervals, until cancelled."""
 
-    def due(name: str) -> Callable[[Due], None]:
-        return lambda ended: post(QuestionEvent(name, ended))
+    def due(name: str) -> Callable[[IntervalEnded], None]:
+        return lambda ended: post(QueryEvent(name, ended))
 
     await asyncio.gather(
-        *(clock(config.file.every_s, due(name)) for name, config in questions.items())
+        *(run_interval_timer(config.file.every_s, due(name)) for name, config in queries.items())
     )
 
 
-async def clock(every_s: int, post: Callable[[Due], None]) -> None:
+async def run_interval_timer(every_s: int, post: Callable[[IntervalEnded], None]) -> None:
     """Signal the end of each interval, until cancelled; intervals divide the UTC day."""
     while True:
         due = (math.floor(time.time() / every_s) + 1) * every_s
         while (remaining_s := due - time.time()) > 0:
             # Short sleeps let a correction of the system clock take effect promptly.
             await asyncio.sleep(min(remaining_s, _CLOCK_POLL_S))
-        post(Due(due))
+        post(IntervalEnded(due))
 
 
-async def _body(request: Request, kind: type[T]) -> T | Answer:
+async def _decode_body(request: Request, kind: type[T]) -> T | CoordinatorResponse:
     content = bytearray()
     async for chunk in request.stream():
         content += chunk
-        if len(content) > _BODY_MAX:
-            return Answer("too long", f"a message has at most {_BODY_MAX} bytes")
+        if len(content) > _BODY_BYTES_MAX:
+            return CoordinatorResponse("too long", f"a message has at most {_BODY_BYTES_MAX} bytes")
     try:
         return msgspec.json.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        return Answer("malformed", f"the message is malformed: {error}")
+        return CoordinatorResponse("malformed", f"the message is malformed: {error}")
 
 
-def _unknown_source(source: str) -> Answer:
-    return Answer("unknown", f"{source[:80]} is not a source of this committee")
+def _unknown_source(source: str) -> CoordinatorResponse:
+    return CoordinatorResponse("unknown", f"{source[:80]} is not a source of this committee")
 
 
-def _to_response(answer: Answer) -> Response:
-    without_excerpt = msgspec.structs.replace(answer, summary="", pages=())
-    return _json(without_excerpt, _CODES.get(answer.reason, 200))
+def _to_response(response: CoordinatorResponse) -> Response:
+    without_excerpt = msgspec.structs.replace(response, summary="", pages=())
+    return _json_response(without_excerpt, _STATUS_CODES.get(response.reason, 200))
 
 
-def _json(message: Any, code: int) -> Response:
+def _json_response(message: Any, code: int) -> Response:
     return Response(msgspec.json.encode(message), code, media_type="application/json")
 
 

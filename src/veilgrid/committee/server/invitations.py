@@ -14,7 +14,7 @@ from veilgrid.committee.config import SourceEntry
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, append_changes
 from veilgrid.deploy.settings import (
     COMMITTEE,
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     FORMAT,
     Settings,
     read_deployment,
@@ -26,15 +26,15 @@ from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.signature import Signer
 from veilgrid.source.messages import Invitation, PartyKey
 
-INVITATIONS: Final = "invitations"
-INVITATION: Final = ".invitation"
+INVITATIONS_FOLDER: Final = "invitations"
+INVITATION_SUFFIX: Final = ".invitation"
 
 
 def write_invitations(
     folder: Path, signers: Mapping[str, Signer], file_names: Mapping[str, str]
 ) -> list[Path]:
     """Write an invitation for each source and return the paths; no file is overwritten."""
-    deployment = read_deployment(folder / DEPLOYMENT)
+    deployment = read_deployment(folder / DEPLOYMENT_FILE)
     coordinator = next(entry for entry in deployment.process if entry.role == "coordinator")
     ca_certificate = (folder / "keys" / f"{coordinator.node}.ca.pem").read_text(encoding="ascii")
     parties = tuple(
@@ -42,7 +42,7 @@ def write_invitations(
         for entry in deployment.process
         if entry.role == "party"
     )
-    (folder / INVITATIONS).mkdir(mode=PRIVATE_FOLDER, exist_ok=True)
+    (folder / INVITATIONS_FOLDER).mkdir(mode=PRIVATE_FOLDER, exist_ok=True)
     paths = []
     for source, signer in signers.items():
         invitation = Invitation(
@@ -58,7 +58,7 @@ def write_invitations(
             key=signer.seed.reveal_to("its source").hex(),
         )
         content = msgspec.json.format(msgspec.json.encode(invitation)) + b"\n"
-        paths.append(folder / INVITATIONS / f"{file_names[source]}{INVITATION}")
+        paths.append(folder / INVITATIONS_FOLDER / f"{file_names[source]}{INVITATION_SUFFIX}")
         write_file(paths[-1], content, mode=PRIVATE_FILE, overwrite=False)
     return paths
 
@@ -77,7 +77,7 @@ def add_source(
     try:
         (path,) = write_invitations(folder, {source.name: signer}, {source.name: file_name})
     except FileExistsError:
-        problem = f"has the file name of another invitation in {folder / INVITATIONS}"
+        problem = f"has the file name of another invitation in {folder / INVITATIONS_FOLDER}"
         raise InputError([Finding(source.name, problem, "choose another name")]) from None
     invited = msgspec.structs.replace(source, invitation=signer.verify_key.hex())
     try:
@@ -99,7 +99,7 @@ def remove_source(folder: Path, name: str) -> list[str]:
 
 
 def _coordinator_settings(folder: Path) -> Settings:
-    deployment = read_deployment(folder / DEPLOYMENT)
+    deployment = read_deployment(folder / DEPLOYMENT_FILE)
     for entry in deployment.process:
         has_keys = (folder / "keys" / f"{entry.node}.seed").is_file()
         if deployment.scheme == COMMITTEE and entry.role == "coordinator" and has_keys:

@@ -11,11 +11,11 @@ nor sent again after a reconnect, because that would revive a value that has exp
 from collections.abc import Callable
 from typing import Any
 
-from veilgrid.deploy.devices.mqtt_topics import Message, entity, label_of
-from veilgrid.deploy.mqtt import Broker, client_of, connect_failure
+from veilgrid.deploy.devices.mqtt_topics import Message, entity_message, topic_label
+from veilgrid.deploy.mqtt import Broker, describe_connect_failure, make_client
 
 
-class FigureTopics:
+class ResultPublisher:
     """Keeps each query's latest result on a broker and republishes it after a reconnect.
 
     Parameters
@@ -28,11 +28,13 @@ class FigureTopics:
 
     def __init__(self, broker: Broker, notify: Callable[[str], None]) -> None:
         self._broker, self._notify = broker, notify
-        self._newest: dict[str, list[Message]] = {}
+        self._latest: dict[str, list[Message]] = {}
         self._is_outage_reported = False
-        self._client = client_of(broker)
+        self._client = make_client(broker)
         self._client.on_connect = self._on_connect
-        self._client.on_connect_fail = lambda _client, _data: self._report_outage(connect_failure())
+        self._client.on_connect_fail = lambda _client, _data: self._report_outage(
+            describe_connect_failure()
+        )
         self._client.connect_async(broker.host, broker.port, keepalive=30)
         self._client.loop_start()
 
@@ -41,10 +43,10 @@ class FigureTopics:
         self._client.disconnect()
         self._client.loop_stop()
 
-    def publish(self, line: bytes, figure: dict[str, Any]) -> None:
+    def publish(self, line: bytes, result: dict[str, Any]) -> None:
         """Publish a signed result, replacing the previous one."""
-        messages = _messages(line, figure, self._broker)
-        self._newest[figure.get("question", "")] = messages
+        messages = _build_messages(line, result, self._broker)
+        self._latest[result.get("question", "")] = messages
         if self._client.is_connected():
             self._send(messages)
             self._client.publish(_state_topic(messages[-1].topic), line, qos=0)
@@ -53,12 +55,14 @@ class FigureTopics:
         for topic, payload in messages:
             self._client.publish(topic, payload, qos=1, retain=True)
 
-    def _on_connect(self, _client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
+    def _on_connect(
+        self, _client: Any, _data: Any, _flags: Any, reason: Any, _properties: Any
+    ) -> None:
         if reason.is_failure:
             self._report_outage(f"refuses: {reason}")
             return
         self._is_outage_reported = False
-        for messages in tuple(self._newest.values()):
+        for messages in tuple(self._latest.values()):
             self._send(messages)
 
     def _report_outage(self, reason: str) -> None:
@@ -67,23 +71,23 @@ class FigureTopics:
             self._notify(f"the broker at {self._broker.address} {reason}; retrying")
 
 
-def _state_topic(figure_topic: str) -> str:
-    return figure_topic.removesuffix("figure") + "state"
+def _state_topic(result_topic: str) -> str:
+    return result_topic.removesuffix("figure") + "state"
 
 
-def _messages(line: bytes, figure: dict[str, Any], broker: Broker) -> list[Message]:
-    names = [figure["committee"], *([figure["question"]] if "question" in figure else [])]
-    labels = [label_of(name) for name in names]
+def _build_messages(line: bytes, result: dict[str, Any], broker: Broker) -> list[Message]:
+    names = [result["committee"], *([result["question"]] if "question" in result else [])]
+    labels = [topic_label(name) for name in names]
     topic = "/".join([broker.prefix, *labels, "figure"])
     sensor: dict[str, object] = {
-        "name": " ".join([*names, figure["function"]]),
+        "name": " ".join([*names, result["function"]]),
         "state_topic": _state_topic(topic),
         "value_template": "{{ value_json.figure.value }}",
         "json_attributes_topic": topic,
         "json_attributes_template": "{{ value_json.figure | tojson }}",
-        "expire_after": 3 * figure["every"],
+        "expire_after": 3 * result["every"],
         "origin": {"name": "veilgrid"},
     }
     identity = "_".join([broker.prefix, *labels])
-    discovery = entity(broker.discovery, "sensor", identity, sensor)
+    discovery = entity_message(broker.discovery, "sensor", identity, sensor)
     return [discovery, Message(topic, line.decode())]

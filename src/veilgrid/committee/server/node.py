@@ -24,35 +24,40 @@ from veilgrid.committee import coordinator, party
 from veilgrid.committee.config import (
     CAPACITY,
     MARKET,
-    Agreed,
+    QueryConfig,
 )
 from veilgrid.committee.coordinator import CommitteeCoordinator
 from veilgrid.committee.messages import (
     CoordinatorRecord,
-    Due,
-    Failed,
-    Joined,
-    Lapsed,
+    HeldReadingsExpired,
+    IntervalEnded,
+    IntervalFailed,
     Message,
     PartyRecord,
-    Published,
+    PublishedResult,
     RoundClosed,
+    RoundFinished,
     RoundOpened,
-    RoundOver,
-    SourceAnswer,
+    SourceKeys,
+    SourceResponse,
 )
 from veilgrid.committee.multiplexer import (
+    QueryEvent,
+    QueryMessage,
     QueryMultiplexer,
-    QuestionEvent,
-    QuestionMessage,
-    QuestionRecord,
-    records_of,
-    retention_for,
+    QueryRecord,
+    retain_per_query,
+    select_records,
 )
 from veilgrid.committee.party import CommitteeParty
-from veilgrid.committee.server.http_api import QUIET_S, SourceApi, SourceList, clocks
-from veilgrid.committee.server.mqtt import FigureTopics
-from veilgrid.committee.server.results_log import ResultsLog, figure_in, summarise_result
+from veilgrid.committee.server.http_api import (
+    CHANGE_FREEZE_S,
+    SourceApi,
+    SourceList,
+    run_interval_timers,
+)
+from veilgrid.committee.server.mqtt import ResultPublisher
+from veilgrid.committee.server.results_log import ResultsLog, decode_result_line, summarise_result
 from veilgrid.committee.server.source_changes import (
     SourceChanges,
     SourceRemoved,
@@ -63,36 +68,36 @@ from veilgrid.committee.server.source_changes import (
 )
 from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
 from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.node.role import names_of
-from veilgrid.deploy.node.sealed_roles import box_key_of
-from veilgrid.deploy.node.serve import Part, ServeOptions, serve
+from veilgrid.deploy.node.role import nodes_with_role
+from veilgrid.deploy.node.sealed_roles import derive_decryption_key
+from veilgrid.deploy.node.serve import ProtocolSpec, ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.machine import Machine, NodeId, Received
 from veilgrid.mpc.session.messages import MEMBERS_MIN, Outcome
-from veilgrid.mpc.session.run_local import Timing
+from veilgrid.mpc.session.run_local import RoundTimeouts
 from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.node import NodeProcess, until_fatal
 from veilgrid.secret import SystemRandomness
 
-FIGURES: Final = "figures"
-_PATIENCE_COUNT: Final = 2
-_PARTS: Final = ("call", "readings", "computation")
+RESULTS_FOLDER: Final = "figures"
+_TIMEOUT_PERIODS: Final = 2
+_ROUND_PHASES: Final = ("call", "readings", "computation")
 _log = logging.getLogger("veilgrid.node")
 
 
-def current_queries(settings: Settings) -> dict[str, Agreed]:
+def current_queries(settings: Settings) -> dict[str, QueryConfig]:
     """Return the current configuration of each query; see :func:`configure_queries`."""
     return configure_queries(settings, load_changes(settings))
 
 
-def timing_of(settings: Settings, agreed: Agreed) -> Timing:
+def party_timeouts(settings: Settings, config: QueryConfig) -> RoundTimeouts:
     """Return the parties' timeouts for sources and for each other."""
-    timeout_s = settings.deployment.patience_s
-    return Timing(
-        intake_ns=int((agreed.file.window_s + timeout_s) * 1e9),
-        patience_ns=int(timeout_s * 1e9 / _PATIENCE_COUNT),
-        patience_count=_PATIENCE_COUNT,
+    timeout_s = settings.deployment.timeout_s
+    return RoundTimeouts(
+        intake_ns=int((config.file.window_s + timeout_s) * 1e9),
+        timeout_ns=int(timeout_s * 1e9 / _TIMEOUT_PERIODS),
+        retry_count=_TIMEOUT_PERIODS,
     )
 
 
@@ -102,31 +107,31 @@ class CommitteeProcess:
 
     Attributes
     ----------
-    wait_s
+    startup_timeout_s
         Timeout for the other organisations at startup.
     out
         Folder for the results log; None means ``figures`` next to the deployment file.
     """
 
     settings: Settings
-    board: StatusRegistry
-    wait_s: float
+    status_registry: StatusRegistry
+    startup_timeout_s: float
     out: Path | None = None
-    _moments_s: dict[str, list[float]] = field(default_factory=dict)
+    _phase_starts_s: dict[str, list[float]] = field(default_factory=dict)
     _stopped: threading.Event = field(default_factory=threading.Event)
 
     def run(self) -> int:
         """Return the exit code: 0 after a stop."""
         settings = self.settings
         current_queries(settings)  # Invalid files are reported before anything is opened.
-        folder = self.out or settings.deployment_path.parent / FIGURES
+        folder = self.out or settings.deployment_path.parent / RESULTS_FOLDER
         results = ResultsLog(folder / f"{settings.node}.jsonl")
-        self.board.lines.extend(results.recent)
+        self.status_registry.result_lines.extend(results.recent)
         broker = settings.broker
-        publisher = None if broker is None else FigureTopics(broker, _log.warning)
+        publisher = None if broker is None else ResultPublisher(broker, _log.warning)
         if publisher is not None:
             for line in results.recent:
-                publisher.publish(line, figure_in(line))
+                publisher.publish(line, decode_result_line(line))
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
 
@@ -145,7 +150,7 @@ class CommitteeProcess:
                 publisher.close()
 
     async def _serve(
-        self, changes: SourceChanges, results: ResultsLog, topics: FigureTopics | None
+        self, changes: SourceChanges, results: ResultsLog, publisher: ResultPublisher | None
     ) -> bool:
         """Serve one list of sources; return True when it has changed, and False after a stop.
 
@@ -155,21 +160,21 @@ class CommitteeProcess:
         settings = replace(self.settings, revision=msgspec.json.encode(changes) if changes else b"")
         queries = configure_queries(settings, changes)
         timeout_s = max(
-            query.file.window_s + timing_of(settings, query).verdicts_ns / 1e9
+            query.file.window_s + party_timeouts(settings, query).verdicts_ns / 1e9
             for query in queries.values()
         )
-        api = _source_api(settings, queries, changes, timeout_s)
+        api = _create_source_api(settings, queries, changes, timeout_s)
         processes: list[NodeProcess] = []
         options = ServeOptions(
-            wait_s=self.wait_s,
+            wait_s=self.startup_timeout_s,
             linger_s=0.0,
-            stays=True,
-            tell=lambda text, is_warning: _log.log(30 if is_warning else 20, "%s", text),
-            on_outcome=partial(self._on_outcome, results, api, topics),
-            board=self.board,
+            keeps_serving=True,
+            log=lambda text, is_warning: _log.log(30 if is_warning else 20, "%s", text),
+            on_outcome=partial(self._on_outcome, results, api, publisher),
+            status_registry=self.status_registry,
             is_stopped=self._stopped.is_set,
         )
-        role = _part(settings, queries, api, processes.append)
+        role = _create_role(settings, queries, api, processes.append)
         serving = asyncio.create_task(serve(settings, role, options))
         changed = asyncio.create_task(_wait_for_change(settings, changes, api, timeout_s))
         tasks: list[asyncio.Task[Any]] = [serving, changed]
@@ -191,73 +196,81 @@ class CommitteeProcess:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _time_round(self, question: str, outcome: object) -> None:
+    def _time_round(self, query_name: str, outcome: object) -> None:
         """Measure the phases of a round at the coordinator, from the end of its interval."""
-        phase_starts = self._moments_s.setdefault(question, [])
+        phase_starts = self._phase_starts_s.setdefault(query_name, [])
         match outcome:
             case RoundOpened(opening):
                 phase_starts[:] = opening.time_s, time.time()
             case RoundClosed():
                 phase_starts.append(time.time())
-            case Published() if len(phase_starts) == len(_PARTS):
+            case PublishedResult() if len(phase_starts) == len(_ROUND_PHASES):
                 durations = [end - start for start, end in pairwise([*phase_starts, time.time()])]
-                phases = dict(zip(_PARTS, durations, strict=True))
-                self.board.update(round_s={**self.board.status.round_s, question: phases})
+                phases = dict(zip(_ROUND_PHASES, durations, strict=True))
+                self.status_registry.update(
+                    round_s={**self.status_registry.status.round_s, query_name: phases}
+                )
 
     def _on_outcome(
         self,
-        file: ResultsLog,
+        results: ResultsLog,
         api: SourceApi | None,
-        topics: FigureTopics | None,
-        event: QuestionEvent,
+        publisher: ResultPublisher | None,
+        event: QueryEvent,
     ) -> None:
-        query_name, outcome = event.question, event.what
+        query_name, outcome = event.query_name, event.payload
         prefix = f"{query_name}: " if query_name else ""
         self._time_round(query_name, outcome)
         match outcome:
-            case Published(number, line):
-                if file.write(line, query_name, number):
-                    result = figure_in(line)
+            case PublishedResult(number, line):
+                if results.write(line, query_name, number):
+                    result = decode_result_line(line)
                     _log.info("%s%s", prefix, summarise_result(result))
-                    self.board.figure(line, result["time"])
-                    if topics is not None:
-                        topics.publish(line, result)
-            case Failed(_, reason, is_final):
+                    self.status_registry.record_result(line, result["time"])
+                    if publisher is not None:
+                        publisher.publish(line, result)
+            case IntervalFailed(_, reason, is_final):
                 _log.warning("%s%s", prefix, f"no result: {reason}" if is_final else reason)
                 if is_final:
-                    failed = self.board.status.intervals_failed + 1
-                    self.board.update(intervals_failed=failed)
+                    failed = self.status_registry.status.intervals_failed + 1
+                    self.status_registry.update(intervals_failed=failed)
                     if api is not None:
-                        api.hear(query_name, outcome)
-            case RoundOpened() | SourceAnswer() | RoundOver() | RoundClosed() | Lapsed() if (
-                api is not None
-            ):
-                if isinstance(outcome, SourceAnswer) and outcome.answer.reason in (
+                        api.on_outcome(query_name, outcome)
+            case (
+                RoundOpened()
+                | SourceResponse()
+                | RoundFinished()
+                | RoundClosed()
+                | HeldReadingsExpired()
+            ) if api is not None:
+                if isinstance(outcome, SourceResponse) and outcome.response.reason in (
                     "late",
                     "refused",
                 ):
-                    _log.warning("%s%s: %s", prefix, outcome.source, outcome.answer.detail)
-                api.hear(query_name, outcome)
+                    _log.warning("%s%s: %s", prefix, outcome.source, outcome.response.detail)
+                api.on_outcome(query_name, outcome)
             case Outcome(number, _, kind, _, reason, culprits) if kind in ("silent", "cheated"):
                 names = ", ".join(culprits) or "somebody"
                 cause = reason or "failed"
                 _log.warning("%sround %d: %s (%s: %s)", prefix, number, cause, kind, names)
 
 
-async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodeProcess) -> None:
+async def _post_clock_events(
+    me: NodeId, queries: Mapping[str, QueryConfig], process: NodeProcess
+) -> None:
     """Post the local time to a party, so that it need not trust the coordinator's clock."""
 
-    def post(event: QuestionEvent) -> None:
-        member.post(Received(me, event))
+    def post(event: QueryEvent) -> None:
+        process.post(Received(me, event))
 
-    for name, config in questions.items():
+    for name, config in queries.items():
         every_s = config.file.every_s
-        post(QuestionEvent(name, Due(math.floor(time.time() / every_s) * every_s)))
-    await clocks(questions, post)
+        post(QueryEvent(name, IntervalEnded(math.floor(time.time() / every_s) * every_s)))
+    await run_interval_timers(queries, post)
 
 
-def _source_api(
-    settings: Settings, queries: Mapping[str, Agreed], changes: SourceChanges, timeout_s: float
+def _create_source_api(
+    settings: Settings, queries: Mapping[str, QueryConfig], changes: SourceChanges, timeout_s: float
 ) -> SourceApi | None:
     """Return the coordinator's HTTPS API; a party has none."""
     if settings.me.role != "coordinator":
@@ -268,7 +281,7 @@ def _source_api(
             append_changes(settings, [SourceRemoved(name)])
 
     address = settings.listen_host, settings.me.source_port or 0
-    keys = {str(node): key for node, key in _keys(settings).items()}
+    keys = {str(node): key for node, key in _verify_keys(settings).items()}
     sources = SourceList(changes, remove) if settings.deployment.changing_sources else None
     return SourceApi(
         settings.node, queries, settings.credentials, *address, timeout_s, keys, sources
@@ -283,100 +296,102 @@ async def _wait_for_change(
     elif api is None:
         await wait_for_remote_change(settings, applied)
     else:
-        await wait_for_local_change(settings, applied, api.is_quiet, timeout_s + QUIET_S)
+        await wait_for_local_change(settings, applied, api.is_idle, timeout_s + CHANGE_FREEZE_S)
 
 
-def _part(
+def _create_role(
     settings: Settings,
-    questions: Mapping[str, Agreed],
+    queries: Mapping[str, QueryConfig],
     api: SourceApi | None,
     on_start: Callable[[NodeProcess], None],
-) -> Part:
+) -> ProtocolSpec:
     """Return a process's role: its state machines, record types and background tasks."""
     is_party = api is None
-    make = _party if is_party else _coordinator
+    make = _create_party if is_party else _create_coordinator
     retain = party.records_to_retain if is_party else coordinator.records_to_retain
 
     def build(records: Sequence[Any]) -> Machine:
         if is_party:
-            _warm_up(questions)
+            _warm_up(queries)
         return QueryMultiplexer(
             {
-                name: make(settings, config, _without_removed(config, records_of(name, records)))
-                for name, config in questions.items()
+                name: make(
+                    settings, config, _without_removed(config, select_records(name, records))
+                )
+                for name, config in queries.items()
             }
         )
 
     async def keep_time(process: NodeProcess) -> None:
         on_start(process)
         if api is None:
-            await _keep_time(settings.node, questions, process)
+            await _post_clock_events(settings.node, queries, process)
         else:
             await api.run(process)
 
-    return Part(
+    return ProtocolSpec(
         day=settings.deployment.name,
-        messages=(Message, QuestionMessage),
-        records=(PartyRecord if is_party else CoordinatorRecord, QuestionRecord),
+        messages=(Message, QueryMessage),
+        records=(PartyRecord if is_party else CoordinatorRecord, QueryRecord),
         build=build,
-        peers=frozenset({"coordinator", "party"}),
+        peer_roles=frozenset({"coordinator", "party"}),
         quorum=("party", MEMBERS_MIN),
-        needed=frozenset({"coordinator"}),
-        is_end=lambda _: False,
-        kept=retention_for(questions, retain),
-        beside=keep_time,
-        what="the committee",
+        required_roles=frozenset({"coordinator"}),
+        is_result=lambda _: False,
+        retain_records=retain_per_query(queries, retain),
+        background_task=keep_time,
+        activity="the committee",
         state="computing",
     )
 
 
-def _without_removed(agreed: Agreed, records: Sequence[Any]) -> list[Any]:
+def _without_removed(config: QueryConfig, records: Sequence[Any]) -> list[Any]:
     """Drop the registrations of sources that have been removed."""
     return [
         record
         for record in records
-        if not isinstance(record, Joined) or record.enrolment.source in agreed.rows
+        if not isinstance(record, SourceKeys) or record.enrolment.source in config.rows
     ]
 
 
-def _warm_up(questions: Mapping[str, Agreed]) -> None:
+def _warm_up(queries: Mapping[str, QueryConfig]) -> None:
     """Load compiled kernels before anybody waits for this party."""
-    if any(query.file.function in (CAPACITY, MARKET) for query in questions.values()):
-        from veilgrid.analytics.market.workload import warm_up_rounds
+    if any(query.file.function in (CAPACITY, MARKET) for query in queries.values()):
+        from veilgrid.analytics.market.warm_up import warm_up_rounds
 
         warm_up_rounds()
     else:
         warm_up()
 
 
-def _keys(settings: Settings) -> dict[NodeId, bytes]:
+def _verify_keys(settings: Settings) -> dict[NodeId, bytes]:
     return {
         NodeId(process.node): bytes.fromhex(process.verify_key)
         for process in settings.deployment.process
     }
 
 
-def _coordinator(settings: Settings, agreed: Agreed, records: Sequence[Any]) -> Machine:
+def _create_coordinator(settings: Settings, config: QueryConfig, records: Sequence[Any]) -> Machine:
     return CommitteeCoordinator(
         settings.node,
-        agreed,
+        config,
         signer=settings.signer(),
-        verify_keys=_keys(settings),
+        verify_keys=_verify_keys(settings),
         records=records,
-        timing=timing_of(settings, agreed),
+        timeouts=party_timeouts(settings, config),
     )
 
 
-def _party(settings: Settings, agreed: Agreed, records: Sequence[Any]) -> Machine:
+def _create_party(settings: Settings, config: QueryConfig, records: Sequence[Any]) -> Machine:
     signer = settings.signer()
     return CommitteeParty(
         settings.node,
-        agreed,
-        NodeId(names_of(settings, "coordinator")[0]),
+        config,
+        NodeId(nodes_with_role(settings, "coordinator")[0]),
         signer=signer,
-        verify_keys=_keys(settings),
-        box_key=box_key_of(signer),
+        verify_keys=_verify_keys(settings),
+        decryption_key=derive_decryption_key(signer),
         randomness=SystemRandomness(),
         records=records,
-        timing=timing_of(settings, agreed),
+        timeouts=party_timeouts(settings, config),
     )

@@ -21,16 +21,16 @@ def connect_to_coordinator(settings: Settings) -> CoordinatorConnection:
     return CoordinatorConnection(entry.host, entry.source_port or 0, entry.node, ca_certificate)
 
 
-def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
+def request_result(settings: Settings, query_name: str, timeout_s: float) -> bytes:
     """Return the next signed result, as a line of the results log.
 
     Parameters
     ----------
     settings
         The settings of a committee process whose keys are on this host.
-    question
+    query_name
         The name of the query; empty if the committee has only one.
-    wait_s
+    timeout_s
         Timeout for the response.
 
     Raises
@@ -41,16 +41,18 @@ def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
         The coordinator does not respond or has no valid result.
     """
     deployment = settings.deployment
-    time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
-    request = wire.sign_request(scope, wire.ASKING, settings.signer(), settings.node, time_s)
+    time_s, scope = int(time.time()), wire.signing_name(deployment.name, query_name)
+    request = wire.sign_request(
+        scope, wire.RESULT_REQUEST_DOMAIN, settings.signer(), settings.node, time_s
+    )
     connection = connect_to_coordinator(settings)
     try:
-        path = f"/ask?{urlencode({'question': question})}"
-        response = connection.ask("POST", path, request, wire.Answer, wait_s)
+        path = f"/ask?{urlencode({'question': query_name})}"
+        response = connection.request("POST", path, request, wire.CoordinatorResponse, timeout_s)
     finally:
         connection.close()
     if response is not None and response.reason == "figure":
-        line = response.figure.encode()
+        line = response.signed_result.encode()
         (checked,) = check_lines([line], deployment)
         if checked.problem:
             raise TransportError(f"the answer {checked.problem}")

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.deploy.node.health import FIGURES_MAX
-from veilgrid.source.messages import SignedFigure
+from veilgrid.deploy.node.health import RESULTS_MAX
+from veilgrid.source.messages import SignedResult
 
 TAIL_BYTES: Final = 8 << 20
 """Number of bytes that are read from the end of the log, however long it is."""
@@ -28,26 +28,26 @@ class ResultsLog:
     def __init__(self, path: Path) -> None:
         self._path = path
         path.parent.mkdir(parents=True, exist_ok=True)
-        lines, torn = last_lines(path) if path.exists() else ([], b"")
+        lines, torn = read_last_lines(path) if path.exists() else ([], b"")
         if torn:
             _log.warning("%s ends with an incomplete result, which is dropped", path)
             os.truncate(path, path.stat().st_size - len(torn))
-        self.recent = lines[-FIGURES_MAX:]
-        self._last: dict[str, int] = {}
-        for result in map(figure_in, lines):
-            self._last[result.get("question", "")] = result["round"]
+        self.recent = lines[-RESULTS_MAX:]
+        self._last_rounds: dict[str, int] = {}
+        for result in map(decode_result_line, lines):
+            self._last_rounds[result.get("question", "")] = result["round"]
 
-    def write(self, line: bytes, question: str, number: int) -> bool:
+    def write(self, line: bytes, query_name: str, number: int) -> bool:
         """Append a result; return False if the log already has it."""
-        if number <= self._last.get(question, 0):
+        if number <= self._last_rounds.get(query_name, 0):
             return False
         with self._path.open("ab") as file:
             file.write(line + b"\n")
-        self._last[question] = number
+        self._last_rounds[query_name] = number
         return True
 
 
-def last_lines(path: Path) -> tuple[list[bytes], bytes]:
+def read_last_lines(path: Path) -> tuple[list[bytes], bytes]:
     """Return the last complete lines of a file and any incomplete line after them."""
     with path.open("rb") as file:
         start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_BYTES, 0))
@@ -55,25 +55,25 @@ def last_lines(path: Path) -> tuple[list[bytes], bytes]:
     return lines[1 if start else 0 :], incomplete
 
 
-def figure_in(line: bytes) -> dict[str, Any]:
+def decode_result_line(line: bytes) -> dict[str, Any]:
     """Decode the signed result in a line of the log."""
-    result: dict[str, Any] = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
+    result: dict[str, Any] = json.loads(bytes(msgspec.json.decode(line, type=SignedResult).result))
     return result
 
 
-def why_withheld(figure: dict[str, Any]) -> str:
+def withholding_reason(result: dict[str, Any]) -> str:
     """Return the reason why a result has no value; empty if it was not withheld."""
-    problems = figure.get("electrical_check", {}).get("faults", [])
-    return figure.get("withheld") or "; ".join(problems)
+    problems = result.get("electrical_check", {}).get("faults", [])
+    return result.get("withheld") or "; ".join(problems)
 
 
-def summarise_result(figure: dict[str, Any]) -> str:
+def summarise_result(result: dict[str, Any]) -> str:
     """Summarise a result in one line."""
-    prefix = f"round {figure['round']}"
-    if figure.get("volume") == 0:
-        return f"{prefix}: nobody of {figure['accepted']} sources trades"
-    if figure["value"] is None:
-        return f"{prefix}: withheld: {why_withheld(figure)}"
-    count = figure["accepted"] + len(figure["rejected"])
-    accepted = f"{figure['accepted']} of {count} sources"
-    return f"{prefix}: {figure['function']} {figure['value']:.6g} from {accepted}"
+    prefix = f"round {result['round']}"
+    if result.get("volume") == 0:
+        return f"{prefix}: nobody of {result['accepted']} sources trades"
+    if result["value"] is None:
+        return f"{prefix}: withheld: {withholding_reason(result)}"
+    count = result["accepted"] + len(result["rejected"])
+    accepted = f"{result['accepted']} of {count} sources"
+    return f"{prefix}: {result['function']} {result['value']:.6g} from {accepted}"

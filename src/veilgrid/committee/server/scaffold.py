@@ -16,34 +16,34 @@ from typing import Final
 import msgspec
 
 from veilgrid.committee.config import (
-    CommitteeFile,
-    NamedQuestion,
-    QuestionsFile,
+    MultiQueryFile,
+    NamedQuery,
+    SingleQueryFile,
     SourceEntry,
-    agreed_on,
-    questions_of,
+    build_query_configs,
+    split_queries,
 )
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.server.invitations import write_invitations
-from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
+from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.folder_files import (
     PORT_MAX,
-    STATUS_PORT,
+    STATUS_PORT_OFFSET,
     create_folder,
     entry_text,
     node_text,
     write_new,
 )
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.next_day import QUESTION
+from veilgrid.deploy.next_day import QUERIES_FILE
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     COMMITTEE,
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     FORMAT,
     NodeFile,
     ProcessEntry,
-    committee_findings,
+    check_committee_roles,
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.machine import NodeId
@@ -73,19 +73,19 @@ class CommitteePlan:
         The number of parties whose keys are generated here, in addition to ``requests``.
     degree
         The number of parties that may collude; None for the maximum.
-    patience_s
+    timeout_s
         Timeout after which the parties continue without an unresponsive one.
     changing_sources
         Whether the coordinator's organisation may add and remove sources later.
     """
 
     name: str
-    file: CommitteeFile | QuestionsFile
+    file: SingleQueryFile | MultiQueryFile
     file_names: Mapping[str, str]
     parties: int = 3
     requests: tuple[Path, ...] = ()
     degree: int | None = None
-    patience_s: float = 10.0
+    timeout_s: float = 10.0
     host: str = "127.0.0.1"
     base_port: int = 47_000
     valid_days: float = VALID_DAYS
@@ -103,17 +103,17 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
         The folder exists and is not empty, or cannot be written.
     """
     requests = [read_request(path) for path in plan.requests]
-    warnings = _check(plan, requests)
+    warnings = _validate_plan(plan, requests)
     return create_folder(
-        folder, lambda temporary, destination: _fill(temporary, plan, requests, destination)
+        folder, lambda temporary, destination: _write_files(temporary, plan, requests, destination)
     ), warnings
 
 
-def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
+def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
     """Reject invalid settings, and return warnings about the valid ones."""
     remote_processes = [process.entry for request in requests for process in request.processes]
     count = plan.parties + len([process for process in remote_processes if process.role == "party"])
-    findings = list(committee_findings({"party": count, "coordinator": 1}, "--parties"))
+    findings = list(check_committee_roles({"party": count, "coordinator": 1}, "--parties"))
     findings += [
         Finding(
             "--request", f"{process.node} has role {process.role}", "a committee takes parties only"
@@ -133,32 +133,34 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
         findings.append(
             Finding("--degree", problem, f"1 … {degree_max}, less than half of the parties")
         )
-    if not 1 <= plan.patience_s <= 3600:
-        findings.append(Finding("--patience", f"is {plan.patience_s:g}", "1 … 3600 seconds"))
+    if not 1 <= plan.timeout_s <= 3600:
+        findings.append(Finding("--patience", f"is {plan.timeout_s:g}", "1 … 3600 seconds"))
     if not 0 < plan.valid_days <= 3650:
         findings.append(Finding("--valid-days", f"is {plan.valid_days:g}", "1 … 3650"))
     highest = PORT_MAX - plan.parties - 2
     if not 1024 <= plan.base_port <= highest:
         findings.append(Finding("--base-port", f"is {plan.base_port}", f"1024 … {highest}"))
     try:
-        check_committee(plan.file, QUESTION)
+        check_committee(plan.file, QUERIES_FILE)
     except InputError as error:
         findings += map(_as_option, error.findings)
     if findings:
         raise InputError(findings)
     party_names = [NodeId(f"party-{number}") for number in range(count)]
     # Building the queries reports unusable bounds or noise here instead of on every host.
-    configs = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or degree_max)
+    configs = build_query_configs(
+        plan.name, split_queries(plan.file), party_names, plan.degree or degree_max
+    )
     return [
         f"{name}: {warning}" if name else warning
         for name, query in configs.items()
-        for warning in (*query.computation.remarks, *([_HOLD_WARNING] if query.file.hold_s else []))
+        for warning in (*query.query.warnings, *([_HOLD_WARNING] if query.file.hold_s else []))
     ]
 
 
 def _as_option(finding: Finding) -> Finding:
     """Refer to the command-line option instead of the key of a file that does not exist yet."""
-    where = finding.where.removeprefix(f"{QUESTION}, ")
+    where = finding.where.removeprefix(f"{QUERIES_FILE}, ")
     if where.startswith("key "):
         option = where.removeprefix("key ").removesuffix("_s").replace("_", "-")
         return replace(finding, where=f"--{option}")
@@ -167,10 +169,10 @@ def _as_option(finding: Finding) -> Finding:
     return finding
 
 
-def _fill(
-    folder: Path, plan: CommitteePlan, requests: Sequence[SigningRequest], home: Path
+def _write_files(
+    folder: Path, plan: CommitteePlan, requests: Sequence[SigningRequest], destination: Path
 ) -> list[ProcessEntry]:
-    """Write all files into ``folder``, which is later renamed to ``home``."""
+    """Write all files into ``folder``, which is later renamed to ``destination``."""
     Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
     keys = KeyFolder(folder)
     names = [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
@@ -178,7 +180,9 @@ def _fill(
         ProcessEntry(
             node=name,
             role="party" if port else "coordinator",
-            verify_key=keys.make(name, "party" if port else "coordinator", plan.valid_days),
+            verify_key=keys.generate_keys(
+                name, "party" if port else "coordinator", plan.valid_days
+            ),
             host=plan.host,
             port=plan.base_port + port,
             source_port=None if port else plan.base_port + len(names),
@@ -186,16 +190,16 @@ def _fill(
         for port, name in enumerate(names)
     ]
     for path in plan.requests:
-        (folder / REQUESTS).mkdir(exist_ok=True)
-        write_public(folder / REQUESTS / path.name, path.read_bytes())
+        (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+        write_public(folder / REQUESTS_FOLDER / path.name, path.read_bytes())
     processes = local + [process.entry for request in requests for process in request.processes]
     keys.certify(requests, plan.valid_days)
     signers = {source.name: fresh_signer() for source in plan.file.source}
-    committee_text = question_text(plan.file, signers)
-    write_public(folder / QUESTION, committee_text)
-    write_new(folder / DEPLOYMENT, _deployment_text(plan, processes, committee_text))
+    committee_text = format_committee_file(plan.file, signers)
+    write_public(folder / QUERIES_FILE, committee_text)
+    write_new(folder / DEPLOYMENT_FILE, _format_deployment_file(plan, processes, committee_text))
     for process in processes:
-        port = (process.port or 0) + STATUS_PORT
+        port = (process.port or 0) + STATUS_PORT_OFFSET
         status = f"127.0.0.1:{port if port <= PORT_MAX else 0}"
         file = NodeFile(
             format=FORMAT, node=process.node, state=f"../state/{process.node}", status=status
@@ -203,7 +207,7 @@ def _fill(
         write_new(folder / "nodes" / f"{process.node}.toml", node_text(file))
     write_invitations(folder, signers, plan.file_names)
     write_private(folder / ".gitignore", _GITIGNORE)
-    write_services(folder, [process.node for process in local], home)
+    write_services(folder, [process.node for process in local], destination)
     if requests:
         write_bundles(folder)
     return processes
@@ -213,37 +217,39 @@ def _degree(plan: CommitteePlan, parties: int) -> int:
     return (parties - 1) // 2 if plan.degree is None else plan.degree
 
 
-def question_text(file: CommitteeFile | QuestionsFile, signers: Mapping[str, Signer]) -> bytes:
+def format_committee_file(
+    file: SingleQueryFile | MultiQueryFile, signers: Mapping[str, Signer]
+) -> bytes:
     """Return ``committee.toml``, with the public key of each source's invitation."""
     lines = [
         "# The queries and the first sources. This file is the same on all hosts and not secret."
     ]
     lines += [f"format = {file.format}"]
-    if isinstance(file, QuestionsFile):
+    if isinstance(file, MultiQueryFile):
         for query in file.question:
             header = ["", "[[question]]", f'name = "{query.name}"']
-            lines += [*header, *_lines(query, leaving_out=("name",))]
+            lines += [*header, *_format_table(query, omitted=("name",))]
     else:
-        lines += _lines(file, leaving_out=("format", "source"))
+        lines += _format_table(file, omitted=("format", "source"))
     for source in file.source:
         key = signers[source.name].verify_key.hex()
-        lines += ["", "[[source]]", *_lines(msgspec.structs.replace(source, invitation=key))]
+        lines += ["", "[[source]]", *_format_table(msgspec.structs.replace(source, invitation=key))]
     return "\n".join([*lines, ""]).encode()
 
 
-def _lines(
-    table: CommitteeFile | NamedQuestion | SourceEntry, leaving_out: Sequence[str] = ()
+def _format_table(
+    table: SingleQueryFile | NamedQuery | SourceEntry, omitted: Sequence[str] = ()
 ) -> list[str]:
     settings = [(name, getattr(table, name)) for name in table.__struct_fields__]
     return [
         f"{name} = {json.dumps(value, ensure_ascii=False)}"
         for name, value in settings
-        if value not in (None, (), "") and name not in leaving_out
+        if value not in (None, (), "") and name not in omitted
     ]
 
 
-def _deployment_text(
-    plan: CommitteePlan, processes: Sequence[ProcessEntry], question: bytes
+def _format_deployment_file(
+    plan: CommitteePlan, processes: Sequence[ProcessEntry], committee_text: bytes
 ) -> str:
     parties = len([process for process in processes if process.role == "party"])
     lines = [
@@ -251,10 +257,10 @@ def _deployment_text(
         f"format = {FORMAT}",
         f"name = {json.dumps(plan.name, ensure_ascii=False)}",
         f'scheme = "{COMMITTEE}"',
-        f'register = "{QUESTION}"',
-        f'register_sha256 = "{hashlib.sha256(question).hexdigest()}"',
+        f'register = "{QUERIES_FILE}"',
+        f'register_sha256 = "{hashlib.sha256(committee_text).hexdigest()}"',
         f"degree = {_degree(plan, parties)}  # this many parties together learn nothing",
-        f"patience_s = {plan.patience_s:g}  # how long parties wait for each other",
+        f"patience_s = {plan.timeout_s:g}  # how long parties wait for each other",
         f"changing_sources = {json.dumps(plan.changing_sources)}  # the coordinator may add some",
     ]
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(process) for process in processes)

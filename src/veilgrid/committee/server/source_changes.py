@@ -18,14 +18,14 @@ from typing import Final
 import msgspec
 
 from veilgrid.committee.config import (
-    Agreed,
-    CommitteeFile,
-    NamedQuestion,
-    QuestionsFile,
+    MultiQueryFile,
+    NamedQuery,
+    QueryConfig,
+    SingleQueryFile,
     SourceEntry,
-    agreed_on,
-    questions_of,
-    read_questions,
+    build_query_configs,
+    parse_committee_file,
+    split_queries,
 )
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.deploy.settings import Settings
@@ -54,8 +54,8 @@ SourceChanges = tuple[SourceChange, ...]
 
 
 def apply_changes(
-    file: CommitteeFile | QuestionsFile, changes: Sequence[SourceChange]
-) -> CommitteeFile | QuestionsFile:
+    file: SingleQueryFile | MultiQueryFile, changes: Sequence[SourceChange]
+) -> SingleQueryFile | MultiQueryFile:
     """Return the configuration after the changes.
 
     Raises
@@ -66,13 +66,15 @@ def apply_changes(
     sources = {source.name: source for source in file.source}
     used_names = set(sources)
     queries = (
-        {query.name: query for query in file.question} if isinstance(file, QuestionsFile) else {}
+        {query.name: query for query in file.question} if isinstance(file, MultiQueryFile) else {}
     )
     for change in changes:
         if isinstance(change, SourceRemoved):
             if sources.pop(change.name, None) is None:
                 raise InputError([Finding(change.name, "is not a source of this committee")])
-            queries = {name: _without(query, change.name) for name, query in queries.items()}
+            queries = {
+                name: _remove_from_query(query, change.name) for name, query in queries.items()
+            }
             continue
         name = change.source.name
         if not (name.strip() and name.isprintable()):
@@ -85,16 +87,16 @@ def apply_changes(
         for query_name in change.queries:
             if query_name not in queries:
                 raise InputError([Finding(query_name, "is not a named query of this committee")])
-            if not (query := queries[query_name]).takes(change.source):
+            if not (query := queries[query_name]).includes(change.source):
                 queries[query_name] = msgspec.structs.replace(query, sources=(*query.sources, name))
-        if queries and not any(query.takes(change.source) for query in queries.values()):
+        if queries and not any(query.includes(change.source) for query in queries.values()):
             raise InputError([Finding(name, "would take part in no query", "give --question")])
-    if isinstance(file, QuestionsFile):
+    if isinstance(file, MultiQueryFile):
         file = msgspec.structs.replace(file, question=tuple(queries.values()))
     return msgspec.structs.replace(file, source=tuple(sources.values()))
 
 
-def _without(query: NamedQuestion, source: str) -> NamedQuestion:
+def _remove_from_query(query: NamedQuery, source: str) -> NamedQuery:
     if set(query.sources) == {source} and not query.tiers:  # An empty list would mean all sources.
         raise InputError([Finding(source, f"is the last source of the query {query.name}")])
     remaining = tuple(name for name in query.sources if name != source)
@@ -103,7 +105,7 @@ def _without(query: NamedQuestion, source: str) -> NamedQuestion:
 
 def configure_queries(
     settings: Settings, changes: Sequence[SourceChange] = ()
-) -> dict[str, Agreed]:
+) -> dict[str, QueryConfig]:
     """Return the shared configuration of each query, from ``committee.toml`` and the changes.
 
     Raises
@@ -113,8 +115,10 @@ def configure_queries(
     SetupError
         The file is missing or differs from the one that the committee agreed on.
     """
-    path, deployment = settings.register_path, settings.deployment
-    file = read_questions(settings.read_public_parameters().decode(errors="replace"), str(path))
+    path, deployment = settings.public_parameters_path, settings.deployment
+    file = parse_committee_file(
+        settings.read_public_parameters().decode(errors="replace"), str(path)
+    )
     if changes:
         if not deployment.changing_sources:
             advice = "set changing_sources = true on all hosts, and restart them"
@@ -123,7 +127,9 @@ def configure_queries(
     check_committee(file, "the changed sources" if changes else str(path))
     parties = [NodeId(entry.node) for entry in deployment.process if entry.role == "party"]
     degree = deployment.degree or (len(parties) - 1) // 2
-    return agreed_on(deployment.name, questions_of(file), parties, degree, deployment.degree_min)
+    return build_query_configs(
+        deployment.name, split_queries(file), parties, degree, deployment.degree_min
+    )
 
 
 def load_changes(settings: Settings) -> SourceChanges:
@@ -155,7 +161,7 @@ def append_changes(settings: Settings, changes: Sequence[SourceChange]) -> list[
     with _lock_changes(settings):
         extended = (*load_changes(settings), *changes)
         queries = configure_queries(settings, extended)
-        warnings = [text for query in queries.values() for text in query.computation.remarks]
+        warnings = [text for query in queries.values() for text in query.query.warnings]
         content = msgspec.json.format(msgspec.json.encode(extended)) + b"\n"
         write_file(changes_path(settings), content, durable=True)
     return warnings

@@ -18,13 +18,13 @@ from veilgrid.source import messages as wire
 from veilgrid.source.https import CoordinatorConnection
 
 _POLL_S: Final = 1.0
-_QUIET_POLL_S: Final = 0.1
-_REQUEST_S: Final = 5.0
+_IDLE_POLL_S: Final = 0.1
+_REQUEST_TIMEOUT_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
 async def wait_for_local_change(
-    settings: Settings, applied: SourceChanges, is_quiet: Callable[[], bool], timeout_s: float
+    settings: Settings, applied: SourceChanges, is_idle: Callable[[], bool], timeout_s: float
 ) -> None:
     """Return when the coordinator's list has changed and no round would be interrupted.
 
@@ -33,8 +33,8 @@ async def wait_for_local_change(
     while load_changes(settings) == applied:
         await asyncio.sleep(_POLL_S)
     deadline_s = time.monotonic() + timeout_s
-    while not is_quiet() and time.monotonic() < deadline_s:
-        await asyncio.sleep(_QUIET_POLL_S)
+    while not is_idle() and time.monotonic() < deadline_s:
+        await asyncio.sleep(_IDLE_POLL_S)
 
 
 async def wait_for_remote_change(settings: Settings, applied: SourceChanges) -> None:
@@ -68,11 +68,15 @@ def fetch_changes(
         A new change is invalid.
     """
     request = wire.sign_request(
-        settings.deployment.name, wire.LISTING, settings.signer(), settings.node, int(time.time())
+        settings.deployment.name,
+        wire.SOURCE_LIST_DOMAIN,
+        settings.signer(),
+        settings.node,
+        int(time.time()),
     )
     path = f"/sources?known={len(applied)}"
-    response = connection.ask("POST", path, request, SourceChanges, _REQUEST_S)
-    if isinstance(response, wire.Answer):
+    response = connection.request("POST", path, request, SourceChanges, _REQUEST_TIMEOUT_S)
+    if isinstance(response, wire.CoordinatorResponse):
         raise TransportError(f"the coordinator answers: {response.detail}")
     if response is None or response == applied:
         return False

@@ -12,18 +12,18 @@ from dataclasses import dataclass
 import msgspec
 
 from veilgrid.deploy.settings import DeploymentFile
-from veilgrid.source.messages import SignedFigure, signers_of
+from veilgrid.source.messages import SignedResult, signers_of
 
 
 @dataclass(frozen=True, slots=True)
-class CheckedFigure:
+class LineVerdict:
     """The verdict on one line, numbered from 1; ``problem`` is empty if the line is valid."""
 
     line: int
     problem: str
 
 
-def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[CheckedFigure]:
+def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[LineVerdict]:
     """Check that each line has enough signatures, names this committee and has a higher round."""
     keys = {
         process.node: bytes.fromhex(process.verify_key)
@@ -35,8 +35,8 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
     for number, line in enumerate(lines, 1):
         problem = ""
         try:
-            signed = msgspec.json.decode(line, type=SignedFigure)
-            result = json.loads(bytes(signed.figure))
+            signed = msgspec.json.decode(line, type=SignedResult)
+            result = json.loads(bytes(signed.result))
             committee, round_ = result["committee"], int(result["round"])
             query_name = msgspec.convert(result.get("question", ""), str)
         except (
@@ -47,7 +47,7 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
             RecursionError,
             msgspec.DecodeError,
         ):
-            verdicts.append(CheckedFigure(number, "is not a signed result"))
+            verdicts.append(LineVerdict(number, "is not a signed result"))
             continue
         signers = signers_of(signed, keys)
         if len(signers) <= degree:
@@ -58,5 +58,5 @@ def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[Chec
         elif round_ <= last_rounds.get(query_name, 0):
             problem = f"has round {round_} after round {last_rounds.get(query_name, 0)}"
         last_rounds[query_name] = max(last_rounds.get(query_name, 0), round_)
-        verdicts.append(CheckedFigure(number, problem))
+        verdicts.append(LineVerdict(number, problem))
     return verdicts

@@ -14,7 +14,12 @@ from typing import NamedTuple
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.neighbour.local_problem import Junctions, LocalSolution, Targets, polygon
+from veilgrid.coordination.neighbour.local_problem import (
+    Junctions,
+    LocalSolution,
+    Targets,
+    polygon_normals,
+)
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
@@ -24,7 +29,7 @@ from veilgrid.qp.solve import RepeatedSolver, SolveSettings
 BACKEND = "osqp"
 
 
-class Scale(NamedTuple):
+class NaturalUnits(NamedTuple):
     """The natural units of a day: power (per-unit), price (per per-unit) and squared voltage drop.
 
     All dimensionless parameters are relative to these units.
@@ -32,7 +37,7 @@ class Scale(NamedTuple):
 
     power: float
     price: float
-    drop: float
+    voltage_drop: float
 
 
 class SiteProblem(NamedTuple):
@@ -66,33 +71,33 @@ def build_site_problem(site: Site, charging: float) -> SiteProblem:
     )
 
 
-def with_exchange(choice: SiteProblem, buy: Floats, sell: Floats) -> SiteProblem:
+def with_import_and_export(problem: SiteProblem, buy: Floats, sell: Floats) -> SiteProblem:
     """Add non-negative import and export variables at the tariff for each interval."""
     interval_count = len(buy)
     identity = sparse.identity(interval_count, format="csr")
     zeros = np.zeros(2 * interval_count)
-    rows = choice.matrix.shape[0]
+    rows = problem.matrix.shape[0]
     return SiteProblem(
-        np.concatenate([choice.quadratic, zeros]),
-        np.concatenate([choice.linear, buy, -sell]),
-        np.concatenate([choice.lower, zeros]),
-        np.concatenate([choice.upper, np.full(2 * interval_count, np.inf)]),
+        np.concatenate([problem.quadratic, zeros]),
+        np.concatenate([problem.linear, buy, -sell]),
+        np.concatenate([problem.lower, zeros]),
+        np.concatenate([problem.upper, np.full(2 * interval_count, np.inf)]),
         sparse.csc_matrix(
-            sparse.hstack([choice.matrix, sparse.csc_matrix((rows, 2 * interval_count))])
+            sparse.hstack([problem.matrix, sparse.csc_matrix((rows, 2 * interval_count))])
         ),
-        choice.row_lower,
-        choice.row_upper,
-        sparse.csr_matrix(sparse.hstack([choice.inject_p, identity, -identity])),
+        problem.row_lower,
+        problem.row_upper,
+        sparse.csr_matrix(sparse.hstack([problem.inject_p, identity, -identity])),
         sparse.csr_matrix(
             sparse.hstack(
-                [choice.inject_q, sparse.csr_matrix((interval_count, 2 * interval_count))]
+                [problem.inject_q, sparse.csr_matrix((interval_count, 2 * interval_count))]
             )
         ),
-        choice.load,
+        problem.load,
     )
 
 
-class LocalProgram:
+class ReducedProgram:
     """The problem of minimising a site's cost plus ``(d - target)' H (d - target) / 2``.
 
     ``d`` is the net demand (flow=2, interval), and ``H`` is the constant (2, 2) matrix
@@ -100,36 +105,39 @@ class LocalProgram:
     """
 
     def __init__(
-        self, choice: SiteProblem, stiffness: Floats, scale: Scale, tolerance: float
+        self, problem: SiteProblem, demand_hessian: Floats, units: NaturalUnits, tolerance: float
     ) -> None:
-        self.choice, self._stiffness, self._scale = choice, stiffness, scale
+        self.problem, self._demand_hessian, self._units = problem, demand_hessian, units
         self._tolerance = tolerance
-        self._warm: RepeatedSolver | None = None
-        interval_count = choice.load.shape[1]
-        self._groups = len(choice.linear) // interval_count
-        self._box = self._box_hessian(interval_count)
+        self._solver: RepeatedSolver | None = None
+        interval_count = problem.load.shape[1]
+        self._group_count = len(problem.linear) // interval_count
+        self._box_hessians = self._compute_box_hessians(interval_count)
 
-    def _box_hessian(self, count: int) -> Floats | None:
+    def _compute_box_hessians(self, interval_count: int) -> Floats | None:
         """Return the Hessians, (interval, group, group), or ``None`` if there is no closed form."""
-        problem, group_count = self.choice, self._groups
+        problem, group_count = self.problem, self._group_count
         if problem.matrix.shape[0] or not 1 <= group_count <= 2:
             return None
-        inject = self._inject_groups(count)
+        inject = self._group_injections(interval_count)
         if inject is None:
             return None
         self._inject = inject
-        hessian = np.einsum("fig,fe,eih->igh", inject, self._stiffness, inject)
+        hessian = np.einsum("fig,fe,eih->igh", inject, self._demand_hessian, inject)
         diagonal = np.arange(group_count)
-        hessian[:, diagonal, diagonal] += problem.quadratic.reshape(group_count, count).T
+        hessian[:, diagonal, diagonal] += problem.quadratic.reshape(group_count, interval_count).T
         smallest_eigenvalue = np.linalg.eigvalsh(hessian)[:, 0]
         trace = np.trace(hessian, axis1=1, axis2=2)
         return hessian if bool((smallest_eigenvalue > 1e-9 * trace).all()) else None
 
-    def _inject_groups(self, count: int) -> Floats | None:
+    def _group_injections(self, interval_count: int) -> Floats | None:
         """Return the injection of each group in its own interval, (flow=2, interval, group)."""
         pair = []
-        for matrix in (self.choice.inject_p, self.choice.inject_q):
-            blocks = [matrix[:, g * count : (g + 1) * count] for g in range(self._groups)]
+        for matrix in (self.problem.inject_p, self.problem.inject_q):
+            blocks = [
+                matrix[:, g * interval_count : (g + 1) * interval_count]
+                for g in range(self._group_count)
+            ]
             diagonals = np.array([block.diagonal() for block in blocks])
             if any(abs(b - sparse.diags(d)).sum() for b, d in zip(blocks, diagonals, strict=True)):
                 return None
@@ -139,47 +147,47 @@ class LocalProgram:
     @property
     def is_closed_form(self) -> bool:
         """True if the problem is solved without a QP solver."""
-        return self._box is not None
+        return self._box_hessians is not None
 
-    def solve(self, aim: Floats) -> Floats:
+    def solve(self, target: Floats) -> Floats:
         """Return the optimal set-points (variable,) for a target net demand (flow=2, interval)."""
-        problem = self.choice
-        gradient = self._stiffness @ (problem.load - aim)
+        problem = self.problem
+        gradient = self._demand_hessian @ (problem.load - target)
         linear = (
             problem.linear - problem.inject_p.T @ gradient[0] - problem.inject_q.T @ gradient[1]
         )
-        if self._box is not None:
-            return self._closed_form(linear)
-        return self._program(linear)
+        if self._box_hessians is not None:
+            return self._solve_closed_form(linear)
+        return self._solve_program(linear)
 
-    def _closed_form(self, linear: Floats) -> Floats:
-        group_count, interval_count = self._groups, self.choice.load.shape[1]
-        low = self.choice.lower.reshape(group_count, interval_count)
-        high = self.choice.upper.reshape(group_count, interval_count)
+    def _solve_closed_form(self, linear: Floats) -> Floats:
+        group_count, interval_count = self._group_count, self.problem.load.shape[1]
+        low = self.problem.lower.reshape(group_count, interval_count)
+        high = self.problem.upper.reshape(group_count, interval_count)
         slope = linear.reshape(group_count, interval_count)
-        invariant(self._box is not None, "a closed form has its Hessian")
+        invariant(self._box_hessians is not None, "a closed form has its Hessian")
         hessian = (
-            self._box
-            if self._box is not None
+            self._box_hessians
+            if self._box_hessians is not None
             else np.zeros((interval_count, group_count, group_count))
         )
         if group_count == 1:
             return np.asarray(np.clip(-slope[0] / hessian[:, 0, 0], low[0], high[0]))
-        return _box_pair(hessian, slope, low, high).ravel()
+        return _minimise_over_box(hessian, slope, low, high).ravel()
 
-    def _program(self, linear: Floats) -> Floats:
-        power, price, _ = self._scale
-        if self._warm is None:
-            self._warm = self._factor()
-        solution = self._warm.solve(linear=linear / price)
+    def _solve_program(self, linear: Floats) -> Floats:
+        power, price, _ = self._units
+        if self._solver is None:
+            self._solver = self._build_solver()
+        solution = self._solver.solve(linear=linear / price)
         if solution.status is not SolveStatus.OPTIMAL:
             raise Infeasible
-        return np.clip(solution.x * power, self.choice.lower, self.choice.upper)
+        return np.clip(solution.x * power, self.problem.lower, self.problem.upper)
 
-    def _factor(self) -> RepeatedSolver:
-        problem, (power, price, _) = self.choice, self._scale
+    def _build_solver(self) -> RepeatedSolver:
+        problem, (power, price, _) = self.problem, self._units
         active, reactive = problem.inject_p, problem.inject_q
-        demand_hessian = self._stiffness
+        demand_hessian = self._demand_hessian
         hessian = sparse.diags(problem.quadratic)
         hessian = hessian + active.T @ (
             demand_hessian[0, 0] * active + demand_hessian[0, 1] * reactive
@@ -201,7 +209,7 @@ class LocalProgram:
 
     def demand(self, x: Floats) -> Floats:
         """Return the net demand that set-points cause, (flow=2, interval)."""
-        problem = self.choice
+        problem = self.problem
         return np.asarray(problem.load - np.stack([problem.inject_p @ x, problem.inject_q @ x]))
 
 
@@ -209,7 +217,7 @@ class Infeasible(Exception):
     """A site's constraints and limits are infeasible. The loop catches this and ends the run."""
 
 
-def _box_pair(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floats:
+def _minimise_over_box(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floats:
     """Minimise a quadratic in two variables per interval over a box.
 
     Either the unconstrained minimum lies in the box, or the minimum lies on one of its four sides.
@@ -241,7 +249,7 @@ def _box_pair(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floa
     return best
 
 
-class LimitedProgram:
+class ConstrainedProgram:
     """A site's full local problem, with its flows and its voltage as variables.
 
     The variables are the set-points, the outflow P and Q to the children (except at a leaf), the
@@ -252,23 +260,23 @@ class LimitedProgram:
 
     def __init__(
         self,
-        choice: SiteProblem,
+        problem: SiteProblem,
         junction: Junctions,
         demand_penalty: float,
-        centre: float,
-        scale: Scale,
+        voltage_origin: float,
+        units: NaturalUnits,
         tolerance: float,
     ) -> None:
-        self._choice, self._junction, self._scale = choice, junction, scale
+        self._problem, self._junction, self._units = problem, junction, units
         self._demand_penalty = demand_penalty
-        self._centre = centre
-        self._is_leaf = not bool(junction.slack.any())
-        self._count = choice.load.shape[1]
-        self._warm = self._factor(tolerance)
+        self._voltage_origin = voltage_origin
+        self._is_leaf = not bool(junction.child_inverse_penalty.any())
+        self._interval_count = problem.load.shape[1]
+        self._solver = self._build_solver(tolerance)
 
-    def _factor(self, tolerance: float) -> RepeatedSolver:
-        problem, junction, (power, price, drop) = self._choice, self._junction, self._scale
-        interval_count, variable_count = self._count, len(problem.linear)
+    def _build_solver(self, tolerance: float) -> RepeatedSolver:
+        problem, junction, (power, price, drop) = self._problem, self._junction, self._units
+        interval_count, variable_count = self._interval_count, len(problem.linear)
         identity = sparse.identity(interval_count, format="csc")
         variable_units = np.array([power, power, drop])
         parent_voltage_gradient = np.array([junction.resistance[0], junction.reactance[0], 1.0])
@@ -283,7 +291,7 @@ class LimitedProgram:
         site_term = sparse.diags(problem.quadratic) + self._demand_penalty * (inject.T @ inject)
         blocks = [sparse.csc_matrix(site_term * (power / price))]
         if not self._is_leaf:
-            outflow_penalty = power / (price * junction.slack[0])
+            outflow_penalty = power / (price * junction.child_inverse_penalty[0])
             blocks.append(sparse.diags(np.repeat(outflow_penalty, interval_count)))
         blocks.append(sparse.kron(sparse.csc_matrix(hessian), identity))
         outflow_count = 0 if self._is_leaf else 2 * interval_count
@@ -322,17 +330,17 @@ class LimitedProgram:
             problem.row_lower / power,
             load,
             problem.lower / power,
-            voltage_scale * (junction.squared_min - self._centre),
+            voltage_scale * (junction.squared_min - self._voltage_origin),
         ]
         upper = [
             problem.row_upper / power,
             load,
             problem.upper / power,
-            voltage_scale * (junction.squared_max - self._centre),
+            voltage_scale * (junction.squared_max - self._voltage_origin),
         ]
-        apothem = float(junction.reach[0])
+        apothem = float(junction.apothem[0])
         if np.isfinite(apothem):
-            sides = sparse.kron(sparse.csc_matrix(polygon()), identity)
+            sides = sparse.kron(sparse.csc_matrix(polygon_normals()), identity)
             side_row_count = sides.shape[0]
             padding = sparse.csc_matrix((side_row_count, variable_count + outflow_count))
             rows.append(
@@ -340,7 +348,7 @@ class LimitedProgram:
             )
             lower.append(np.full(side_row_count, -np.inf))
             upper.append(np.full(side_row_count, apothem / power))
-        self._first_balance = problem.matrix.shape[0]
+        self._first_balance_row = problem.matrix.shape[0]
         program = QuadraticProgram(
             quadratic=sparse.csc_matrix(sparse.block_diag(blocks)),
             linear=np.zeros(variable_count + outflow_count + 3 * interval_count),
@@ -356,10 +364,10 @@ class LimitedProgram:
         ``targets`` has a site axis of length one. ``demand`` (flow=2, interval) is the target of
         the site's net demand.
         """
-        problem, junction, (power, price, drop) = self._choice, self._junction, self._scale
-        interval_count, variable_count = self._count, len(problem.linear)
+        problem, junction, (power, price, drop) = self._problem, self._junction, self._units
+        interval_count, variable_count = self._interval_count, len(problem.linear)
         penalty = junction.penalty[0]
-        parent_voltage_target = targets.own[0, 2] - self._centre
+        parent_voltage_target = targets.parent_edge[0, 2] - self._voltage_origin
         weighted_parent_voltage = penalty[2] * parent_voltage_target
         demand_gradient = self._demand_penalty * (problem.load - demand)
         site_term = (
@@ -369,25 +377,28 @@ class LimitedProgram:
         )
         linear = [site_term / price]
         if not self._is_leaf:
-            linear.append((-targets.outflow[0] / junction.slack[0][:, np.newaxis]).ravel() / price)
-        flow_term = penalty[:2, np.newaxis] * targets.own[0, :2] + np.outer(
+            linear.append(
+                (-targets.outflow[0] / junction.child_inverse_penalty[0][:, np.newaxis]).ravel()
+                / price
+            )
+        flow_term = penalty[:2, np.newaxis] * targets.parent_edge[0, :2] + np.outer(
             junction.impedance[0], weighted_parent_voltage
         )
         voltage_term = weighted_parent_voltage + junction.voltage_penalty[0] * (
-            targets.voltage[0] - self._centre
+            targets.voltage[0] - self._voltage_origin
         )
         linear += [-flow_term.ravel() / price, -voltage_term * (drop / (price * power))]
-        solution = self._warm.solve(linear=np.concatenate(linear))
+        solution = self._solver.solve(linear=np.concatenate(linear))
         if solution.status is not SolveStatus.OPTIMAL:
             raise Infeasible
         x = np.clip(solution.x[:variable_count] * power, problem.lower, problem.upper)
         inflow = (
             solution.x[-3 * interval_count : -interval_count].reshape(1, 2, interval_count) * power
         )
-        voltage = solution.x[-interval_count:][np.newaxis] * drop + self._centre
-        parent_voltage = voltage + junction.drop(inflow)
+        voltage = solution.x[-interval_count:][np.newaxis] * drop + self._voltage_origin
+        parent_voltage = voltage + junction.voltage_drop(inflow)
         copies = np.stack([inflow[:, 0], inflow[:, 1], parent_voltage], axis=1)
-        first_row = self._first_balance
+        first_row = self._first_balance_row
         marginal_price = -solution.multipliers[first_row : first_row + 2 * interval_count] * price
         demand = problem.load - np.stack([problem.inject_p @ x, problem.inject_q @ x])
         local_solution = LocalSolution(

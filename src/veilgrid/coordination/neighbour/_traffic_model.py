@@ -27,49 +27,49 @@ class SubtreeStates(msgspec.Struct, frozen=True, tag=True):
     states: bytes
 
 
-class Level(msgspec.Struct, frozen=True, tag=True):
+class SenderVoltage(msgspec.Struct, frozen=True, tag="Level"):
     """Sent down: the sender's squared voltage if the states were net demands, (interval,)."""
 
     iteration: int
     voltage: bytes
 
 
-class Exceeded(msgspec.Struct, frozen=True, tag=True):
+class WorkingSetViolations(msgspec.Struct, frozen=True, tag="Exceeded"):
     """Sent up: the violations of the working set's constraints, zero outside the subtree."""
 
     iteration: int
-    last_states: bytes
+    violations: bytes = msgspec.field(name="last_states")
 
 
-class Announced(msgspec.Struct, frozen=True, tag=True):
+class NetworkPrices(msgspec.Struct, frozen=True, tag="Announced"):
     """Sent down: the substation's price, all shadow prices and the new constraints."""
 
     iteration: int
     pass_: int
     price: bytes
     shadow_prices: bytes
-    numbers: bytes
+    new_rows: bytes = msgspec.field(name="numbers")
     intervals: bytes
-    inner: float
+    tightening_margin: float = msgspec.field(name="inner")
 
 
-class Candidates(msgspec.Struct, frozen=True, tag=True):
+class ViolatedConstraints(msgspec.Struct, frozen=True, tag="Candidates"):
     """Sent up: the subtree's most violated constraint outside the working set, by interval."""
 
     iteration: int
     pass_: int
-    number: bytes
+    row: bytes = msgspec.field(name="number")
     excess: bytes
     last_states: bytes
 
 
-class PricesStand(msgspec.Struct, frozen=True, tag="Go"):
+class PricesFinal(msgspec.Struct, frozen=True, tag="Go"):
     """Sent down: no constraint is violated, and the last announced prices are final."""
 
     iteration: int
 
 
-class SubtreeAnswer(msgspec.Struct, frozen=True, tag="Answered"):
+class SubtreeSolution(msgspec.Struct, frozen=True, tag="Answered"):
     """Sent up: the subtree's net demand, its primal residual and the sums for the stopping rule.
 
     The movements of prices and targets are summed per interval.
@@ -77,14 +77,14 @@ class SubtreeAnswer(msgspec.Struct, frozen=True, tag="Answered"):
 
     iteration: int
     demand: bytes
-    lack: bytes
-    steps: tuple[float, ...]
-    strides: tuple[float, ...]
+    residual: bytes = msgspec.field(name="lack")
+    step_products: tuple[float, ...] = msgspec.field(name="steps")
+    drift_products: tuple[float, ...] = msgspec.field(name="strides")
     cost: float
-    paid: float
-    apart: float
-    price_moved: bytes
-    target_moved: bytes
+    payments: float = msgspec.field(name="paid")
+    residual_max: float = msgspec.field(name="apart")
+    price_movement: bytes = msgspec.field(name="price_moved")
+    target_movement: bytes = msgspec.field(name="target_moved")
 
 
 class SubtreeGapRequest(msgspec.Struct, frozen=True, tag="Check"):
@@ -99,33 +99,40 @@ class SubtreeGap(msgspec.Struct, frozen=True, tag="Found"):
 
     iteration: int
     excess: float
-    apart: float
+    voltage_mismatch: float = msgspec.field(name="apart")
     site_gap: float
 
 
-class Move(msgspec.Struct, frozen=True, tag=True):
+class StateUpdate(msgspec.Struct, frozen=True, tag="Move"):
     """Sent down: the parameters of the state update that begins ``iteration``."""
 
     iteration: int
     weights: tuple[float, ...]
-    reach: float
-    stretch: float
-    is_retreat: bool
-    powers: bytes
+    step_fraction: float = msgspec.field(name="reach")
+    extrapolation: float = msgspec.field(name="stretch")
+    is_undo: bool = msgspec.field(name="is_retreat")
+    penalty_exponents: bytes = msgspec.field(name="powers")
 
 
-class RunOver(msgspec.Struct, frozen=True, tag="Closed"):
+class EndOfRun(msgspec.Struct, frozen=True, tag="Closed"):
     """Sent down: the run has ended."""
 
     iteration: int
     status: str
 
 
-Reply = SubtreeStart | SubtreeStates | Exceeded | Candidates | SubtreeAnswer | SubtreeGap
-Command = Level | Announced | PricesStand | SubtreeGapRequest | Move | RunOver
+Reply = (
+    SubtreeStart
+    | SubtreeStates
+    | WorkingSetViolations
+    | ViolatedConstraints
+    | SubtreeSolution
+    | SubtreeGap
+)
+Command = SenderVoltage | NetworkPrices | PricesFinal | SubtreeGapRequest | StateUpdate | EndOfRun
 
 
-def sweep_traffic(
+def estimate_sweep_traffic(
     *, edge_count: int, interval_count: int, memory: int, run: CoordinationRun, has_limits: bool
 ) -> tuple[int, int]:
     """Estimate the messages and bytes of a run between neighbours.
@@ -143,27 +150,34 @@ def sweep_traffic(
     """
     series, series_pair = bytes(8 * interval_count), bytes(16 * interval_count)
     messages: list[Reply | Command] = [SubtreeStart(series_pair, series)]
-    gap_check_iterations, known_size = set(run.checked), 0
+    gap_check_iterations, known_size = set(run.gap_check_iterations), 0
     iteration_count = run.outcome.iteration_count
     for iteration in range(1, iteration_count + 1):
-        passes = run.announced[iteration - 1] if iteration <= len(run.announced) else [known_size]
+        passes = (
+            run.working_set_sizes[iteration - 1]
+            if iteration <= len(run.working_set_sizes)
+            else [known_size]
+        )
         if has_limits:
-            messages += [Level(iteration, series), Exceeded(iteration, bytes(8 * passes[0]))]
+            messages += [
+                SenderVoltage(iteration, series),
+                WorkingSetViolations(iteration, bytes(8 * passes[0])),
+            ]
         for pass_number, working_set in enumerate(passes, 1):
             added_count, known_size = max(working_set - known_size, 0), working_set
             indices = bytes(8 * added_count)
             messages.append(
-                Announced(
+                NetworkPrices(
                     iteration, pass_number, series, bytes(8 * working_set), indices, indices, 0.0
                 )
             )
             if has_limits:
-                messages.append(Candidates(iteration, pass_number, series, series, series))
+                messages.append(ViolatedConstraints(iteration, pass_number, series, series, series))
         if has_limits:
-            messages.append(PricesStand(iteration))
+            messages.append(PricesFinal(iteration))
         history = (0.0,) * min(iteration, memory)
         messages.append(
-            SubtreeAnswer(
+            SubtreeSolution(
                 iteration, series_pair, series_pair, history, history, 0.0, 0.0, 0.0, series, series
             )
         )
@@ -171,9 +185,9 @@ def sweep_traffic(
             messages += [SubtreeGapRequest(iteration, series), SubtreeGap(iteration, 0.0, 0.0, 0.0)]
         if iteration < iteration_count:
             messages += [
-                Move(iteration + 1, history, 1.0, 0.0, False, series),
+                StateUpdate(iteration + 1, history, 1.0, 0.0, False, series),
                 SubtreeStates(iteration + 1, series_pair),
             ]
-    messages.append(RunOver(iteration_count, run.outcome.status))
+    messages.append(EndOfRun(iteration_count, run.outcome.status))
     byte_count = sum(len(msgspec.msgpack.encode(message)) for message in messages)
     return edge_count * len(messages), edge_count * byte_count

@@ -43,21 +43,21 @@ class Edges:
         return self.tree.depth[self.child]
 
     @cached_property
-    def of_bus(self) -> Integers:
+    def parent_edge(self) -> Integers:
         """The edge that feeds each bus, (bus,), or -1 for the substation."""
         edge = np.full(len(self.tree), -1, dtype=np.int64)
         edge[self.child] = np.arange(len(self))
         return edge
 
     @cached_property
-    def gather(self) -> sparse.csr_matrix:
+    def parent_incidence(self) -> sparse.csr_matrix:
         """The incidence matrix (bus, edge), with a one where the bus is the edge's parent."""
         entries = (np.ones(len(self)), (self.parent, np.arange(len(self))))
         return sparse.csr_matrix(entries, shape=(len(self.tree), len(self)))
 
-    def over_children(self, values: Floats) -> Floats:
+    def sum_over_children(self, values: Floats) -> Floats:
         """Sum values (edge, ...) over each bus's child edges in edge order, giving (bus, ...)."""
-        flat = np.asarray(self.gather @ values.reshape(len(self), -1))
+        flat = np.asarray(self.parent_incidence @ values.reshape(len(self), -1))
         return flat.reshape(len(self.tree), *values.shape[1:])
 
     @cached_property
@@ -65,7 +65,7 @@ class Edges:
         """Reactive power that line charging injects at each bus, (bus,), per-unit."""
         return charging_injection(self.tree)
 
-    def up(self, values: Floats) -> Floats:
+    def sum_over_subtrees(self, values: Floats) -> Floats:
         """Sum values (bus, ...) over the subtree of each bus.
 
         A bus adds its children's sums to its own value in edge order.
@@ -87,7 +87,7 @@ class Edges:
 
 
 @dataclass(frozen=True, kw_only=True)
-class NeighbourState:
+class ConsensusState:
     """The consensus values, with one row per edge in breadth-first order of the children.
 
     Attributes

@@ -14,10 +14,10 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
-from veilgrid.coordination.neighbour._anderson import IterateHistory, Mixer, Point
-from veilgrid.coordination.neighbour._messages import edge_traffic
-from veilgrid.coordination.neighbour._site import Scale
-from veilgrid.coordination.neighbour._tree import VARIABLES, Edges, NeighbourState
+from veilgrid.coordination.neighbour._anderson import IterateHistory, MixingWeights, SiteIterate
+from veilgrid.coordination.neighbour._consensus_traffic_model import estimate_consensus_traffic
+from veilgrid.coordination.neighbour._site import NaturalUnits
+from veilgrid.coordination.neighbour._tree import VARIABLES, ConsensusState, Edges
 from veilgrid.coordination.neighbour.local_problem import Junctions, LocalSolution, Targets
 from veilgrid.coordination.neighbour.local_solver import (
     Infeasible,
@@ -26,14 +26,14 @@ from veilgrid.coordination.neighbour.local_solver import (
     Tariff,
 )
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     Interrupted,
     Progress,
-    ProgressSink,
+    ProgressCallback,
     RunStatus,
 )
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.lindistflow import Limits, linear_flows
 from veilgrid.grid.network import Floats
 
 
@@ -43,18 +43,18 @@ class EdgeCopies(NamedTuple):
     Attributes
     ----------
     iteration : >= 1
-    own : (variable, interval), per-unit
+    to_parent : (variable, interval), per-unit
         Copies of the edge to its parent; zero for the substation, which has none.
-    below : (child, variable, interval), per-unit
+    to_children : (child, variable, interval), per-unit
         Copies of the edges to its children, in bus order of the tree.
     """
 
     iteration: int
-    own: Floats
-    below: Floats
+    to_parent: Floats
+    to_children: Floats
 
 
-class Local(Protocol):
+class LocalSolver(Protocol):
     """A solver for the local problems of all sites, in bus order."""
 
     def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
@@ -70,7 +70,7 @@ The neighbours cannot detect the change.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EdgeSettings:
+class ConsensusSettings:
     """The settings of consensus ADMM. The defaults are those of the code of [Sun 2024].
 
     Attributes
@@ -78,7 +78,7 @@ class EdgeSettings:
     penalty_p, penalty_q, penalty_u : > 0, currency per squared unit of the variable
         The penalties on active flow, reactive flow and squared voltage of the edges at the
         substation.
-    growth : > 0
+    penalty_growth : > 0
         With each level of the tree, ``penalty_p`` and ``penalty_q`` are multiplied by it and
         ``penalty_u`` is divided by it.
     regulariser : >= 0, currency per squared unit of the variable
@@ -99,7 +99,7 @@ class EdgeSettings:
     penalty_p: float = 10.0
     penalty_q: float = 1.0
     penalty_u: float = 1.0
-    growth: float = 1.0
+    penalty_growth: float = 1.0
     regulariser: float = 0.0
     tolerance: float = 1e-3
     relaxation: float = 1.0
@@ -108,7 +108,7 @@ class EdgeSettings:
     local_tolerance: float = 1e-8
 
 
-def scale_of(day: Day, edges: Edges) -> Scale:
+def natural_units_of(day: Day, edges: Edges) -> NaturalUnits:
     """Find the natural units of a day: the largest load or range of a site, and the tariff."""
     loads = [np.abs(load).max() for site in day.sites for load in (site.load_p, site.load_q)]
     widths = [
@@ -119,10 +119,10 @@ def scale_of(day: Day, edges: Edges) -> Scale:
     power_ranges = [float((abs(site.inject_p) @ width).max()) for site, width in widths]
     power = max(float(max(loads)), max(power_ranges, default=0.0)) or 1.0
     price = float(np.median(np.abs(day.buy))) or float(np.abs(day.buy).max()) or 1.0
-    network_flows = flows(edges.tree, *day.demands(day.load_only))
+    network_flows = linear_flows(edges.tree, *day.demands(day.load_only))
     drop = float(np.abs(network_flows.voltage_squared - edges.tree.slack_voltage_pu**2).max())
     impedance_max = float(np.max(edges.tree.resistance_pu + edges.tree.reactance_pu))
-    return Scale(power, price, drop or 2.0 * impedance_max * power or 1.0)
+    return NaturalUnits(power, price, drop or 2.0 * impedance_max * power or 1.0)
 
 
 def _uniform_limits(limits: Limits) -> Limits:
@@ -139,7 +139,7 @@ def _uniform_limits(limits: Limits) -> Limits:
 
 
 @dataclass(frozen=True, kw_only=True)
-class EdgeAgreement:
+class ConsensusConstants:
     """The public constants of a run of consensus ADMM.
 
     Attributes
@@ -147,18 +147,18 @@ class EdgeAgreement:
     penalty : (edge, variable), currency per squared unit of the variable
     """
 
-    settings: EdgeSettings
+    settings: ConsensusSettings
     edges: Edges
-    scale: Scale
+    units: NaturalUnits
     tariff: Tariff
     limits: Limits
     penalty: Floats
 
     @classmethod
-    def of(cls, day: Day, limits: Limits, settings: EdgeSettings) -> "EdgeAgreement":
+    def of(cls, day: Day, limits: Limits, settings: ConsensusSettings) -> "ConsensusConstants":
         """Compute the constants for a day."""
         edges = Edges(tree=day.network.tree)
-        depth_factor = settings.growth ** (edges.depth - 1.0)
+        depth_factor = settings.penalty_growth ** (edges.depth - 1.0)
         penalty = np.stack(
             [
                 settings.penalty_p * depth_factor,
@@ -170,14 +170,14 @@ class EdgeAgreement:
         return cls(
             settings=settings,
             edges=edges,
-            scale=scale_of(day, edges),
+            units=natural_units_of(day, edges),
             tariff=Tariff(day.buy, day.sell),
             limits=_uniform_limits(limits),
             penalty=penalty,
         )
 
     @property
-    def stiffness(self) -> Floats:
+    def regularised_penalty(self) -> Floats:
         """The sum of the penalty and the regularisation term, (edge, variable)."""
         return np.asarray(self.penalty + 2.0 * self.settings.regulariser)
 
@@ -188,36 +188,36 @@ class EdgeAgreement:
         buses = np.arange(len(edges.tree), dtype=np.int64)
         return LocalTerms(
             edges.tree,
-            Junctions.of(edges, self.limits, self.stiffness, buses),
+            Junctions.of(edges, self.limits, self.regularised_penalty, buses),
             np.zeros(len(buses)),
             edges.charging,
             self.tariff,
-            self.scale,
+            self.units,
             self.settings.local_tolerance,
         )
 
     def terms_of(self, bus: int) -> LocalTerms:
         """Return the terms of one site's local problem."""
         return self.terms._replace(
-            junctions=self.terms.junctions.one(bus),
+            junctions=self.terms.junctions.select(bus),
             demand_penalty=np.zeros(1),
             charging=self.edges.charging[bus : bus + 1],
         )
 
-    def past(self, bus: int) -> IterateHistory:
+    def create_history(self, bus: int) -> IterateHistory:
         """Return an empty acceleration history for one site."""
-        edge = int(self.edges.of_bus[bus])
+        edge = int(self.edges.parent_edge[bus])
         return IterateHistory(
             self.penalty[edge] if edge >= 0 else np.ones(VARIABLES),
             self.penalty[self.edges.parent == bus],
             1.0,
-            self.scale.price * self.scale.power,
+            self.units.price * self.units.power,
             self.settings.memory,
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class EdgeIterate:
+class ConsensusIterate:
     """The iterate from which an iteration starts.
 
     Attributes
@@ -231,24 +231,24 @@ class EdgeIterate:
     multiplier: Floats
 
 
-class EdgeStep(NamedTuple):
+class ConsensusStep(NamedTuple):
     """The result of one iteration.
 
     ``copies`` is (edge, end=2, variable, interval), child's end first, as sent to the neighbour.
-    ``setpoints`` and ``answer`` are the sites' true solutions.
+    ``setpoints`` and ``solution`` are the sites' true solutions.
     """
 
-    after: EdgeIterate
+    next_iterate: ConsensusIterate
     setpoints: list[Floats]
     copies: Floats
-    answer: LocalSolution
+    solution: LocalSolution
 
 
-LocalOf = Callable[[EdgeAgreement], Local]
+LocalSolverFactory = Callable[[ConsensusConstants], LocalSolver]
 """A factory that builds the local solver from the constants of a run."""
 
 
-class EdgeNeighbours:
+class ConsensusAdmm:
     """Consensus ADMM vectorised over all sites of a day. Each :meth:`step` is one iteration.
 
     The keys of ``tamper`` are bus indices.
@@ -258,28 +258,30 @@ class EdgeNeighbours:
         self,
         day: Day,
         limits: Limits,
-        settings: EdgeSettings,
+        settings: ConsensusSettings,
         pool: ThreadPoolExecutor | None = None,
         tamper: Mapping[int, Tamper] | None = None,
-        local_of: LocalOf | None = None,
+        solver_factory: LocalSolverFactory | None = None,
     ) -> None:
-        self.agreement = EdgeAgreement.of(day, limits, settings)
-        self.edges = self.agreement.edges
-        self._local: Local
-        if local_of is None:
-            self._local = LocalProblems(list(day.sites), self.agreement.terms, pool)
+        self.constants = ConsensusConstants.of(day, limits, settings)
+        self.edges = self.constants.edges
+        self._local_solver: LocalSolver
+        if solver_factory is None:
+            self._local_solver = LocalProblems(list(day.sites), self.constants.terms, pool)
         else:
-            self._local = local_of(self.agreement)
+            self._local_solver = solver_factory(self.constants)
         self._buy = day.buy
-        self._below = [np.flatnonzero(self.edges.parent == bus) for bus in range(len(day.sites))]
-        self._mixer = Mixer(settings.memory)
-        self._pasts = [self.agreement.past(bus) for bus in range(len(day.sites))]
+        self._child_edges = [
+            np.flatnonzero(self.edges.parent == bus) for bus in range(len(day.sites))
+        ]
+        self._mixing = MixingWeights(settings.memory)
+        self._histories = [self.constants.create_history(bus) for bus in range(len(day.sites))]
         self._tamper = dict(tamper or {})
         self._iteration = 0
-        self.rows: list[tuple[int, int]] = []
+        self.acceleration_sizes: list[tuple[int, int]] = []
         """For each iteration, the number of inner products sent up and of weights sent down."""
 
-    def open(self) -> EdgeIterate:
+    def flat_start(self) -> ConsensusIterate:
         """Return a flat start, with zero flows and active power priced at the tariff."""
         edges, interval_count = self.edges, len(self._buy)
         average = np.zeros((len(edges), VARIABLES, interval_count))
@@ -287,118 +289,124 @@ class EdgeNeighbours:
         multiplier = np.zeros((len(edges), 2, VARIABLES, interval_count))
         multiplier[:, 0, 0] = self._buy
         multiplier[:, 1, 0] = -self._buy
-        return EdgeIterate(average=average, multiplier=multiplier)
+        return ConsensusIterate(average=average, multiplier=multiplier)
 
-    def _targets(self, iterate: EdgeIterate) -> tuple[Targets, Floats]:
+    def _targets(self, iterate: ConsensusIterate) -> tuple[Targets, Floats]:
         """Return the targets of all sites, and those at the parent's end of each edge."""
-        penalty = self.agreement.stiffness[:, :, np.newaxis]
-        weighted_average = self.agreement.penalty[:, :, np.newaxis] * iterate.average
+        penalty = self.constants.regularised_penalty[:, :, np.newaxis]
+        weighted_average = self.constants.penalty[:, :, np.newaxis] * iterate.average
         child = (weighted_average - iterate.multiplier[:, 0]) / penalty
         parent = (weighted_average - iterate.multiplier[:, 1]) / penalty
         site_targets = np.zeros((len(self.edges.tree), *child.shape[1:]))
         site_targets[self.edges.child] = child
-        total = self.agreement.terms.junctions.voltage_penalty[:, np.newaxis]
-        voltage = self.edges.over_children(penalty[:, 2] * parent[:, 2])
+        total = self.constants.terms.junctions.voltage_penalty[:, np.newaxis]
+        voltage = self.edges.sum_over_children(penalty[:, 2] * parent[:, 2])
         voltage = voltage / np.where(total > 0.0, total, 1.0)
-        return Targets(site_targets, self.edges.over_children(parent[:, :2]), voltage), parent
+        return Targets(site_targets, self.edges.sum_over_children(parent[:, :2]), voltage), parent
 
-    def step(self, iterate: EdgeIterate) -> EdgeStep | None:
+    def step(self, iterate: ConsensusIterate) -> ConsensusStep | None:
         """Solve all local problems, average the copies and update the multipliers.
 
         Returns ``None`` if a site sends nothing, because its neighbours then cannot continue.
         """
-        edges, relaxation = self.edges, self.agreement.settings.relaxation
-        penalty = self.agreement.penalty[:, :, np.newaxis]
-        flow_penalty = self.agreement.stiffness[:, :2, np.newaxis]
+        edges, relaxation = self.edges, self.constants.settings.relaxation
+        penalty = self.constants.penalty[:, :, np.newaxis]
+        flow_penalty = self.constants.regularised_penalty[:, :2, np.newaxis]
         targets, parent_targets = self._targets(iterate)
-        setpoints, solution = self._local.solve(targets, np.zeros((len(edges.tree), 2, 1)))
+        setpoints, solution = self._local_solver.solve(targets, np.zeros((len(edges.tree), 2, 1)))
         flow = parent_targets[:, :2] - solution.price[edges.parent] / flow_penalty
         parent_copies = np.concatenate(
             [flow, solution.voltage[edges.parent][:, np.newaxis]], axis=1
         )
-        copies = np.stack([solution.own[edges.child], parent_copies], axis=1)
+        copies = np.stack([solution.parent_edge[edges.child], parent_copies], axis=1)
         self._iteration += 1
-        history_length = len(self._pasts[0]) + 1 if self.agreement.settings.memory > 1 else 0
-        self.rows.append((min(history_length, self.agreement.settings.memory), 1))
+        history_length = len(self._histories[0]) + 1 if self.constants.settings.memory > 1 else 0
+        self.acceleration_sizes.append((min(history_length, self.constants.settings.memory), 1))
         for bus, tamper in self._tamper.items():
             if not self._apply_tampering(bus, tamper, copies):
                 return None
         relaxed = relaxation * copies + (1.0 - relaxation) * iterate.average[:, np.newaxis]
         average = (relaxed[:, 0] + relaxed[:, 1]) / 2.0
         update = penalty[:, np.newaxis] * (relaxed - average[:, np.newaxis])
-        next_iterate = EdgeIterate(average=average, multiplier=iterate.multiplier + update)
-        return EdgeStep(next_iterate, setpoints, copies, solution)
+        next_iterate = ConsensusIterate(average=average, multiplier=iterate.multiplier + update)
+        return ConsensusStep(next_iterate, setpoints, copies, solution)
 
     def _apply_tampering(self, bus: int, tamper: Tamper, copies: Floats) -> bool:
         """Replace a site's copies by its tampered message, and return whether it sent one."""
-        edge, child_edges = self.edges.of_bus[bus], self._below[bus]
+        edge, child_edges = self.edges.parent_edge[bus], self._child_edges[bus]
         parent_copies = copies[edge, 0] if edge >= 0 else np.zeros_like(copies[0, 0])
         message = tamper(EdgeCopies(self._iteration, parent_copies.copy(), copies[child_edges, 1]))
         if message is None:
             return False
         if edge >= 0:
-            copies[edge, 0] = message.own
-        copies[child_edges, 1] = message.below
+            copies[edge, 0] = message.to_parent
+        copies[child_edges, 1] = message.to_children
         return True
 
-    def advance(self, iterate: EdgeIterate, last_step: EdgeStep) -> EdgeIterate:
+    def advance(self, iterate: ConsensusIterate, last_step: ConsensusStep) -> ConsensusIterate:
         """Return the next iterate, by mixing with past iterates or by undoing a bad step.
 
         Inner products are summed up the tree in the order that a distributed run would use.
         """
-        if self.agreement.settings.memory == 1:
-            return last_step.after
-        buses = range(len(self._pasts))
+        if self.constants.settings.memory == 1:
+            return last_step.next_iterate
+        buses = range(len(self._histories))
         inner_products = np.array(
             [
-                self._pasts[b].push(self._point(iterate, b), self._point(last_step.after, b))
+                self._histories[b].push(
+                    self._site_iterate(iterate, b), self._site_iterate(last_step.next_iterate, b)
+                )
                 for b in buses
             ]
         )
-        weights = self._mixer.weights(self.edges.up(inner_products)[self.edges.tree.root])
-        self.rows[-1] = (inner_products.shape[1], len(weights))
+        weights = self._mixing.update(
+            self.edges.sum_over_subtrees(inner_products)[self.edges.tree.root]
+        )
+        self.acceleration_sizes[-1] = (inner_products.shape[1], len(weights))
         interval_count = len(self._buy)
         site_iterates = [
             history.mix(weights, interval_count)
             if len(weights)
-            else history.retreat(interval_count)
-            for history in self._pasts
+            else history.undo_step(interval_count)
+            for history in self._histories
         ]
         multiplier = np.empty_like(iterate.multiplier)
         for bus, site_iterate in enumerate(site_iterates):
-            multiplier[self._below[bus], 1] = site_iterate.below_multiplier
+            multiplier[self._child_edges[bus], 1] = site_iterate.child_multiplier
         multiplier[:, 0] = [site_iterates[bus].multiplier for bus in self.edges.child]
         average = np.array([site_iterates[bus].average for bus in self.edges.child])
-        return EdgeIterate(average=average, multiplier=multiplier)
+        return ConsensusIterate(average=average, multiplier=multiplier)
 
-    def _point(self, iterate: EdgeIterate, bus: int) -> Point:
-        edge, child_edges = self.edges.of_bus[bus], self._below[bus]
+    def _site_iterate(self, iterate: ConsensusIterate, bus: int) -> SiteIterate:
+        edge, child_edges = self.edges.parent_edge[bus], self._child_edges[bus]
         zeros = np.zeros_like(iterate.average[0])
-        return Point(
+        return SiteIterate(
             average=iterate.average[edge] if edge >= 0 else zeros,
             multiplier=iterate.multiplier[edge, 0] if edge >= 0 else zeros,
-            below=iterate.average[child_edges],
-            below_multiplier=iterate.multiplier[child_edges, 1],
+            child_average=iterate.average[child_edges],
+            child_multiplier=iterate.multiplier[child_edges, 1],
             demand=zeros[:2],
             demand_multiplier=zeros[:2],
         )
 
-    def residuals(self, iterate: EdgeIterate, last_step: EdgeStep) -> tuple[float, float, float]:
+    def residuals(
+        self, iterate: ConsensusIterate, last_step: ConsensusStep
+    ) -> tuple[float, float, float]:
         """Return the primal residual, the largest change of an average, and the dual residual."""
         primal = float(np.abs(last_step.copies[:, 0] - last_step.copies[:, 1]).max())
-        average_change = np.abs(last_step.after.average - iterate.average)
-        penalty = self.agreement.penalty[:, :2, np.newaxis]
+        average_change = np.abs(last_step.next_iterate.average - iterate.average)
+        penalty = self.constants.penalty[:, :2, np.newaxis]
         return primal, float(average_change.max()), float((penalty * average_change[:, :2]).max())
 
 
-def plan_edge(
+def plan_consensus(
     day: Day,
     limits: Limits,
-    settings: EdgeSettings,
-    progress: ProgressSink | None = None,
+    settings: ConsensusSettings,
+    progress: ProgressCallback | None = None,
     tamper: Mapping[int, Tamper] | None = None,
-    local_of: LocalOf | None = None,
-) -> Coordination:
+    solver_factory: LocalSolverFactory | None = None,
+) -> CoordinationResult:
     """Plan a day by consensus ADMM between neighbours, as in [Sun 2024].
 
     Parameters
@@ -411,19 +419,19 @@ def plan_edge(
         Called after each iteration.
     tamper
         Functions that replace the messages of selected sites, by bus index.
-    local_of
+    solver_factory
         A factory for the local solver, if the sites do not solve their problems themselves.
 
     Returns
     -------
-    Coordination
+    CoordinationResult
         ``setpoints`` holds the sites' true solutions, and ``warm`` is a
-        :class:`NeighbourState` with the final averages and multipliers. The status is ABORTED if a
+        :class:`ConsensusState` with the final averages and multipliers. The status is ABORTED if a
         site stopped responding, in which case the history ends with the previous iteration.
     """
     with ThreadPoolExecutor() as pool:
-        admm = EdgeNeighbours(day, limits, settings, pool, tamper, local_of)
-        iterate, last_step = admm.open(), None
+        admm = ConsensusAdmm(day, limits, settings, pool, tamper, solver_factory)
+        iterate, last_step = admm.flat_start(), None
         history: list[Progress] = []
         status = RunStatus.ITERATION_LIMIT
         try:
@@ -446,24 +454,24 @@ def plan_edge(
             status = RunStatus.ABORTED
         except Infeasible:
             status = RunStatus.INFEASIBLE
-    return _edge_outcome(day, admm, status, last_step, tuple(history))
+    return _consensus_outcome(day, admm, status, last_step, tuple(history))
 
 
-def _edge_outcome(
+def _consensus_outcome(
     day: Day,
-    neighbours: EdgeNeighbours,
+    admm: ConsensusAdmm,
     status: RunStatus,
-    last_step: EdgeStep | None,
+    last_step: ConsensusStep | None,
     history: tuple[Progress, ...],
-) -> Coordination:
-    edges, sizes = neighbours.edges, neighbours.rows[: len(history)]
+) -> CoordinationResult:
+    edges, sizes = admm.edges, admm.acceleration_sizes[: len(history)]
     is_finished = status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
-    message_count, byte_count = edge_traffic(
+    message_count, byte_count = estimate_consensus_traffic(
         len(edges), day.interval_count, sizes, status if is_finished else ""
     )
     if last_step is None or status is RunStatus.INFEASIBLE:
         price = np.tile(day.buy, (len(day.sites), 1))
-        return Coordination(
+        return CoordinationResult(
             status=status,
             setpoints=[] if status is RunStatus.INFEASIBLE else day.load_only,
             price_p=price,
@@ -472,19 +480,19 @@ def _edge_outcome(
             message_count=message_count,
             byte_count=byte_count,
         )
-    state = NeighbourState(
+    state = ConsensusState(
         child=edges.child,
         parent=edges.parent,
-        average=last_step.after.average,
-        multiplier=last_step.after.multiplier[:, 0],
-        price=last_step.answer.price,
+        average=last_step.next_iterate.average,
+        multiplier=last_step.next_iterate.multiplier[:, 0],
+        price=last_step.solution.price,
         buy=day.buy,
     )
-    return Coordination(
+    return CoordinationResult(
         status=status,
         setpoints=last_step.setpoints,
-        price_p=last_step.answer.price[:, 0],
-        price_q=last_step.answer.price[:, 1],
+        price_p=last_step.solution.price[:, 0],
+        price_q=last_step.solution.price[:, 1],
         history=history,
         message_count=message_count,
         byte_count=byte_count,

@@ -9,22 +9,32 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.coordinator import ExchangeSettings, Metric
-from veilgrid.coordination.loop import CoordinationRun, LocalSites, Sites, coordinate
-from veilgrid.coordination.neighbour._traffic_model import sweep_traffic
-from veilgrid.coordination.neighbour._tree import NeighbourState
-from veilgrid.coordination.neighbour.consensus import EdgeCopies, EdgeSettings, Tamper, plan_edge
-from veilgrid.coordination.outcome import Coordination, ProgressSink
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.coordinator import ExchangeSettings, Penalties
+from veilgrid.coordination.loop import (
+    CoordinationRun,
+    LocalSubproblemSolver,
+    SubproblemSolver,
+    coordinate,
+)
+from veilgrid.coordination.neighbour._traffic_model import estimate_sweep_traffic
+from veilgrid.coordination.neighbour._tree import ConsensusState
+from veilgrid.coordination.neighbour.consensus import (
+    ConsensusSettings,
+    EdgeCopies,
+    Tamper,
+    plan_consensus,
+)
+from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 
 __all__ = [
+    "ConsensusSettings",
+    "ConsensusState",
     "EdgeCopies",
-    "EdgeSettings",
     "NeighbourSettings",
-    "NeighbourState",
     "Tamper",
     "plan_neighbour",
 ]
@@ -34,22 +44,24 @@ __all__ = [
 class NeighbourSettings(ExchangeSettings):
     """The settings of the default form of the scheme ``neighbour``.
 
-    ``apart_max`` is the largest final mismatch between the two ends of an edge. For flows it
+    ``deviation_max`` is the largest final mismatch between the two ends of an edge. For flows it
     applies in per-unit and in MW or Mvar, whichever is stricter, and for squared voltages in
     per-unit squared.
     """
 
     iteration_count_max: int = 400
-    apart_max: float = 1e-3
+    deviation_max: float = 1e-3
 
-    def at(self, day: Day) -> "NeighbourSettings":
+    def in_per_unit(self, day: Day) -> "NeighbourSettings":
         """Return the settings with ``deviation_max`` converted to the day's per-unit system."""
-        return replace(self, apart_max=self.apart_max * min(1.0, 1.0 / day.network.base_mva))
+        return replace(
+            self, deviation_max=self.deviation_max * min(1.0, 1.0 / day.network.base_mva)
+        )
 
 
-def counted(day: Day, limits: Limits, run: CoordinationRun) -> Coordination:
+def with_traffic_estimate(day: Day, limits: Limits, run: CoordinationRun) -> CoordinationResult:
     """Return the outcome with an estimate of the traffic that neighbours would send."""
-    message_count, byte_count = sweep_traffic(
+    message_count, byte_count = estimate_sweep_traffic(
         edge_count=len(day.sites) - 1,
         interval_count=day.interval_count,
         memory=NeighbourSettings().memory,
@@ -62,12 +74,12 @@ def counted(day: Day, limits: Limits, run: CoordinationRun) -> Coordination:
 def plan_neighbour(
     day: Day,
     limits: Limits,
-    settings: NeighbourSettings | EdgeSettings | None = None,
+    settings: NeighbourSettings | ConsensusSettings | None = None,
     start: object = None,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
     tamper: Mapping[int, Tamper] | None = None,
-    sites: Sites | None = None,
-) -> Coordination:
+    sites: SubproblemSolver | None = None,
+) -> CoordinationResult:
     """Plan a day by coordination between neighbouring sites.
 
     Parameters
@@ -78,7 +90,8 @@ def plan_neighbour(
         The network limits. In the default form, the plan satisfies them to within
         ``violation_max``.
     settings
-        The settings, or ``None`` for the defaults. :class:`EdgeSettings` selects consensus ADMM.
+        The settings, or ``None`` for the defaults. :class:`ConsensusSettings` selects consensus
+        ADMM.
     start
         The ``warm`` attribute of an earlier day's outcome. Only the default form uses it.
     progress
@@ -91,8 +104,8 @@ def plan_neighbour(
 
     Returns
     -------
-    Coordination
-        With consensus ADMM, ``warm`` is a :class:`NeighbourState`. The status is ABORTED if a
+    CoordinationResult
+        With consensus ADMM, ``warm`` is a :class:`ConsensusState`. The status is ABORTED if a
         site stopped responding.
 
     Raises
@@ -101,13 +114,15 @@ def plan_neighbour(
         The constraints of a site are infeasible.
     """
     if len(day.sites) == 1:
-        return central(day, limits)
-    if isinstance(settings, EdgeSettings):
-        return plan_edge(day, limits, settings, progress, tamper)
+        return plan_central(day, limits)
+    if isinstance(settings, ConsensusSettings):
+        return plan_consensus(day, limits, settings, progress, tamper)
     invariant(not tamper, "only consensus ADMM supports tampering")
-    scaled_settings = (settings or NeighbourSettings()).at(day)
-    penalties = Metric.of(day, limits, scaled_settings.penalty, scaled_settings.evenness)
+    scaled_settings = (settings or NeighbourSettings()).in_per_unit(day)
+    penalties = Penalties.of(
+        day, limits, scaled_settings.penalty, scaled_settings.penalty_uniformity
+    )
     with ThreadPoolExecutor() as pool:
-        solver = sites or LocalSites(day, penalties, pool)
+        solver = sites or LocalSubproblemSolver(day, penalties, pool)
         run = coordinate(day, limits, penalties, solver, scaled_settings, start, progress)
-    return counted(day, limits, run)
+    return with_traffic_estimate(day, limits, run)

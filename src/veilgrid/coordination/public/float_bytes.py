@@ -6,7 +6,7 @@ import numpy.typing as npt
 from veilgrid.grid.network import Floats
 
 
-def octets_of(values: npt.ArrayLike) -> bytes:
+def encode_doubles(values: npt.ArrayLike) -> bytes:
     """Encode an array as little-endian doubles."""
     return np.ascontiguousarray(values, dtype="<f8").tobytes()
 

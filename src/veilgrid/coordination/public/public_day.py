@@ -6,11 +6,11 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.baselines import alone
-from veilgrid.coordination.coordinator import ExchangeSettings, Metric, shadow_price_ceiling
-from veilgrid.coordination.optimality_gap import turnover
-from veilgrid.coordination.public.public_parameters import Register
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.baselines import plan_standalone
+from veilgrid.coordination.coordinator import ExchangeSettings, Penalties, shadow_price_bound
+from veilgrid.coordination.optimality_gap import reference_cost
+from veilgrid.coordination.public.public_parameters import PublicParameters
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -25,27 +25,27 @@ class PublicDay:
 
     Attributes
     ----------
-    register
+    public_parameters
         The network, the tariff, and the penalties derived from the connections' rated ranges.
     shapes
         The sparsity pattern of each site's problem, by bus.
-    turnover_min : multiples of the price unit of the public parameters
+    reference_cost_min : multiples of the price unit of the public parameters
         The smallest denominator of relative gaps. It is rounded to a power of two because it
         depends on the loads of all sites.
     flexible
         The buses of the sites that have flexible devices.
     """
 
-    register: Register
-    shapes: tuple[Shape, ...]
+    public_parameters: PublicParameters
+    shapes: tuple[ProblemShape, ...]
     settings: ExchangeSettings
-    turnover_min: float
+    reference_cost_min: float
     flexible: tuple[int, ...]
 
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: ExchangeSettings = SETTINGS) -> "PublicDay":
         """Extract the public part of a day."""
-        penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
+        penalties = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
         flexible_buses = list(day.flexible)
         inverse_penalty_p, inverse_penalty_q = np.zeros(len(day.sites)), np.zeros(len(day.sites))
         inverse_penalty_p[flexible_buses] = 1.0 / penalties.active
@@ -55,35 +55,36 @@ class PublicDay:
             None if limit is None else limit / limits.tree.base_pu
             for limit in day.network.voltage_limits_pu
         )
-        register = Register(
+        public_parameters = PublicParameters(
             limits=limits.by_interval(day.interval_count),
             buy=day.buy,
             sell=day.sell,
             inverse_penalty_p=inverse_penalty_p,
             inverse_penalty_q=inverse_penalty_q,
-            shadow_price_max=shadow_price_ceiling(settings, day),
+            shadow_price_max=shadow_price_bound(settings, day),
             voltage_limits=(low, high),
         )
         return cls(
-            register=register,
-            shapes=tuple(Shape.of(site) for site in day.sites),
+            public_parameters=public_parameters,
+            shapes=tuple(ProblemShape.of(site) for site in day.sites),
             settings=settings,
-            turnover_min=2.0 ** math.floor(math.log2(turnover(day, 0.0) / register.unit)),
+            reference_cost_min=2.0
+            ** math.floor(math.log2(reference_cost(day, 0.0) / public_parameters.price_unit)),
             flexible=tuple(day.flexible),
         )
 
 
-def costs_alone(day: Day) -> dict[int, float]:
+def standalone_costs(day: Day) -> dict[int, float]:
     """Return each site's stand-alone cost at the substation's tariff, by bus, in currency."""
-    return {bus: cost_alone(day, bus, x) for bus, x in plans_alone(day).items()}
+    return {bus: standalone_cost(day, bus, x) for bus, x in standalone_plans(day).items()}
 
 
-def cost_alone(day: Day, bus: int, setpoints: Floats) -> float:
+def standalone_cost(day: Day, bus: int, setpoints: Floats) -> float:
     """Return the cost of a site's set-points at the substation's tariff, in currency."""
     site = day.sites[bus]
     return float(site.cost(setpoints) + day.exchange_cost(site.demand_p(setpoints)))
 
 
-def plans_alone(day: Day) -> dict[int, Floats]:
+def standalone_plans(day: Day) -> dict[int, Floats]:
     """Return each site's stand-alone set-points, by bus, in per-unit."""
-    return dict(enumerate(alone(day).setpoints))
+    return dict(enumerate(plan_standalone(day).setpoints))

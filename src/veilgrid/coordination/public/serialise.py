@@ -16,20 +16,20 @@ from scipy import sparse
 
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.public_parameters import Register
-from veilgrid.coordination.public.sparsity import Shape
-from veilgrid.grid.lindistflow import Correction, Limits
+from veilgrid.coordination.public.public_parameters import PublicParameters
+from veilgrid.coordination.public.sparsity import ProblemShape
+from veilgrid.grid.lindistflow import Limits, LimitTightening
 from veilgrid.grid.network import Tree
 from veilgrid.grid.site import Site, Span
 
-_REGISTER = {
+_PARAMETER_ARRAYS = {
     "buy": "buy",
     "sell": "sell",
     "give_p": "inverse_penalty_p",
     "give_q": "inverse_penalty_q",
 }
 """The arrays of the public parameters, by their keys in the file."""
-_KEYS = {
+_SETTING_KEYS = {
     "deviation_max": "apart_max",
     "penalty_uniformity": "evenness",
     "shadow_price_max": "strength_max",
@@ -37,8 +37,10 @@ _KEYS = {
     "violation_max": "excess_max",
 }
 """The keys in the file of those settings that are not stored under their name."""
-_NAMES = {_KEYS.get(entry.name, entry.name): entry.name for entry in fields(ExchangeSettings)}
-_TREE = (
+_SETTING_NAMES = {
+    _SETTING_KEYS.get(entry.name, entry.name): entry.name for entry in fields(ExchangeSettings)
+}
+_TREE_ARRAYS = (
     "parent",
     "order",
     "resistance_pu",
@@ -46,12 +48,12 @@ _TREE = (
     "charging_pu",
     "rating_pu",
 )
-_BUS = ("base_pu", "conductance_pu", "susceptance_pu")
+_OPTIONAL_TREE_ARRAYS = ("base_pu", "conductance_pu", "susceptance_pu")
 """The tree's arrays that files of earlier versions lack. Such files get the defaults."""
-_SHAPE = ("rows", "columns", "is_equality", "has_lower", "has_upper")
-_REACTIVE = ("reactive_rows", "reactive_columns", "curved")
-_SITE = ("quadratic", "linear", "lower", "upper", "row_lower", "row_upper")
-_REST = ("load_p", "load_q", "uncontrolled")
+_CONSTRAINT_PATTERN = ("rows", "columns", "is_equality", "has_lower", "has_upper")
+_OTHER_PATTERNS = ("reactive_rows", "reactive_columns", "curved")
+_SITE_PROBLEM_ARRAYS = ("quadratic", "linear", "lower", "upper", "row_lower", "row_upper")
+_SITE_FORECAST_ARRAYS = ("load_p", "load_q", "uncontrolled")
 
 
 def _pack_arrays(arrays: Mapping[str, Any]) -> bytes:
@@ -84,20 +86,24 @@ def _sparse_of(parts: Mapping[str, Any], name: str) -> sparse.coo_matrix:
 
 def pack_public(public: PublicDay) -> bytes:
     """Serialise the public part of a day."""
-    register, limits = public.register, public.register.limits
+    public_parameters, limits = public.public_parameters, public.public_parameters.limits
     arrays: dict[str, Any] = {
-        f"tree/{name}": getattr(limits.tree, name) for name in (*_TREE, *_BUS)
+        f"tree/{name}": getattr(limits.tree, name)
+        for name in (*_TREE_ARRAYS, *_OPTIONAL_TREE_ARRAYS)
     }
-    arrays |= {key: getattr(register, name) for key, name in _REGISTER.items()}
+    arrays |= {key: getattr(public_parameters, name) for key, name in _PARAMETER_ARRAYS.items()}
     arrays |= {
         f"voltage_limits/{side}": limit
-        for side, limit in enumerate(register.voltage_limits)
+        for side, limit in enumerate(public_parameters.voltage_limits)
         if limit is not None
     }
     if limits.correction is not None:
         arrays |= {f"correction/{k}": part for k, part in enumerate(limits.correction)}
     for bus, shape in enumerate(public.shapes):
-        arrays |= {f"shape/{bus}/{name}": getattr(shape, name) for name in (*_SHAPE, *_REACTIVE)}
+        arrays |= {
+            f"shape/{bus}/{name}": getattr(shape, name)
+            for name in (*_CONSTRAINT_PATTERN, *_OTHER_PATTERNS)
+        }
         arrays |= _sparse_parts(f"shape/{bus}/inject_p", shape.inject_p)
         sizes = (shape.row_count, shape.variable_count, shape.interval_count)
         arrays[f"shape/{bus}/sizes"] = np.array(sizes)
@@ -105,11 +111,11 @@ def pack_public(public: PublicDay) -> bytes:
         "slack_voltage_pu": limits.tree.slack_voltage_pu,
         "squared_min": limits.squared_min,
         "squared_max": limits.squared_max,
-        "strength_max": register.shadow_price_max,
+        "strength_max": public_parameters.shadow_price_max,
         "settings": {
-            _KEYS.get(name, name): value for name, value in asdict(public.settings).items()
+            _SETTING_KEYS.get(name, name): value for name, value in asdict(public.settings).items()
         },
-        "turnover_min": public.turnover_min,
+        "turnover_min": public.reference_cost_min,
         "flexible": list(public.flexible),
         "names": [shape.name for shape in public.shapes],
     }
@@ -121,12 +127,16 @@ def unpack_public(data: bytes) -> PublicDay:
     header, packed = msgspec.msgpack.decode(data)
     arrays = _unpack_arrays(packed)
     tree = Tree(
-        **{name: arrays[f"tree/{name}"] for name in (*_TREE, *_BUS) if f"tree/{name}" in arrays},
+        **{
+            name: arrays[f"tree/{name}"]
+            for name in (*_TREE_ARRAYS, *_OPTIONAL_TREE_ARRAYS)
+            if f"tree/{name}" in arrays
+        },
         slack_voltage_pu=header["slack_voltage_pu"],
     )
     has_correction = "correction/0" in arrays
     correction = (
-        Correction(*(arrays[f"correction/{k}"] for k in range(3))) if has_correction else None
+        LimitTightening(*(arrays[f"correction/{k}"] for k in range(3))) if has_correction else None
     )
     limits = Limits(
         tree=tree,
@@ -134,20 +144,20 @@ def unpack_public(data: bytes) -> PublicDay:
         squared_max=header["squared_max"],
         correction=correction,
     )
-    register = Register(
+    public_parameters = PublicParameters(
         limits=limits,
-        **{name: arrays[key] for key, name in _REGISTER.items()},
+        **{name: arrays[key] for key, name in _PARAMETER_ARRAYS.items()},
         shadow_price_max=header["strength_max"],
         voltage_limits=(_voltage_limits(header, arrays, 0), _voltage_limits(header, arrays, 1)),
     )
     shapes = tuple(_shape_of(arrays, bus, name) for bus, name in enumerate(header["names"]))
     return PublicDay(
-        register=register,
+        public_parameters=public_parameters,
         shapes=shapes,
         settings=ExchangeSettings(
-            **{_NAMES.get(key, key): value for key, value in header["settings"].items()}
+            **{_SETTING_NAMES.get(key, key): value for key, value in header["settings"].items()}
         ),
-        turnover_min=header["turnover_min"],
+        reference_cost_min=header["turnover_min"],
         flexible=tuple(header["flexible"]),
     )
 
@@ -161,21 +171,23 @@ def _voltage_limits(header: Mapping[str, Any], arrays: Mapping[str, Any], side: 
     )
 
 
-def _shape_of(arrays: Mapping[str, Any], bus: int, name: str) -> Shape:
+def _shape_of(arrays: Mapping[str, Any], bus: int, name: str) -> ProblemShape:
     rows, variables, intervals = arrays[f"shape/{bus}/sizes"].tolist()
-    return Shape(
+    return ProblemShape(
         name=name,
         row_count=rows,
         variable_count=variables,
         interval_count=intervals,
         inject_p=_sparse_of(arrays, f"shape/{bus}/inject_p").tocsr(),
-        **{part: arrays[f"shape/{bus}/{part}"] for part in (*_SHAPE, *_REACTIVE)},
+        **{
+            part: arrays[f"shape/{bus}/{part}"] for part in (*_CONSTRAINT_PATTERN, *_OTHER_PATTERNS)
+        },
     )
 
 
 def pack_site(site: Site) -> bytes:
     """Serialise one site's private problem."""
-    arrays = {name: getattr(site, name) for name in (*_SITE, *_REST)}
+    arrays = {name: getattr(site, name) for name in (*_SITE_PROBLEM_ARRAYS, *_SITE_FORECAST_ARRAYS)}
     for name in ("matrix", "inject_p", "inject_q"):
         arrays |= _sparse_parts(name, getattr(site, name))
     spans = [[span.device, span.kind, span.group, span.start] for span in site.spans]
@@ -195,5 +207,5 @@ def unpack_site(data: bytes) -> Site:
         inject_q=_sparse_of(arrays, "inject_q").tocsr(),
         row_names=tuple((device, label, count) for device, label, count in row_names),
         spans=tuple(Span(*span) for span in spans),
-        **{part: arrays[part] for part in (*_SITE, *_REST)},
+        **{part: arrays[part] for part in (*_SITE_PROBLEM_ARRAYS, *_SITE_FORECAST_ARRAYS)},
     )

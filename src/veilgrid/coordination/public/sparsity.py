@@ -19,13 +19,13 @@ from veilgrid.grid.devices import ElectricVehicleCharger, FlexibleLoad
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
-FACTOR_MAX: Final = 2**40
+COEFFICIENT_MAX: Final = 2**40
 """The bound of secret coefficients and quadratic costs, in units of ``2**-30``."""
 
 PRICE_MAX: Final = 2**45
 """The fixed-point bound of secret linear costs and multipliers, equal to 8,192 price units."""
 
-WINDOWED: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
+WINDOWED_KINDS: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
 """The kinds of devices that consume energy within a time window."""
 
 WINDOW_ROWS: Final = ("charged energy", "energy in the window")
@@ -33,7 +33,7 @@ WINDOW_ROWS: Final = ("charged energy", "energy in the window")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Shape:
+class ProblemShape:
     """The public structure of a site's problem.
 
     Attributes
@@ -69,9 +69,9 @@ class Shape:
     curved: Integers
 
     @classmethod
-    def of(cls, site: Site) -> "Shape":
+    def of(cls, site: Site) -> "ProblemShape":
         """Read the shape of a site's problem."""
-        rows, columns, _ = entries_of(site)
+        rows, columns, _ = matrix_entries_of(site)
         reactive, active = site.inject_q.tocoo(), site.inject_p.tocsr()
         invariant(bool(np.all(np.abs(active.data) == 1.0)), "active power is plus or minus one")
         return cls(
@@ -90,11 +90,11 @@ class Shape:
             curved=np.flatnonzero(site.quadratic),
         )
 
-    def fixed(self) -> "Shape":
+    def without_flexibility(self) -> "ProblemShape":
         """Return the shape of the same site without flexibility, which has no variables."""
         no_indices = np.zeros(0, dtype=np.int64)
         no_flags = np.zeros(0, dtype=bool)
-        return Shape(
+        return ProblemShape(
             name=self.name,
             rows=no_indices,
             columns=no_indices,
@@ -141,14 +141,18 @@ class Shape:
         }
 
     @property
-    def bid_runs(self) -> list[tuple[int, int]]:
+    def bid_bounds(self) -> list[tuple[int, int]]:
         """Return length and bound of each part of a bid."""
-        bounds = {"matrix": FACTOR_MAX, "inject_q": FACTOR_MAX, "quadratic": FACTOR_MAX}
+        bounds = {
+            "matrix": COEFFICIENT_MAX,
+            "inject_q": COEFFICIENT_MAX,
+            "quadratic": COEFFICIENT_MAX,
+        }
         bounds |= dict.fromkeys(("fallback_cost", "linear"), PRICE_MAX)
         return [(count, bounds.get(name, POWER_MAX)) for name, count in self.bid_parts.items()]
 
     @property
-    def proof_runs(self) -> list[tuple[int, int]]:
+    def proof_bounds(self) -> list[tuple[int, int]]:
         """Return length and bound of each part of a proof."""
         return [
             (count, POWER_MAX if name in ("x", "point") else PRICE_MAX)
@@ -174,7 +178,7 @@ class Shape:
         }
 
 
-def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
+def matrix_entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
     """Return rows, columns and values of a site's matrix where it may have entries.
 
     The pattern depends only on the kinds of devices. A window's energy constraint has an entry for
@@ -185,7 +189,7 @@ def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
     coo = site.matrix.tocoo()
     positions = zip(coo.col.tolist(), coo.row.tolist(), strict=True)
     entries = dict(zip(positions, coo.data.tolist(), strict=True))
-    window_starts = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
+    window_starts = {span.device: span.start for span in site.spans if span.kind in WINDOWED_KINDS}
     energy_starts = {span.device: span.start for span in site.spans if span.group == "energy"}
     first_row = 0
     for device, label, count in site.row_names:

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import msgspec
 
-from veilgrid.deploy.cometbft.chain import Chain
+from veilgrid.deploy.cometbft.chain import AbciApplication
 from veilgrid.deploy.cometbft.server import serve
 from veilgrid.ledger.pbft.messages import Configuration
 from veilgrid.runtime.supervisor.control import load_name
 
-TALLY = "veilgrid.ledger.workload:tally_of"
+DEFAULT_APPLICATION = "veilgrid.ledger.workload:tally_of"
 
 
-async def _run(path: Path, chain: Chain) -> None:
+async def _run(path: Path, chain: AbciApplication) -> None:
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
@@ -34,10 +34,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("socket", type=Path)
     parser.add_argument("configuration", type=Path)
-    parser.add_argument("--application", default=TALLY)
+    parser.add_argument("--application", default=DEFAULT_APPLICATION)
     arguments = parser.parse_args()
     genesis = msgspec.msgpack.decode(arguments.configuration.read_bytes(), type=Configuration)
-    chain = Chain(genesis, load_name(arguments.application)(genesis))
+    chain = AbciApplication(genesis, load_name(arguments.application)(genesis))
     asyncio.run(_run(arguments.socket, chain))
 
 

@@ -165,7 +165,7 @@ def _fill(message: Any, kind: str, fields: Mapping[str, Any]) -> Any:
     return message
 
 
-def framed(message: Any) -> bytes:
+def frame(message: Any) -> bytes:
     """Return a message with its length in front."""
     data = message.SerializeToString()
     length, head = len(data), bytearray()
@@ -176,7 +176,7 @@ def framed(message: Any) -> bytes:
     return bytes(head) + bytes(data)
 
 
-def unframed(buffer: bytearray) -> bytes | None:
+def pop_frame(buffer: bytearray) -> bytes | None:
     """Remove the first message from ``buffer`` and return it; None while it is incomplete.
 
     Raises

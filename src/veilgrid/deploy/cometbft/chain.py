@@ -12,36 +12,36 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.deploy.cometbft import abci
-from veilgrid.ledger.pbft.executor import INTERVAL
+from veilgrid.ledger.pbft.executor import CHECKPOINT_INTERVAL
 from veilgrid.ledger.pbft.messages import (
     BATCH_LENGTH_MAX,
     BATCH_REQUEST_COUNT_MAX,
     CLIENT_WINDOW,
     Batch,
     Configuration,
-    Notary,
     Request,
+    SigningContext,
     Verify,
     digest_of,
     encode,
-    is_bounded,
+    is_within_limits,
     keys_of,
 )
-from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, SYSTEM, Application, Service
-from veilgrid.ledger.pbft.wal_records import Ordered
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, SYSTEM_PREFIX, Application, Service
+from veilgrid.ledger.pbft.wal_records import BatchOrdered
 from veilgrid.signature import verify as verify_ed25519
 
 ACCEPT: Final = 1
 REJECT: Final = 2
 OK: Final = 0
-NOT_NEXT: Final = 1
+OUT_OF_ORDER: Final = 1
 MALFORMED: Final = 2
 RECHECK: Final = 1
 """The type of a CheckTx for a transaction that stayed in the mempool during a block."""
-_CHECKED_MAX: Final = 4096
-_FILTER: Final = "/p2p/filter/"
+_VERIFIED_CACHE_MAX: Final = 4096
+_PEER_FILTER_PATH: Final = "/p2p/filter/"
 
-_request = msgspec.msgpack.Decoder(Request).decode
+_decode_request = msgspec.msgpack.Decoder(Request).decode
 
 
 def chain_id_of(genesis: Configuration, day: str = "") -> str:
@@ -58,7 +58,7 @@ def node_id_of(verify_key: bytes) -> str:
     return hashlib.sha256(verify_key).hexdigest()[:40]
 
 
-class Chain:
+class AbciApplication:
     """One validator's application under CometBFT.
 
     Parameters
@@ -82,19 +82,19 @@ class Chain:
         verify: Verify = verify_ed25519,
         *,
         day: str = "",
-        on_ordered: Callable[[Ordered], None] = lambda _: None,
+        on_ordered: Callable[[BatchOrdered], None] = lambda _: None,
     ) -> None:
         self.genesis, self._day, self._on_ordered = genesis, day, on_ordered
         self._application = application
-        self._notary = Notary(genesis.digest(), verify)
+        self._verifier = SigningContext(genesis.digest(), verify)
         self._keys = {**keys_of(genesis.clients), **keys_of(genesis.replicas)}
-        self.service = Service(application, genesis, INTERVAL, 2 * INTERVAL)
+        self.service = Service(application, genesis, CHECKPOINT_INTERVAL, 2 * CHECKPOINT_INTERVAL)
         self.height = 0
         self._app_hash = self._state_hash()
         self._genesis_hash = self._app_hash
         self._committed = (0, self._app_hash)
-        self._last: tuple[int, bytes, Any] | None = None
-        self._checked: dict[bytes, Request] = {}
+        self._last_finalized: tuple[int, bytes, Any] | None = None
+        self._verified_requests: dict[bytes, Request] = {}
         self._mempool: set[tuple[str, int]] = set()  # Requests in this validator's pool.
         self._handlers: dict[str, Callable[[Any], Any]] = {
             "echo": lambda call: abci.response("echo", message=call.message),
@@ -102,7 +102,7 @@ class Chain:
             "info": self._info,
             "init_chain": self._init_chain,
             "query": self._query,
-            "check_tx": self._check,
+            "check_tx": self._check_tx,
             "commit": self._commit,
             "prepare_proposal": self._prepare_proposal,
             "process_proposal": self._process_proposal,
@@ -127,7 +127,7 @@ class Chain:
 
     def _state_hash(self) -> bytes:
         """Return the application hash for block headers: a digest of the checkpoint summary."""
-        summary = self.service.summary(self.service.moment())
+        summary = self.service.summary(self.service.current_version())
         return digest_of("cometbft", encode(summary))
 
     # -- requests --------------------------------------------------------------------------------
@@ -135,18 +135,20 @@ class Chain:
     def _decode(self, data: bytes) -> Request | None:
         """Decode a transaction; return None unless it is a request that its client has signed."""
         digest = hashlib.sha256(data).digest()
-        if digest in self._checked:
-            return self._checked[digest]
+        if digest in self._verified_requests:
+            return self._verified_requests[digest]
         try:
-            request = _request(data)
+            request = _decode_request(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
         others = [
             operation for operation in request.operations if operation != CHECKPOINT_OPERATION
         ]
-        if not is_bounded(request) or any(operation.startswith(SYSTEM) for operation in others):
+        if not is_within_limits(request) or any(
+            operation.startswith(SYSTEM_PREFIX) for operation in others
+        ):
             return None  # CometBFT has its own way to change validators [ledger 11.5].
-        if not self._notary.check(
+        if not self._verifier.check(
             self._keys.get(request.client),
             "request",
             request.signature,
@@ -155,18 +157,18 @@ class Chain:
             request.operations,
         ):
             return None
-        if len(self._checked) >= _CHECKED_MAX:
-            del self._checked[next(iter(self._checked))]
-        self._checked[digest] = request
+        if len(self._verified_requests) >= _VERIFIED_CACHE_MAX:
+            del self._verified_requests[next(iter(self._verified_requests))]
+        self._verified_requests[digest] = request
         return request
 
-    def _check(self, call: Any) -> Any:
+    def _check_tx(self, call: Any) -> Any:
         request = self._decode(call.tx)
         if request is None:
             log = "not a request that a client has signed"
             return abci.response("check_tx", code=MALFORMED, log=log)
         client, number = request.client, request.number
-        last = self.service.last(client)
+        last = self.service.last_number(client)
         is_possible = last < number <= last + CLIENT_WINDOW
         if call.type == RECHECK and number > last + 1:
             # It cannot be executed while its predecessor is missing, and as long as it stays in the
@@ -175,7 +177,7 @@ class Chain:
         if not is_possible:
             self._mempool.discard((client, number))
             log = f"request {number} of {client} after {last}"
-            return abci.response("check_tx", code=NOT_NEXT, log=log)
+            return abci.response("check_tx", code=OUT_OF_ORDER, log=log)
         self._mempool.add((client, number))
         return abci.response("check_tx", code=OK)
 
@@ -192,7 +194,7 @@ class Chain:
         chosen: list[bytes] = []
         size = length = 0
         for tx, request in waiting:
-            last = numbers.get(request.client, self.service.last(request.client))
+            last = numbers.get(request.client, self.service.last_number(request.client))
             operations_length = sum(map(len, request.operations))
             is_full = (
                 size + len(tx) + 16 > call.max_tx_bytes
@@ -219,8 +221,8 @@ class Chain:
         """Execute a decided block. A repeated request for it gets the same response."""
         transactions = list(call.txs)
         digest = digest_of("cometbft block", encode(transactions))
-        if self._last is not None and self._last[:2] == (call.height, digest):
-            return self._last[2]
+        if self._last_finalized is not None and self._last_finalized[:2] == (call.height, digest):
+            return self._last_finalized[2]
         if call.height != self.height + 1:
             error = f"block {call.height} after {self.height}: the application is at another height"
             return abci.response("exception", error=error)
@@ -233,28 +235,28 @@ class Chain:
             tx_results=[self._result(request, executed) for request in requests],
             app_hash=self._app_hash,
         )
-        self._last = (self.height, digest, response)
+        self._last_finalized = (self.height, digest, response)
         return response
 
     def _execute(self, requests: Sequence[Request]) -> set[tuple[str, int]]:
         if not requests:
             return set()
-        ordered = Ordered(self.service.sequence + 1, Batch(tuple(requests)))
+        ordered = BatchOrdered(self.service.sequence + 1, Batch(tuple(requests)))
         executed, _ = self.service.execute(ordered.sequence, ordered.batch)
         self._on_ordered(ordered)
         return _request_ids(executed)
 
-    def _result(self, request: Request | None, done: set[tuple[str, int]]) -> dict[str, Any]:
+    def _result(self, request: Request | None, executed: set[tuple[str, int]]) -> dict[str, Any]:
         if request is None:
             return {"code": MALFORMED, "log": "not a request that a client has signed"}
-        if (request.client, request.number) not in done:
-            return {"code": NOT_NEXT, "log": "not the next request of its client"}
-        results = self.service.cached(request.client, request.number)
+        if (request.client, request.number) not in executed:
+            return {"code": OUT_OF_ORDER, "log": "not the next request of its client"}
+        results = self.service.cached_results(request.client, request.number)
         return {"code": OK, "data": encode(results)}
 
     def _commit(self, _call: Any) -> Any:
         self._committed = (self.height, self._app_hash)
-        last = self.service.last
+        last = self.service.last_number
         self._mempool = {(name, number) for name, number in self._mempool if number > last(name)}
         return abci.response("commit")
 
@@ -280,13 +282,13 @@ class Chain:
         value: Any = None
         match call.path:
             case "last":
-                value = self.service.last(bytes(call.data).decode(errors="replace"))
+                value = self.service.last_number(bytes(call.data).decode(errors="replace"))
             case "summary":
-                value = self.service.summary(self.service.moment())
+                value = self.service.summary(self.service.current_version())
             case "reply":
                 value = self._reply(call.data)
-            case path if path.startswith(_FILTER):
-                value = self._may_connect(path.removeprefix(_FILTER)) or None
+            case path if path.startswith(_PEER_FILTER_PATH):
+                value = self._may_connect(path.removeprefix(_PEER_FILTER_PATH)) or None
         if value is None:
             return abci.response("query", code=MALFORMED, log="no result for this query")
         return abci.response("query", code=OK, value=encode(value), height=self.height)
@@ -301,7 +303,7 @@ class Chain:
             client, number = msgspec.msgpack.decode(data, type=tuple[str, int])
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        return self.service.cached(client, number)
+        return self.service.cached_results(client, number)
 
 
 def _request_ids(requests: Iterable[Request]) -> set[tuple[str, int]]:

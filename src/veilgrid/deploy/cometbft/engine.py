@@ -24,12 +24,14 @@ from veilgrid.errors import RunAborted, SetupError
 from veilgrid.ledger.pbft.messages import Configuration, encode
 
 BINARY: Final = "cometbft"
-SERIES: Final = "0.38."
+VERSION_PREFIX: Final = "0.38."
 PATCH_MIN: Final = 21
 """The oldest accepted patch. Earlier ones trust unsigned block times (GHSA-c32p-wcqj-j677)."""
-HOW: Final = f"make cometbft (needs Go), or put a cometbft {SERIES}{PATCH_MIN} or later on PATH"
-TALLY: Final = "veilgrid.ledger.workload:tally_of"
-TUNED: Final[Mapping[str, Mapping[str, str]]] = {
+INSTALL_ADVICE: Final = (
+    f"make cometbft (needs Go), or put a cometbft {VERSION_PREFIX}{PATCH_MIN} or later on PATH"
+)
+DEFAULT_APPLICATION: Final = "veilgrid.ledger.workload:tally_of"
+TUNED_SETTINGS: Final[Mapping[str, Mapping[str, str]]] = {
     "": {"log_level": '"error"'},
     "rpc": {"max_body_bytes": "4000000"},
     "p2p": {
@@ -47,7 +49,7 @@ TUNED: Final[Mapping[str, Mapping[str, str]]] = {
     "tx_index": {"indexer": '"null"'},
 }
 """The settings that differ from CometBFT's defaults, which take 1.3 s per block."""
-_START_S: Final = 60.0
+_START_TIMEOUT_S: Final = 60.0
 
 
 def find_engine() -> Path | None:
@@ -57,7 +59,7 @@ def find_engine() -> Path | None:
     return Path(path) if path else None
 
 
-def needed_engine() -> Path:
+def require_engine() -> Path:
     """Return the path of a supported version of CometBFT.
 
     Raises
@@ -67,7 +69,7 @@ def needed_engine() -> Path:
     """
     binary = find_engine()
     if binary is None:
-        raise SetupError(f"CometBFT is not installed: {HOW}")
+        raise SetupError(f"CometBFT is not installed: {INSTALL_ADVICE}")
     engine_version(binary)
     return binary
 
@@ -81,10 +83,10 @@ def engine_version(binary: Path) -> str:
         The version has another ABCI, or a published vulnerability.
     """
     version = _run_engine(binary, "version").strip()
-    patch = re.match(r"\d+", version.removeprefix(SERIES))
-    if not version.startswith(SERIES) or patch is None or int(patch[0]) < PATCH_MIN:
-        needed = f"{SERIES}{PATCH_MIN} or a later {SERIES}x is needed"
-        raise SetupError(f"{binary} is CometBFT {version[:40]!r}, {needed}: {HOW}")
+    patch = re.match(r"\d+", version.removeprefix(VERSION_PREFIX))
+    if not version.startswith(VERSION_PREFIX) or patch is None or int(patch[0]) < PATCH_MIN:
+        needed = f"{VERSION_PREFIX}{PATCH_MIN} or a later {VERSION_PREFIX}x is needed"
+        raise SetupError(f"{binary} is CometBFT {version[:40]!r}, {needed}: {INSTALL_ADVICE}")
     return version
 
 
@@ -111,13 +113,17 @@ class LocalNet:
     application
         ``package.module:function`` that builds the replicated state machine from ``genesis``.
     is_tuned
-        Whether CometBFT gets the settings of :data:`TUNED`.
+        Whether CometBFT gets the settings of :data:`TUNED_SETTINGS`.
     """
 
     def __init__(
-        self, genesis: Configuration, *, application: str = TALLY, is_tuned: bool = True
+        self,
+        genesis: Configuration,
+        *,
+        application: str = DEFAULT_APPLICATION,
+        is_tuned: bool = True,
     ) -> None:
-        binary = needed_engine()
+        binary = require_engine()
         self.version = engine_version(binary)
         self._binary, self._genesis, self._application = binary, genesis, application
         self._is_tuned = is_tuned
@@ -148,10 +154,10 @@ class LocalNet:
         for validator in self._validators:
             self._configure(validator)
         for index in range(len(self._validators)):
-            self.revive(index)
+            self.start_validator(index)
         self._await_peers(range(len(self._validators)))
 
-    def revive(self, index: int) -> None:
+    def start_validator(self, index: int) -> None:
         """Start a validator's application and its engine."""
         validator = self._validators[index]
         path = validator.home / "application.sock"
@@ -239,7 +245,9 @@ class LocalNet:
             if other is not validator
         )
         overrides = {
-            section: {**(TUNED.get(section, {}) if self._is_tuned or section == "p2p" else {})}
+            section: {
+                **(TUNED_SETTINGS.get(section, {}) if self._is_tuned or section == "p2p" else {})
+            }
             for section in ("", "rpc", "p2p", "consensus", "tx_index")
         }
         if not self._is_tuned:
@@ -249,7 +257,7 @@ class LocalNet:
         overrides["p2p"]["laddr"] = f'"tcp://127.0.0.1:{validator.p2p_port}"'
         overrides["p2p"]["persistent_peers"] = f'"{peers}"'
         file = validator.home / "config/config.toml"
-        file.write_text(configured(file.read_text(), overrides))
+        file.write_text(override_config(file.read_text(), overrides))
 
     def _spawn(self, command: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
         source = str(Path(__file__).resolve().parents[3])
@@ -272,7 +280,7 @@ class LocalNet:
             def is_answering(port: int = validator.rpc_port) -> bool:
                 try:
                     with Rpc(port) as client:
-                        peers = int(client.ask("net_info")["n_peers"])
+                        peers = int(client.call("net_info")["n_peers"])
                 except OSError:
                     return False
                 return peers == len(self._validators) - 1
@@ -282,7 +290,11 @@ class LocalNet:
             )
 
     def _wait(
-        self, condition: Any, validator: _Validator, problem: str, timeout_s: float = _START_S
+        self,
+        condition: Any,
+        validator: _Validator,
+        problem: str,
+        timeout_s: float = _START_TIMEOUT_S,
     ) -> None:
         deadline = time.monotonic() + timeout_s
         while not condition():
@@ -291,7 +303,7 @@ class LocalNet:
             ]
             if ended or time.monotonic() > deadline:
                 log_tails = "\n".join(
-                    end_of(validator.home / name) for name in ("application.log", "engine.log")
+                    log_tail(validator.home / name) for name in ("application.log", "engine.log")
                 )
                 raise RunAborted(f"{validator.home.name}: {problem}\n{log_tails}")
             time.sleep(0.02)
@@ -311,15 +323,15 @@ class _UnixConnection(http.client.HTTPConnection):
 class Rpc:
     """An RPC connection to a local CometBFT validator, by port or by Unix socket."""
 
-    def __init__(self, where: int | Path, timeout_s: float = 60.0) -> None:
+    def __init__(self, address: int | Path, timeout_s: float = 60.0) -> None:
         self._connection = (
-            _UnixConnection(where, timeout_s)
-            if isinstance(where, Path)
-            else http.client.HTTPConnection("127.0.0.1", where, timeout=timeout_s)
+            _UnixConnection(address, timeout_s)
+            if isinstance(address, Path)
+            else http.client.HTTPConnection("127.0.0.1", address, timeout=timeout_s)
         )
-        self._number = 0
+        self._request_id = 0
 
-    def ask(self, method: str, **parameters: Any) -> Any:
+    def call(self, method: str, **parameters: Any) -> Any:
         """Call a method.
 
         Raises
@@ -327,8 +339,8 @@ class Rpc:
         RunAborted
             The validator answers with an error.
         """
-        self._number += 1
-        request = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": parameters}
+        self._request_id += 1
+        request = {"jsonrpc": "2.0", "id": self._request_id, "method": method, "params": parameters}
         self._connection.request(
             "POST", "/", json.dumps(request), {"Content-Type": "application/json"}
         )
@@ -346,7 +358,7 @@ class Rpc:
             The transaction was rejected.
         """
         text = base64.b64encode(transaction).decode()
-        result = self.ask("broadcast_tx_commit", tx=text)
+        result = self.call("broadcast_tx_commit", tx=text)
         for step in ("check_tx", "tx_result"):
             if result[step].get("code"):
                 raise RunAborted(f"{step}: {result[step].get('log')}")
@@ -355,13 +367,13 @@ class Rpc:
     def submit(self, transaction: bytes) -> None:
         """Submit a transaction without waiting for its block."""
         text = base64.b64encode(transaction).decode()
-        result = self.ask("broadcast_tx_sync", tx=text)
+        result = self.call("broadcast_tx_sync", tx=text)
         if result.get("code"):
             raise RunAborted(f"check_tx: {result.get('log')}")
 
     def query(self, path: str, data: bytes = b"") -> bytes:
         """Query the validator's application."""
-        result = self.ask("abci_query", path=path, data=data.hex())["response"]
+        result = self.call("abci_query", path=path, data=data.hex())["response"]
         if result.get("code"):
             raise RunAborted(f"{path}: {result.get('log')}")
         return base64.b64decode(result.get("value") or "")
@@ -377,7 +389,7 @@ class Rpc:
         self._connection.close()
 
 
-def configured(text: str, overrides: Mapping[str, Mapping[str, str]]) -> str:
+def override_config(text: str, overrides: Mapping[str, Mapping[str, str]]) -> str:
     """Return a configuration file with some values replaced; each key must exist.
 
     Raises
@@ -416,6 +428,6 @@ def _free_ports(count: int) -> list[int]:
         return [sock.getsockname()[1] for sock in sockets]
 
 
-def end_of(path: Path) -> str:
+def log_tail(path: Path) -> str:
     """Return the last lines of a log."""
     return path.read_text(errors="replace")[-1000:] if path.exists() else ""

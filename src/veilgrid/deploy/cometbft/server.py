@@ -8,13 +8,13 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from veilgrid.deploy.cometbft import abci
-from veilgrid.deploy.cometbft.chain import Chain
+from veilgrid.deploy.cometbft.chain import AbciApplication
 
 _READ_LENGTH: Final = 1 << 18
 _log = logging.getLogger("veilgrid.deploy.cometbft")
 
 
-async def serve(chain: Chain, path: Path) -> asyncio.Server:
+async def serve(chain: AbciApplication, path: Path) -> asyncio.Server:
     """Listen on a Unix socket that only this user can reach; CometBFT opens four connections.
 
     All are answered by one loop, one request at a time, so that the mempool and consensus see
@@ -26,7 +26,7 @@ async def serve(chain: Chain, path: Path) -> asyncio.Server:
         try:
             while data := await reader.read(_READ_LENGTH):
                 buffer += data
-                if _answer(chain, buffer, writer):
+                if _handle_messages(chain, buffer, writer):
                     await writer.drain()
         except (ConnectionError, ValueError, DecodeError) as error:
             _log.warning("a connection of CometBFT ended: %s", error)
@@ -40,11 +40,11 @@ async def serve(chain: Chain, path: Path) -> asyncio.Server:
     return await asyncio.start_unix_server(handle_connection, path)
 
 
-def _answer(chain: Chain, buffer: bytearray, writer: Any) -> bool:
+def _handle_messages(chain: AbciApplication, buffer: bytearray, writer: Any) -> bool:
     """Answer every complete message in the buffer; return whether anything was written."""
     is_written = False
-    while (body := abci.unframed(buffer)) is not None:
+    while (body := abci.pop_frame(buffer)) is not None:
         response = chain.handle(abci.Request.FromString(body))
-        writer.write(abci.framed(response))
+        writer.write(abci.frame(response))
         is_written = True
     return is_written

@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from veilgrid.deploy.cometbft.abci import BLOCK_LENGTH_MAX
-from veilgrid.deploy.cometbft.chain import Chain, chain_id_of, node_id_of
-from veilgrid.deploy.cometbft.engine import TUNED, Rpc, end_of, needed_engine
+from veilgrid.deploy.cometbft.chain import AbciApplication, chain_id_of, node_id_of
+from veilgrid.deploy.cometbft.engine import TUNED_SETTINGS, Rpc, log_tail, require_engine
 from veilgrid.deploy.cometbft.server import serve
-from veilgrid.deploy.node.serve import Part, journal_path
-from veilgrid.deploy.settings import ENGINE_PORT, Settings
+from veilgrid.deploy.node.serve import ProtocolSpec, journal_path
+from veilgrid.deploy.settings import COMETBFT_PORT_OFFSET, Settings
 from veilgrid.errors import RunAborted, SetupError
-from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.ledger.day.replica import application_of
 from veilgrid.ledger.pbft.executor import ENGINE
 from veilgrid.ledger.pbft.messages import Request, encode
@@ -30,14 +30,16 @@ from veilgrid.pki import write_private
 from veilgrid.runtime.node import NodeProcess
 from veilgrid.runtime.supervisor.fork_server import ends_with_parent
 
-_WAITING_MAX: Final = 20_000
+_QUEUE_LENGTH_MAX: Final = 20_000
 """The limit of requests queued for the engine; clients resend those that are dropped."""
 _POLL_S: Final = 0.2
 _RPC_TIMEOUT_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
-def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
+def with_cometbft(
+    protocol: ProtocolSpec, settings: Settings, agreement: LedgerMembership
+) -> ProtocolSpec:
     """Return a validator's protocol with a CometBFT engine as its background task.
 
     Raises
@@ -45,29 +47,29 @@ def beside_engine(part: Part, settings: Settings, agreement: LedgerAgreement) ->
     SetupError
         No supported version of CometBFT is installed.
     """
-    binary = needed_engine()
-    queue: asyncio.Queue[Request] = asyncio.Queue(_WAITING_MAX)
+    binary = require_engine()
+    queue: asyncio.Queue[Request] = asyncio.Queue(_QUEUE_LENGTH_MAX)
 
     def build(records: Sequence[Any]) -> Machine:
-        return _EngineRouter(part.build(records), queue)
+        return _EngineRouter(protocol.build(records), queue)
 
     async def run_engine(node_process: NodeProcess) -> None:
-        chain = Chain(
+        chain = AbciApplication(
             agreement.genesis,
             application_of(agreement),
             day=agreement.day,
             on_ordered=lambda ordered: node_process.post(Received(ENGINE, ordered)),
         )
-        home = journal_path(settings, part.day).with_suffix(".cometbft")
+        home = journal_path(settings, protocol.day).with_suffix(".cometbft")
         # Paths of sockets have about 100 characters at most, too few for the state folder.
         with tempfile.TemporaryDirectory(prefix="veilgrid-") as name:
             sockets = Path(name)
             async with await serve(chain, sockets / "application"):
                 with _running_engine(binary, home, sockets, settings, agreement) as engine:
                     await _forward_requests(queue, sockets / "rpc", engine)
-        raise SetupError(f"CometBFT has ended; {home / 'log'} says: {end_of(home / 'log')}")
+        raise SetupError(f"CometBFT has ended; {home / 'log'} says: {log_tail(home / 'log')}")
 
-    return replace(part, build=build, beside=run_engine)
+    return replace(protocol, build=build, background_task=run_engine)
 
 
 class _EngineRouter:
@@ -113,7 +115,7 @@ def _submit(path: Path, request: Request) -> None:
 
 @contextlib.contextmanager
 def _running_engine(
-    binary: Path, home: Path, sockets: Path, settings: Settings, agreement: LedgerAgreement
+    binary: Path, home: Path, sockets: Path, settings: Settings, agreement: LedgerMembership
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run the engine; it reads the validator's key from pipes, so that no file holds it."""
     with contextlib.ExitStack() as stack:
@@ -179,7 +181,7 @@ def _config(settings: Settings, sockets: Path, pipes: Sequence[int]) -> str:
         },
     }
     lines = ["filter_peers = true"]
-    for section, tuned in TUNED.items():
+    for section, tuned in TUNED_SETTINGS.items():
         lines += [f"[{section}]"] if section else []
         lines += [f"{key} = {value}" for key, value in tuned.items()]
         lines += [f"{key} = {json.dumps(text)}" for key, text in overrides.get(section, {}).items()]
@@ -188,10 +190,10 @@ def _config(settings: Settings, sockets: Path, pipes: Sequence[int]) -> str:
 
 def _engine_address(host: str, port: int | None) -> str:
     """Return the address on which a validator's engine listens."""
-    return f"{f'[{host}]' if ':' in host else host}:{(port or 0) + ENGINE_PORT}"
+    return f"{f'[{host}]' if ':' in host else host}:{(port or 0) + COMETBFT_PORT_OFFSET}"
 
 
-def _genesis(agreement: LedgerAgreement) -> dict[str, Any]:
+def _genesis(agreement: LedgerMembership) -> dict[str, Any]:
     evidence = {
         "max_age_num_blocks": "100000",
         "max_age_duration": str(48 * 3600 * 10**9),

@@ -10,7 +10,7 @@ import numpy as np
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Integers
-from veilgrid.scenario.for_date import on_date, tables_among
+from veilgrid.scenario.for_date import move_to_date, table_names_in
 from veilgrid.scenario.scenario import Scenario
 
 
@@ -42,7 +42,7 @@ def source_intervals(source: Horizon, target: Horizon) -> Integers:
     return np.asarray(distance.argmin(axis=1), dtype=np.int64)
 
 
-def moved(scenario: Scenario, horizon: Horizon) -> Scenario:
+def move_to_horizon(scenario: Scenario, horizon: Horizon) -> Scenario:
     """Return the scenario on another horizon, its series and windows at the same clock times."""
     source = scenario.horizon
     index = source_intervals(source, horizon)
@@ -84,15 +84,15 @@ def scenario_on(
     InputError
         A table is invalid.
     """
-    day, scenario = horizon.start[:10], moved(typical, horizon)
-    if not tables_among(files):
+    day, scenario = horizon.start[:10], move_to_horizon(typical, horizon)
+    if not table_names_in(files):
         return scenario
 
     def with_tables(base: Scenario) -> Scenario:
         if not price_unit:
-            return on_date(base, day, "", files)
+            return move_to_date(base, day, "", files)
         settings = f'price_unit = "{price_unit}"\n'.encode() + base.files()["scenario.toml"]
-        return on_date(base, day, "", {**files, "scenario.toml": settings})
+        return move_to_date(base, day, "", {**files, "scenario.toml": settings})
 
     try:
         dated = with_tables(scenario)
@@ -101,7 +101,7 @@ def scenario_on(
             raise
         standard_day = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
         try:
-            return moved(with_tables(moved(typical, standard_day)), horizon)
+            return move_to_horizon(with_tables(move_to_horizon(typical, standard_day)), horizon)
         except InputError:
             raise error from None
     warnings = tuple(

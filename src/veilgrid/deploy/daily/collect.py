@@ -6,16 +6,16 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.deploy.daily.bulletin import DayInputs
-from veilgrid.deploy.daily.calendar import horizon_on, moved, source_intervals
+from veilgrid.deploy.daily.calendar import horizon_on, move_to_horizon, source_intervals
+from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.sources import InputsFile, Quantity, Source, read_source
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
 _PRICES: Final[tuple[Quantity, ...]] = ("buy", "sell")
-_IMPLAUSIBLE: Final = 50.0
+_PRICE_RATIO_MAX: Final = 50.0
 
 
 class InputCollector:
@@ -32,27 +32,27 @@ class InputCollector:
 
     Attributes
     ----------
-    can_improve
+    is_incomplete
         Whether a source was incomplete at the last attempt, so that another one is worthwhile.
     """
 
     def __init__(
-        self, config: InputsFile, folder: Path, typical: Scenario, history: Sequence[DayInputs]
+        self, config: InputsFile, folder: Path, typical: Scenario, history: Sequence[OperatorInputs]
     ) -> None:
         self._config, self._folder, self._typical, self._history = config, folder, typical, history
         self._warnings: list[str] = []
-        self.can_improve = False
+        self.is_incomplete = False
 
-    def collect(self, turn: Turn, zone: str, directory: str) -> DayInputs:
+    def collect(self, planning_run: PlanningRun, zone: str, membership_text: str) -> OperatorInputs:
         """Read every source once; whatever is missing is estimated and named in a warning."""
-        horizon = horizon_on(self._typical.horizon, turn.day, zone)
-        self._warnings, self.can_improve = [], False
+        horizon = horizon_on(self._typical.horizon, planning_run.day, zone)
+        self._warnings, self.is_incomplete = [], False
         prices = {name: self._price(name, horizon) for name in _PRICES}
         limit_mw = self._limit(horizon)
-        return DayInputs(
-            turn=turn.slug,
+        return OperatorInputs(
+            run_id=planning_run.run_id,
             name=self._typical.name,
-            directory=directory,
+            membership_text=membership_text,
             horizon=horizon,
             buy=tuple(prices["buy"][0].tolist()),
             sell=tuple(prices["sell"][0].tolist()),
@@ -63,7 +63,7 @@ class InputCollector:
 
     def _price(self, name: Quantity, horizon: Horizon) -> tuple[Floats, tuple[int, ...]]:
         source: Source = getattr(self._config, name)
-        typical: Floats = getattr(moved(self._typical, horizon), name)
+        typical: Floats = getattr(move_to_horizon(self._typical, horizon), name)
         if source.fixed and not source.source:
             return typical, ()
         values, reason = np.full(horizon.interval_count, np.nan), "inputs.toml names no source"
@@ -80,7 +80,7 @@ class InputCollector:
                 values = np.where(np.isnan(values), known, values)
         gaps = np.isnan(values)
         if gaps.any():
-            self.can_improve |= bool(source.source)
+            self.is_incomplete |= bool(source.source)
             estimate, origin = self._estimate(name, horizon, typical)
             values = np.where(gaps, estimate, values)
             self._warnings.append(
@@ -91,7 +91,7 @@ class InputCollector:
         if (
             mean_price
             and typical_mean
-            and not 1 / _IMPLAUSIBLE < mean_price / typical_mean < _IMPLAUSIBLE
+            and not 1 / _PRICE_RATIO_MAX < mean_price / typical_mean < _PRICE_RATIO_MAX
         ):
             problem = (
                 f"the {name} prices are {mean_price / typical_mean:.3g} times the typical ones"
@@ -121,7 +121,7 @@ class InputCollector:
                 source, "limit", self._folder, self._typical, horizon, self._warnings.append
             )
         except ValueError as error:
-            self.can_improve = True
+            self.is_incomplete = True
             last = self._history[-1] if self._history else None
             fallback = f"that of {last.horizon.start[:10]}" if last else "only the network's rating"
             self._warnings.append(f"the network limit is unknown, so {fallback} applies: {error}")

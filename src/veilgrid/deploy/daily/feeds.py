@@ -15,7 +15,7 @@ import numpy as np
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
-_HOME_ASSISTANT: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
+_HOME_ASSISTANT_ATTRIBUTES: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
 _POINTS_MAX: Final = 100_000
 _PER_MWH: Final = {"wh": 1e6, "kwh": 1e3, "mwh": 1.0}
 _MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0}
@@ -49,13 +49,13 @@ def parse_feed(body: bytes) -> Feed:
     """
     try:
         if body.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<"):
-            return _entsoe(body)
+            return _parse_entsoe(body)
         document = json.loads(body)
         if isinstance(document, dict) and "unix_seconds" in document:
-            return _energy_charts(document)
+            return _parse_energy_charts(document)
         if isinstance(document, dict) and "attributes" in document:
-            return _home_assistant(document["attributes"])
-        return _evcc(document)
+            return _parse_home_assistant(document["attributes"])
+        return _parse_evcc(document)
     except (KeyError, TypeError, AttributeError, RecursionError, ET.ParseError) as error:
         formats = "evcc, Home Assistant, ENTSO-E or Energy-Charts"
         raise ValueError(f"the response is not in the format of {formats} ({error!r})") from None
@@ -92,7 +92,7 @@ def power_factor(unit: str) -> float:
     return _MW[unit.lower()]
 
 
-def timestamp(text: str) -> float:
+def parse_timestamp(text: str) -> float:
     """Return the seconds since 1970 of an ISO 8601 time, which must have an offset."""
     time = datetime.fromisoformat(text)
     if time.tzinfo is None:
@@ -100,7 +100,7 @@ def timestamp(text: str) -> float:
     return time.timestamp()
 
 
-def duration_s(text: str) -> float:
+def parse_duration_s(text: str) -> float:
     """Return the seconds of an ISO 8601 duration; ``P9999Y`` stands for no end."""
     import pandas as pd  # Too large for a site process, which never reads a feed.
 
@@ -112,7 +112,7 @@ def duration_s(text: str) -> float:
     return float(pd.Timedelta(short).total_seconds())
 
 
-def finite(value: Any) -> float:
+def parse_number(value: Any) -> float:
     """Return a number, or NaN for a value that the source has left empty."""
     if value is None:
         return math.nan
@@ -121,44 +121,54 @@ def finite(value: Any) -> float:
     return float(value)
 
 
-def _evcc(document: Any) -> Feed:
+def _parse_evcc(document: Any) -> Feed:
     if isinstance(document, dict):
         document = document.get("result", document)["rates"]
-    return Feed([_rate(entry) for entry in document], "/kWh")
+    return Feed([_parse_rate(entry) for entry in document], "/kWh")
 
 
-def _rate(entry: Any) -> Rate:
+def _parse_rate(entry: Any) -> Rate:
     value = entry["value"] if "value" in entry else entry["price"]
-    return Rate(timestamp(entry["start"]), timestamp(entry["end"]), finite(value))
+    return Rate(parse_timestamp(entry["start"]), parse_timestamp(entry["end"]), parse_number(value))
 
 
-def _home_assistant(attributes: Any) -> Feed:
-    if not any(key in attributes for key in _HOME_ASSISTANT):
-        raise ValueError(f"the state has none of the attributes {', '.join(_HOME_ASSISTANT)}")
-    raw = [_rate(entry) for key in _HOME_ASSISTANT[:2] for entry in attributes.get(key) or ()]
-    points = [entry for key in _HOME_ASSISTANT[2:] for entry in attributes.get(key) or ()]
-    times, prices = [timestamp(p["time"]) for p in points], [p["price"] for p in points]
+def _parse_home_assistant(attributes: Any) -> Feed:
+    if not any(key in attributes for key in _HOME_ASSISTANT_ATTRIBUTES):
+        raise ValueError(
+            f"the state has none of the attributes {', '.join(_HOME_ASSISTANT_ATTRIBUTES)}"
+        )
+    raw = [
+        _parse_rate(entry)
+        for key in _HOME_ASSISTANT_ATTRIBUTES[:2]
+        for entry in attributes.get(key) or ()
+    ]
+    points = [
+        entry for key in _HOME_ASSISTANT_ATTRIBUTES[2:] for entry in attributes.get(key) or ()
+    ]
+    times, prices = [parse_timestamp(p["time"]) for p in points], [p["price"] for p in points]
     unit = attributes.get("unit_of_measurement", "")
-    return Feed([*raw, *_steps(times, prices)], unit)
+    return Feed([*raw, *_rates_from_start_times(times, prices)], unit)
 
 
-def _energy_charts(document: Any) -> Feed:
-    rates = _steps([finite(time) for time in document["unix_seconds"]], document["price"])
+def _parse_energy_charts(document: Any) -> Feed:
+    rates = _rates_from_start_times(
+        [parse_number(time) for time in document["unix_seconds"]], document["price"]
+    )
     return Feed(rates, document.get("unit", "EUR/MWh"))
 
 
-def _steps(times: Sequence[float], values: Sequence[Any]) -> list[Rate]:
+def _rates_from_start_times(times: Sequence[float], values: Sequence[Any]) -> list[Rate]:
     """Return rates from start times; each lasts its shorter spacing, so gaps are not filled."""
     gaps = [3600.0, *(later - earlier for earlier, later in pairwise(times)), 3600.0]
     if min(gaps) <= 0 or len(times) != len(values):
         raise ValueError("the times do not ascend, or there is not one value for each")
     return [
-        Rate(time, time + min(gaps[index], gaps[index + 1], 3600.0), finite(values[index]))
+        Rate(time, time + min(gaps[index], gaps[index + 1], 3600.0), parse_number(values[index]))
         for index, time in enumerate(times)
     ]
 
 
-def _entsoe(body: bytes) -> Feed:
+def _parse_entsoe(body: bytes) -> Feed:
     """Parse a publication document; the first auction and the finest resolution take precedence."""
     if b"<!DOCTYPE" in body or b"\0" in body:
         raise ValueError("the response is a web page or has a DTD; expected ENTSO-E XML in UTF-8")
@@ -175,7 +185,7 @@ def _entsoe(body: bytes) -> Feed:
             series.findtext("{*}classificationSequence_AttributeInstanceComponent.position", "1")
         )
         for period in series.iterfind("{*}Period"):
-            rates = _period(period, repeats=series.findtext("{*}curveType") == "A03")
+            rates = _parse_entsoe_period(period, repeats=series.findtext("{*}curveType") == "A03")
             ranked += [(auction, rate.end_s - rate.start_s, rate) for rate in rates]
     if len(units) != 1:
         reason = root.findtext("{*}Reason/{*}text") or "no day-ahead prices in one currency"
@@ -183,17 +193,17 @@ def _entsoe(body: bytes) -> Feed:
     return Feed([rate for *_, rate in sorted(ranked)], units.pop())
 
 
-def _period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]:
+def _parse_entsoe_period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]:
     """Yield the rates of a period; with curve type A03 an omitted point repeats the last one."""
     start_s, end_s = (
-        timestamp(period.findtext(f"{{*}}timeInterval/{{*}}{name}", ""))
+        parse_timestamp(period.findtext(f"{{*}}timeInterval/{{*}}{name}", ""))
         for name in ("start", "end")
     )
-    step_s = duration_s(period.findtext("{*}resolution", ""))
+    step_s = parse_duration_s(period.findtext("{*}resolution", ""))
     if not step_s > 0 or (end_s - start_s) / step_s > _POINTS_MAX:
         raise ValueError("a period has too many points")
     prices = {
-        int(point.findtext("{*}position", "")): finite(point.findtext("{*}price.amount"))
+        int(point.findtext("{*}position", "")): parse_number(point.findtext("{*}price.amount"))
         for point in period.iterfind("{*}Point")
     }
     price = math.nan

@@ -7,19 +7,19 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs, Declaration, Request
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.operator import Pause
-from veilgrid.deploy.daily.public_parameters import declare
+from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInputs, Request
+from veilgrid.deploy.daily.operator import WaitCallback
+from veilgrid.deploy.daily.public_parameters import make_declaration
 from veilgrid.deploy.daily.store import (
     announced_deployment,
-    earlier_turns,
+    earlier_run_ids,
     load_record,
     save_record,
 )
 from veilgrid.deploy.daily.transport import call_operator
-from veilgrid.deploy.day_files import at_gate_closure
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.day_files import snapshot_at_gate_closure
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.scenario.folders import open_scenario
@@ -31,60 +31,67 @@ _OPERATOR_TIMEOUTS: Final = 10
 _log = logging.getLogger("veilgrid.node")
 
 
-def fetch_bulletin(settings: Settings, turn: Turn, pause: Pause) -> Bulletin:
+def fetch_daily_inputs(
+    settings: Settings, planning_run: PlanningRun, pause: WaitCallback
+) -> DailyInputs:
     """Return the daily inputs of a run, after declaring this process's sites if it has any."""
-    daily_inputs = load_record(settings, turn.slug, Bulletin)
+    daily_inputs = load_record(settings, planning_run.run_id, DailyInputs)
     operator = next(entry.node for entry in settings.deployment.process if entry.role == "operator")
-    timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.patience_s
+    timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.timeout_s
     declaration, last_error, last_contact_s = None, "", time.monotonic()
     while daily_inputs is None:
         try:
-            request = Request(kind="day", turn=turn.slug, declaration=declaration)
+            request = Request(kind="day", run_id=planning_run.run_id, declaration=declaration)
             response = call_operator(settings, request)
         except Unreachable as error:
             if time.monotonic() - last_contact_s > timeout_s and (
-                daily_inputs := _reuse_bulletin(settings, turn)
+                daily_inputs := _reuse_daily_inputs(settings, planning_run)
             ):
                 break
             pause(_POLL_S, {operator: str(error)})
             continue
         last_contact_s, inputs = time.monotonic(), response.inputs
-        if response.bulletin is not None and response.bulletin.inputs.turn == turn.slug:
-            daily_inputs = response.bulletin
+        if (
+            response.daily_inputs is not None
+            and response.daily_inputs.inputs.run_id == planning_run.run_id
+        ):
+            daily_inputs = response.daily_inputs
             break
         if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
             try:
-                declaration = _declare_sites(settings, turn, inputs)
+                declaration = _declare_sites(settings, planning_run, inputs)
             except (InputError, SetupError) as error:
                 declaration = Declaration(())
                 if str(error) != last_error:
                     last_error = str(error)
-                    _log.error("%s: %s", turn.name, error)
+                    _log.error("%s: %s", planning_run.name, error)
         pause(_POLL_S, {operator: response.error} if response.error else {})
-    save_record(settings, turn.slug, daily_inputs)
+    save_record(settings, planning_run.run_id, daily_inputs)
     return daily_inputs
 
 
-def _declare_sites(settings: Settings, turn: Turn, inputs: DayInputs) -> Declaration:
+def _declare_sites(
+    settings: Settings, planning_run: PlanningRun, inputs: OperatorInputs
+) -> Declaration:
     entries = {entry.node: entry for entry in announced_deployment(settings, inputs).process}
     me = entries.get(settings.me.node, settings.me)
-    snapshot = at_gate_closure(replace(settings, me=me), turn, inputs)
-    return declare(open_scenario(snapshot.data_folder), me.buses)
+    snapshot = snapshot_at_gate_closure(replace(settings, me=me), planning_run, inputs)
+    return make_declaration(open_scenario(snapshot.data_folder), me.buses)
 
 
-def _reuse_bulletin(settings: Settings, turn: Turn) -> Bulletin | None:
+def _reuse_daily_inputs(settings: Settings, planning_run: PlanningRun) -> DailyInputs | None:
     """Return the latest daily inputs that fit the length of this day, moved to its date."""
-    for run_id in reversed(earlier_turns(settings, turn)):
-        last = load_record(settings, run_id, Bulletin)
+    for run_id in reversed(earlier_run_ids(settings, planning_run)):
+        last = load_record(settings, run_id, DailyInputs)
         if last is None:
             continue
-        horizon = horizon_on(last.inputs.horizon, turn.day, settings.deployment.zone)
+        horizon = horizon_on(last.inputs.horizon, planning_run.day, settings.deployment.zone)
         if horizon.interval_count == last.inputs.horizon.interval_count:
             warning = f"{_UNREACHABLE}; the prices, limit and members of an earlier day apply"
             earlier = (text for text in last.inputs.warnings if not text.startswith(_UNREACHABLE))
             warnings = (*earlier, warning)
             inputs = msgspec.structs.replace(
-                last.inputs, turn=turn.slug, horizon=horizon, warnings=warnings
+                last.inputs, run_id=planning_run.run_id, horizon=horizon, warnings=warnings
             )
             return msgspec.structs.replace(last, inputs=inputs)
     return None

@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from veilgrid.deploy.daily.feeds import Rate, duration_s, finite, timestamp
+from veilgrid.deploy.daily.feeds import Rate, parse_duration_s, parse_number, parse_timestamp
 from veilgrid.deploy.http_client import fetch
 
-_PAGE: Final = 50
+_PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
 _REPEATS_MAX: Final = 10_000
 
@@ -58,12 +58,12 @@ class Ven:
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         objects: dict[str, Any] = {}
         for selection in [{}, *({"targets": target} for target in targets)]:
-            for skip in range(0, _OBJECTS_MAX, _PAGE):
-                parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE})
+            for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
+                parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
                 page = json.loads(fetch(url, self._context, headers=headers))
                 objects |= {entry["id"]: entry for entry in page}
-                if len(page) < _PAGE:
+                if len(page) < _PAGE_SIZE:
                     break
             else:
                 raise ValueError(f"the server lists more than {_OBJECTS_MAX} {path}")
@@ -85,9 +85,11 @@ def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rat
                 start_s,
                 *(start_s + length_s * (k + 1) / len(values) for k in range(len(values))),
             ]
-            rates += [Rate(*edges[k : k + 2], finite(value)) for k, value in enumerate(values)]  # type: ignore[call-arg]
+            rates += [
+                Rate(edges[k], edges[k + 1], parse_number(value)) for k, value in enumerate(values)
+            ]
     if rates and event.get("duration") and last_s > first_s:
-        end_s, cycle_s = first_s + duration_s(event["duration"]), last_s - first_s
+        end_s, cycle_s = first_s + parse_duration_s(event["duration"]), last_s - first_s
         count = math.ceil((min(end_s, until_s) - first_s) / cycle_s)
         shifts = [k * cycle_s for k in range(max(count - _REPEATS_MAX, 1), count)]
         rates = [
@@ -106,16 +108,16 @@ def _intervals(event: Any) -> Iterator[tuple[float, float, Any]]:
     default = event.get("intervalPeriod") or {}
     next_s = math.nan
     if start := default.get("start"):
-        next_s = timestamp(event["createdDateTime"] if _is_now(start) else start)
+        next_s = parse_timestamp(event["createdDateTime"] if _is_now(start) else start)
     for interval in event.get("intervals") or ():
         period = interval.get("intervalPeriod") or {}
         if period.get("start") and not _is_now(period["start"]):
-            next_s = timestamp(period["start"])
+            next_s = parse_timestamp(period["start"])
         length = period.get("duration") or default.get("duration")
         if math.isnan(next_s) or not length:
             raise ValueError(f"event {event['id']} has an interval without a start or a duration")
-        yield next_s, duration_s(length), interval["payloads"]
-        next_s += duration_s(length)
+        yield next_s, parse_duration_s(length), interval["payloads"]
+        next_s += parse_duration_s(length)
 
 
 def _is_now(start: str) -> bool:
@@ -126,8 +128,8 @@ def _priority(event: Any) -> float:
     return math.inf if event.get("priority") is None else float(event["priority"])
 
 
-def _descriptors(holder: Any) -> list[Any]:
-    return list(holder.get("payloadDescriptors") or ())
+def _descriptors(event_or_program: Any) -> list[Any]:
+    return list(event_or_program.get("payloadDescriptors") or ())
 
 
 def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:

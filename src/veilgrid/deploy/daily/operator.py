@@ -14,44 +14,44 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.deploy.daily.bulletin import (
-    Bulletin,
-    DayInputs,
+from veilgrid.deploy.daily.collect import InputCollector
+from veilgrid.deploy.daily.messages import (
+    DailyInputs,
     Declaration,
+    OperatorInputs,
     Request,
     Response,
     claimed_sender,
     sign_message,
     verify_message,
 )
-from veilgrid.deploy.daily.collect import InputCollector
-from veilgrid.deploy.daily.public_parameters import build_register, shape_of
+from veilgrid.deploy.daily.public_parameters import build_public_parameters, declared_shape
 from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file
 from veilgrid.deploy.daily.store import (
     announced_deployment,
-    earlier_turns,
+    earlier_run_ids,
     load_record,
     save_record,
 )
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.maintenance import renewed_certificate
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.maintenance import reissue_certificate
 from veilgrid.deploy.members.invitations import SENDER_PREFIX, load_issued
 from veilgrid.deploy.members.membership import admit_invited, remove_member
-from veilgrid.deploy.next_day import PUBLIC
-from veilgrid.deploy.settings import INPUTS, ProcessEntry, Settings, parties_needed
+from veilgrid.deploy.next_day import PUBLIC_SCENARIO_FOLDER
+from veilgrid.deploy.settings import INPUTS_FILE, ProcessEntry, Settings, parties_needed
 from veilgrid.errors import ConfigError, InputError, VeilgridError
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed.register_file import Registered
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
-Pause = Callable[[float, dict[str, str]], None]
+WaitCallback = Callable[[float, dict[str, str]], None]
 """Waits some seconds for the named processes, and raises when the run has to be abandoned."""
-_SLUG: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
+_RUN_ID: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
 _RETRY_S: Final = 60.0
 _POLL_S: Final = 0.2
 _log = logging.getLogger("veilgrid.node")
 
 
-class BulletinService:
+class DailyInputsService:
     """Publishes the daily inputs of each planning run, and handles the other processes' requests.
 
     Parameters
@@ -63,15 +63,15 @@ class BulletinService:
     """
 
     def __init__(
-        self, read: Callable[[], Settings], clock: Callable[[], float] = time.monotonic
+        self, read_settings: Callable[[], Settings], clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._read, self._clock, self._lock = read, clock, threading.Lock()
-        self._turn = ""
-        self._callers: dict[str, Declaration | None] = {}
+        self._read_settings, self._clock, self._lock = read_settings, clock, threading.Lock()
+        self._run_id = ""
+        self._declarations_by_node: dict[str, Declaration | None] = {}
 
     def respond(self, data: bytes) -> bytes:
         """Return the signed response to a signed request; any thread may call this."""
-        settings = self._read()
+        settings = self._read_settings()
         entries = {entry.node: entry for entry in settings.deployment.process}
         try:
             if (sender := claimed_sender(data)).startswith(SENDER_PREFIX):
@@ -89,49 +89,53 @@ class BulletinService:
 
     def _handle(self, settings: Settings, sender: ProcessEntry, request: Request) -> Response:
         if request.kind == "renew":
-            return Response(certificate=renewed_certificate(settings, sender, request.certificate))
+            return Response(certificate=reissue_certificate(settings, sender, request.certificate))
         if request.kind == "leave":
             remove_member(settings.deployment_path.parent, sender.node)
             _log.warning("%s leaves the community at the next gate closure", sender.node)
             return Response()
-        if not _SLUG.fullmatch(request.turn):
+        if not _RUN_ID.fullmatch(request.run_id):
             return Response(error="the request names no planning run")
-        if request.turn == self._turn:
-            self._callers[sender.node] = request.declaration
+        if request.run_id == self._run_id:
+            self._declarations_by_node[sender.node] = request.declaration
         return Response(
-            inputs=load_record(settings, request.turn, DayInputs),
-            bulletin=load_record(settings, request.turn, Bulletin),
+            inputs=load_record(settings, request.run_id, OperatorInputs),
+            daily_inputs=load_record(settings, request.run_id, DailyInputs),
         )
 
-    def open(self, turn: Turn, pause: Pause, *, retries: bool = True) -> Bulletin:
+    def publish(
+        self, planning_run: PlanningRun, pause: WaitCallback, *, retries: bool = True
+    ) -> DailyInputs:
         """Return the daily inputs of a run, after building and storing them if necessary."""
-        settings = self._read()
-        if (daily_inputs := load_record(settings, turn.slug, Bulletin)) is not None:
+        settings = self._read_settings()
+        if (daily_inputs := load_record(settings, planning_run.run_id, DailyInputs)) is not None:
             return daily_inputs
         with self._lock:
-            self._turn, self._callers = turn.slug, {}
-        inputs = load_record(settings, turn.slug, DayInputs)
+            self._run_id, self._declarations_by_node = planning_run.run_id, {}
+        inputs = load_record(settings, planning_run.run_id, OperatorInputs)
         if inputs is None:
-            inputs = _collect(settings, turn, pause, retries=retries)
-            save_record(settings, turn.slug, inputs)
-        declarations, excluded = self._gather(settings, inputs, pause)
-        base_parameters = Registered.read(
-            settings.read_public_parameters(), str(settings.register_path)
+            inputs = _collect_inputs(settings, planning_run, pause, retries=retries)
+            save_record(settings, planning_run.run_id, inputs)
+        declarations, excluded = self._collect_declarations(settings, inputs, pause)
+        base_parameters = PublicParametersFile.decode(
+            settings.read_public_parameters(), str(settings.public_parameters_path)
         )
         sites = [site for declaration in declarations for site in declaration.sites]
-        typical = open_scenario(settings.deployment_path.parent / PUBLIC)
+        typical = open_scenario(settings.deployment_path.parent / PUBLIC_SCENARIO_FOLDER)
         processes = announced_deployment(settings, inputs).process
         absent = [bus for entry in processes if entry.node in excluded for bus in entry.buses]
         reserve_kw = dict.fromkeys(absent, settings.deployment.absent_reserve_kw)
-        encoded_parameters = build_register(
+        encoded_parameters = build_public_parameters(
             typical, base_parameters, inputs, sites, reserve_kw
-        ).octets()
-        daily_inputs = Bulletin(inputs=inputs, register=encoded_parameters, left_out=excluded)
-        save_record(settings, turn.slug, daily_inputs)
+        ).encode()
+        daily_inputs = DailyInputs(
+            inputs=inputs, encoded_parameters=encoded_parameters, excluded=excluded
+        )
+        save_record(settings, planning_run.run_id, daily_inputs)
         return daily_inputs
 
-    def _gather(
-        self, settings: Settings, inputs: DayInputs, pause: Pause
+    def _collect_declarations(
+        self, settings: Settings, inputs: OperatorInputs, pause: WaitCallback
     ) -> tuple[list[Declaration], dict[str, str]]:
         """Wait for the declarations; the timeout starts once a plan is possible at all."""
         deployment = announced_deployment(settings, inputs)
@@ -140,7 +144,7 @@ class BulletinService:
         deadline = math.inf
         while True:
             with self._lock:
-                declarations = dict(self._callers)
+                declarations = dict(self._declarations_by_node)
             problems = {
                 site.node: problem
                 for site in sites
@@ -152,7 +156,7 @@ class BulletinService:
             is_flexible = any(site.range_mw for declaration in valid for site in declaration.sites)
             has_parties = len(parties & declarations.keys()) >= parties_needed(deployment)
             if is_flexible and has_parties:
-                deadline = min(deadline, self._clock() + deployment.patience_s)
+                deadline = min(deadline, self._clock() + deployment.timeout_s)
             if is_flexible and (not problems or self._clock() >= deadline):
                 return valid, problems
             absent = dict.fromkeys(sorted(parties - declarations.keys()), "it has not connected")
@@ -173,7 +177,7 @@ def _admit(settings: Settings, sender: str, data: bytes) -> Response:
 
 
 def _exclusion_reason(
-    site: ProcessEntry, declaration: Declaration | None, inputs: DayInputs
+    site: ProcessEntry, declaration: Declaration | None, inputs: OperatorInputs
 ) -> str:
     """Return why a site process cannot take part; empty if it can."""
     if declaration is None:
@@ -184,31 +188,42 @@ def _exclusion_reason(
         return "it declared other buses than its own"
     try:
         for declared in declaration.sites:
-            shape_of(declared, inputs.horizon.interval_count)
+            declared_shape(declared, inputs.horizon.interval_count)
     except ValueError as error:
         return str(error)
     return ""
 
 
-def _collect(settings: Settings, turn: Turn, pause: Pause, *, retries: bool) -> DayInputs:
+def _collect_inputs(
+    settings: Settings, planning_run: PlanningRun, pause: WaitCallback, *, retries: bool
+) -> OperatorInputs:
     """Read the sources until they are complete or the time for retries is over."""
     folder = settings.deployment_path.parent
     membership_text = settings.deployment_path.read_text(encoding="utf-8")
-    typical = open_scenario(folder / PUBLIC)
-    stored = (load_record(settings, run_id, DayInputs) for run_id in earlier_turns(settings, turn))
+    typical = open_scenario(folder / PUBLIC_SCENARIO_FOLDER)
+    stored = (
+        load_record(settings, run_id, OperatorInputs)
+        for run_id in earlier_run_ids(settings, planning_run)
+    )
     history = [inputs for inputs in stored if inputs is not None]
     started_s = time.time()
     while True:
         try:
-            config, problems = read_inputs_file(folder / INPUTS), []
+            config, problems = read_inputs_file(folder / INPUTS_FILE), []
         except ConfigError as error:
             _log.error("%s", error)
-            config, problems = InputsFile(), [f"the operator's {INPUTS} is invalid and ignored"]
+            config, problems = (
+                InputsFile(),
+                [f"the operator's {INPUTS_FILE} is invalid and ignored"],
+            )
         collector = InputCollector(config, folder, typical, history)
-        inputs = collector.collect(turn, settings.deployment.zone, membership_text)
+        inputs = collector.collect(planning_run, settings.deployment.zone, membership_text)
         remaining_s = started_s + 60.0 * config.retry_minutes - time.time()
-        if not (collector.can_improve and retries and not turn.since and remaining_s > 0):
+        if not (
+            collector.is_incomplete and retries and not planning_run.replan_from and remaining_s > 0
+        ):
             return msgspec.structs.replace(inputs, warnings=(*problems, *inputs.warnings))
         pause(
-            min(_RETRY_S, remaining_s), {INPUTS: f"retrying, or else {'; '.join(inputs.warnings)}"}
+            min(_RETRY_S, remaining_s),
+            {INPUTS_FILE: f"retrying, or else {'; '.join(inputs.warnings)}"},
         )

@@ -12,29 +12,29 @@ from typing import Any, Final
 import numpy as np
 from scipy import sparse
 
-from veilgrid.control.envelope import absence_margins, narrow
+from veilgrid.control.envelope import absence_margins, apply_margins
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.coordination.public.sparsity import Shape
-from veilgrid.deploy.daily.bulletin import DayInputs, Declaration, DeclaredSite
-from veilgrid.deploy.daily.calendar import moved
+from veilgrid.coordination.public.sparsity import ProblemShape
+from veilgrid.deploy.daily.calendar import move_to_horizon
+from veilgrid.deploy.daily.messages import Declaration, DeclaredSite, OperatorInputs
 from veilgrid.grid.devices import Generator
-from veilgrid.grid.lindistflow import Correction, Limits
+from veilgrid.grid.lindistflow import Limits, LimitTightening
 from veilgrid.grid.network import BusId, Floats, Network
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.register_file import Registered
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 _RANGE_MW: Final = (2.0**-14, 2.0**10)
 _PER_INTERVAL_MAX: Final = 1000
 """Bound on the variables and rows of one site in each interval."""
 
 
-def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
+def make_declaration(scenario: Scenario, buses: Collection[str]) -> Declaration:
     """Return the structure of a member's sites that the public parameters need."""
     sites = []
     for site in scenario.day().sites:
         if str(site.name) not in buses:
             continue
-        shape = Shape.of(site)
+        shape = ProblemShape.of(site)
         values = {field.name: getattr(shape, field.name) for field in fields(shape)}
         arrays = {name: value for name, value in values.items() if isinstance(value, np.ndarray)}
         arrays["inject_p"] = np.concatenate(shape.active_entries)
@@ -51,7 +51,7 @@ def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
     return Declaration(tuple(sites))
 
 
-def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
+def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
     """Return the sparsity pattern that a member has declared.
 
     Raises
@@ -85,7 +85,7 @@ def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
             entries = signs.astype(float), (intervals, columns)
             inject_p = sparse.csr_matrix(entries, shape=(interval_count, variables))
             if (np.abs(inject_p.data) == 1.0).all():
-                return Shape(
+                return ProblemShape(
                     name=site.name,
                     inject_p=inject_p,
                     row_count=rows,
@@ -98,13 +98,13 @@ def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
     raise ValueError(f"the declaration of {site.name} is inconsistent")
 
 
-def build_register(
+def build_public_parameters(
     typical: Scenario,
-    base: Registered,
-    inputs: DayInputs,
+    base_parameters: PublicParametersFile,
+    inputs: OperatorInputs,
     sites: Sequence[DeclaredSite],
     reserve_kw: Mapping[str, float] | None = None,
-) -> Registered:
+) -> PublicParametersFile:
     """Return the public parameters of a run; a bus without a declaration has no devices in them.
 
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
@@ -118,7 +118,7 @@ def build_register(
     )
     network, rating_reduction = _apply_limit(typical.network, np.array(inputs.limit_mw))
     day = replace(
-        moved(typical, inputs.horizon),
+        move_to_horizon(typical, inputs.horizon),
         network=network,
         devices=proxy_generators,
         buy=np.array(inputs.buy),
@@ -127,16 +127,18 @@ def build_register(
     limits = Limits.of(network).by_interval(day.interval_count)
     if rating_reduction.any():
         low, high, rating = limits.correction or np.zeros((3, *rating_reduction.shape))
-        limits = replace(limits, correction=Correction(low, high, rating + rating_reduction))
+        limits = replace(limits, correction=LimitTightening(low, high, rating + rating_reduction))
     unknown_kw = np.array([(reserve_kw or {}).get(bus.name, 0.0) for bus in network.buses])
     if unknown_kw.any():
         margins = absence_margins(limits, unknown_kw / (1e3 * network.base_mva))
-        limits = narrow(limits, margins).by_interval(day.interval_count)
+        limits = apply_margins(limits, margins).by_interval(day.interval_count)
     public = PublicDay.of(day, limits)
-    declared = {site.name: shape_of(site, day.interval_count) for site in sites}
+    declared = {site.name: declared_shape(site, day.interval_count) for site in sites}
     shapes = tuple(declared.get(shape.name, shape) for shape in public.shapes)
-    public = replace(public, shapes=shapes, turnover_min=base.public.turnover_min)
-    return Registered(inputs.name, network.base_mva, public)
+    public = replace(
+        public, shapes=shapes, reference_cost_min=base_parameters.public.reference_cost_min
+    )
+    return PublicParametersFile(inputs.name, network.base_mva, public)
 
 
 def _apply_limit(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:

@@ -19,7 +19,7 @@ from veilgrid.deploy.daily.feeds import (
     price_factor,
 )
 from veilgrid.deploy.daily.openadr import Ven, event_rates
-from veilgrid.deploy.devices.meter_inputs import first_line
+from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.http_client import fetch, tls_context
 from veilgrid.errors import ConfigError, Finding, VeilgridError
 from veilgrid.grid.horizon import Horizon
@@ -27,9 +27,9 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
 Quantity = Literal["buy", "sell", "limit"]
-_WEB: Final = ("http://", "https://")
-_TABLES: Final = (".csv", ".xlsx")
-_PAYLOADS: Final = {
+_URL_SCHEMES: Final = ("http://", "https://")
+_TABLE_SUFFIXES: Final = (".csv", ".xlsx")
+_OPENADR_PAYLOAD_TYPES: Final = {
     "buy": ("PRICE",),
     "sell": ("EXPORT_PRICE",),
     "limit": ("IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"),
@@ -65,7 +65,7 @@ class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
 
 def inputs_text(prices: str) -> str:
     """Return a new ``inputs.toml`` that takes the purchase price from a file or URL."""
-    if prices and not prices.startswith(_WEB):
+    if prices and not prices.startswith(_URL_SCHEMES):
         prices = str(Path(prices).absolute())
     return f"""# Where each day's prices and network limit come from; see docs/operator.md.
 retry_minutes = 30
@@ -148,28 +148,28 @@ def _read(
         known = [rate for rate in rates if not np.isnan(rate.value)]
         return interval_values([*known, *unlimited], horizon, lowest=is_limit)
 
-    token = first_line(folder / source.token_file) if source.token_file else ""
+    token = read_secret_file(folder / source.token_file) if source.token_file else ""
     address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
         ven = Ven(address, context, token)
         if source.client_id:
-            secret = first_line(folder / source.client_secret_file)
+            secret = read_secret_file(folder / source.client_secret_file)
             ven.authenticate(source.client_id, secret, source.token_url)
         events = ven.events(source.program, source.targets)
         end_s = horizon.local_time(horizon.interval_count).timestamp()
-        for kind in _PAYLOADS[quantity]:
+        for kind in _OPENADR_PAYLOAD_TYPES[quantity]:
             parts = [convert(*event_rates(event, kind, end_s)) for event in events]
             yield by_interval([rate for part in parts for rate in part])
         return
-    if address.startswith(_WEB):
+    if address.startswith(_URL_SCHEMES):
         is_bearer = token and "{token}" not in source.source
         body = fetch(
             address, context, headers={"Authorization": f"Bearer {token}"} if is_bearer else {}
         )
     else:
         body = (folder / address).read_bytes()
-    if address.endswith(_TABLES) and not is_limit:
+    if address.endswith(_TABLE_SUFFIXES) and not is_limit:
         files = {f"tariff{Path(address).suffix}": body}
         prices: Floats = getattr(scenario_on(typical, horizon, files), quantity)
         if states_price_unit(typical, horizon, files):

@@ -15,21 +15,21 @@ from typing import Final, TypeVar
 import msgspec
 
 from veilgrid.config import load
-from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.next_day import REGISTER, with_keys
-from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, Settings, read_deployment
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, set_toml_keys
+from veilgrid.deploy.settings import DEPLOYMENT_FILE, DeploymentFile, Settings, read_deployment
 from veilgrid.errors import ConfigError, SetupError
 from veilgrid.pki import write_private
 
-BULLETINS: Final = "bulletins"
-_HISTORY: Final = 200
-T = TypeVar("T", DayInputs, Bulletin)
+DAILY_INPUTS_FOLDER: Final = "bulletins"
+_HISTORY_RUNS: Final = 200
+T = TypeVar("T", OperatorInputs, DailyInputs)
 
 
-def load_record(settings: Settings, turn: str, kind: type[T]) -> T | None:
+def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
-    path = _path(settings, turn, kind)
+    path = _path(settings, run_id, kind)
     try:
         return msgspec.msgpack.decode(path.read_bytes(), type=kind)
     except FileNotFoundError:
@@ -38,18 +38,18 @@ def load_record(settings: Settings, turn: str, kind: type[T]) -> T | None:
         raise SetupError(f"{path} cannot be read ({error}); remove it") from None
 
 
-def save_record(settings: Settings, turn: str, record: DayInputs | Bulletin) -> None:
+def save_record(settings: Settings, run_id: str, record: OperatorInputs | DailyInputs) -> None:
     """Store the operator inputs or the complete daily inputs of a run."""
-    _write(_path(settings, turn, type(record)), msgspec.msgpack.encode(record))
+    _write(_path(settings, run_id, type(record)), msgspec.msgpack.encode(record))
 
 
-def earlier_turns(settings: Settings, turn: Turn) -> list[str]:
+def earlier_run_ids(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return the IDs of the most recent runs before the given one, oldest first."""
-    names = sorted(path.name for path in (settings.state_folder / BULLETINS).glob("*"))
-    return [name for name in names if name < turn.slug][-_HISTORY:]
+    names = sorted(path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
+    return [name for name in names if name < planning_run.run_id][-_HISTORY_RUNS:]
 
 
-def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFile:
+def announced_deployment(settings: Settings, inputs: OperatorInputs) -> DeploymentFile:
     """Return the membership of a run; the operator may have changed only the site processes.
 
     Raises
@@ -57,7 +57,7 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
     SetupError
         The parties, the threshold or something else on which privacy depends has changed.
     """
-    announced = load(inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
+    announced = load(inputs.membership_text, DeploymentFile, f"the operator's {DEPLOYMENT_FILE}")
 
     def trusted(deployment: DeploymentFile) -> tuple[object, ...]:
         keys = [(p.node, p.role, p.verify_key) for p in deployment.process if p.role != "site"]
@@ -75,14 +75,14 @@ def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFil
 
 
 def membership_changes(
-    settings: Settings, turn: Turn, inputs: DayInputs
+    settings: Settings, planning_run: PlanningRun, inputs: OperatorInputs
 ) -> tuple[list[str], list[str]]:
     """Return notices of members that joined or left since the last run, and warnings of new keys.
 
     The operator decides who is a member. A site with a new key may be impersonated by the operator,
     in which case its input would not help to hide the others in a sum.
     """
-    previous = _previous_membership(settings, turn)
+    previous = _previous_membership(settings, planning_run)
     old, new = (
         {entry.node: entry.verify_key for entry in deployment.process if entry.role == "site"}
         for deployment in (previous, announced_deployment(settings, inputs))
@@ -97,46 +97,52 @@ def membership_changes(
     return notices, warnings
 
 
-def _previous_membership(settings: Settings, turn: Turn) -> DeploymentFile:
+def _previous_membership(settings: Settings, turn: PlanningRun) -> DeploymentFile:
     """Return the membership of the last run whose inputs were accepted, or the installed one."""
-    for run_id in reversed(earlier_turns(settings, turn)):
-        if (earlier := load_record(settings, run_id, Bulletin)) is not None:
+    for run_id in reversed(earlier_run_ids(settings, turn)):
+        if (earlier := load_record(settings, run_id, DailyInputs)) is not None:
             with contextlib.suppress(ConfigError, SetupError):
                 return announced_deployment(settings, earlier.inputs)
     return settings.deployment
 
 
-def settings_for_run(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
+def settings_for_run(
+    settings: Settings, planning_run: PlanningRun, daily_inputs: DailyInputs
+) -> Settings:
     """Return the settings of a run, with the membership and public parameters published for it.
 
     The session name is a digest of the membership file, which names the parameters' digest. So
     processes to which the operator has sent different daily inputs do not talk to each other.
     """
-    announced = announced_deployment(settings, bulletin.inputs)
-    path = settings.state_folder / BULLETINS / turn.slug / DEPLOYMENT
+    announced = announced_deployment(settings, daily_inputs.inputs)
+    path = settings.state_folder / DAILY_INPUTS_FOLDER / planning_run.run_id / DEPLOYMENT_FILE
     local_values = {
-        "register": REGISTER,
-        "register_sha256": hashlib.sha256(bulletin.register).hexdigest(),
+        "register": PUBLIC_PARAMETERS_FILE,
+        "register_sha256": hashlib.sha256(daily_inputs.encoded_parameters).hexdigest(),
         "run": settings.deployment.run,
     }
     keys = {key: json.dumps(value) for key, value in local_values.items()}
-    digest = hashlib.sha256(msgspec.msgpack.encode(bulletin)).hexdigest()
-    text = f"# bulletin {digest}\n{with_keys(bulletin.inputs.directory, keys)}"
-    _write(path.with_name(REGISTER), bulletin.register)
+    digest = hashlib.sha256(msgspec.msgpack.encode(daily_inputs)).hexdigest()
+    text = f"# bulletin {digest}\n{set_toml_keys(daily_inputs.inputs.membership_text, keys)}"
+    _write(path.with_name(PUBLIC_PARAMETERS_FILE), daily_inputs.encoded_parameters)
     _write(path, text.encode())
     deployment = read_deployment(path)
     # Replacing a line of crafted TOML can change the meaning of the others, so check what is used.
     if deployment != msgspec.structs.replace(announced, **local_values):
-        raise SetupError(f"the operator's {DEPLOYMENT} hides other parties, members or settings")
+        raise SetupError(
+            f"the operator's {DEPLOYMENT_FILE} hides other parties, members or settings"
+        )
     me = next(entry for entry in deployment.process if entry.node == settings.me.node)
     # The operator must not choose the address on which this process listens.
     me = msgspec.structs.replace(me, host=settings.me.host, port=settings.me.port)
-    return replace(settings, me=me, deployment=deployment, deployment_path=path, turn=turn)
+    return replace(
+        settings, me=me, deployment=deployment, deployment_path=path, planning_run=planning_run
+    )
 
 
-def _path(settings: Settings, turn: str, kind: type) -> Path:
-    name = "inputs.msgpack" if kind is DayInputs else "bulletin.msgpack"
-    return settings.state_folder / BULLETINS / turn / name
+def _path(settings: Settings, run_id: str, kind: type) -> Path:
+    name = "inputs.msgpack" if kind is OperatorInputs else "bulletin.msgpack"
+    return settings.state_folder / DAILY_INPUTS_FOLDER / run_id / name
 
 
 def _write(path: Path, content: bytes) -> None:

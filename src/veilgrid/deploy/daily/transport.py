@@ -12,17 +12,17 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
+from veilgrid.deploy.daily.messages import Request, Response, sign_message, verify_message
 from veilgrid.deploy.http_client import connection_problem
 from veilgrid.deploy.members.invitations import SENDER_PREFIX, MemberInvitation
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, Unreachable, VeilgridError
-from veilgrid.pki import identity_of, trusting
+from veilgrid.pki import anonymous_client_context, identity_of
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
 _TIMEOUT_S: Final = 20.0
-_DOWNLOAD_S: Final = 600.0
+_DOWNLOAD_TIMEOUT_S: Final = 600.0
 _REQUEST_MAX: Final = 16 << 20
 _RESPONSE_MAX: Final = 256 << 20
 _CLIENTS_MAX: Final = 256
@@ -38,7 +38,7 @@ def call_operator(settings: Settings, request: Request) -> Response:
     """
     operator = next(entry for entry in settings.deployment.process if entry.role == "operator")
     message = sign_message(request, settings.me.node, settings.signer())
-    address = operator.host, settings.deployment.bulletin_port
+    address = operator.host, settings.deployment.daily_inputs_port
     keys = {operator.node: operator.verify_key}
     return _exchange(address, settings.credentials.authority, keys, message)
 
@@ -56,26 +56,26 @@ def call_with_invitation(invitation: MemberInvitation, request: Request) -> Resp
 
 
 def _exchange(
-    address: tuple[str, int], authority: Path | None, operator_key: dict[str, str], message: bytes
+    address: tuple[str, int], ca_path: Path | None, operator_key: dict[str, str], message: bytes
 ) -> Response:
     where = f"the operator at {address[0]}:{address[1]}"
     try:
-        context = trusting(authority.read_text(encoding="ascii") if authority else None)
+        context = anonymous_client_context(ca_path.read_text(encoding="ascii") if ca_path else None)
         with (
             socket.create_connection(address, _TIMEOUT_S) as tcp_socket,
             context.wrap_socket(tcp_socket) as connection,
         ):
-            if authority and identity_of(connection.getpeercert()).node not in operator_key:
+            if ca_path and identity_of(connection.getpeercert()).node not in operator_key:
                 raise Unreachable(f"{where} has the certificate of another process")
             _send(connection, message)
-            data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_S)
+            data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_TIMEOUT_S)
         return verify_message(data, Response, operator_key)[1]
     except (OSError, ValueError) as error:
         raise Unreachable(f"{where} {connection_problem(error)}") from None
 
 
 @contextlib.contextmanager
-def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[None]:
+def serve_requests(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[None]:
     """Serve requests on the port for daily inputs (``bulletin_port``) from background threads.
 
     Raises
@@ -92,7 +92,9 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
             self.request.settimeout(_TIMEOUT_S)
             with contextlib.suppress(OSError, VeilgridError), contextlib.ExitStack() as stack:
                 stack.callback(slots.release)
-                context = settings.credentials.open_context()  # It may have been renewed.
+                context = (
+                    settings.credentials.anonymous_server_context()
+                )  # It may have been renewed.
                 connection = stack.enter_context(
                     context.wrap_socket(self.request, server_side=True)
                 )
@@ -103,7 +105,7 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
         allow_reuse_address = daemon_threads = True
         request_queue_size = _CLIENTS_MAX
 
-    address = settings.listen_host, settings.deployment.bulletin_port
+    address = settings.listen_host, settings.deployment.daily_inputs_port
     try:
         server = Server(address, Handler)
     except OSError as error:
@@ -119,11 +121,11 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
             thread.join()
 
 
-def _send(link: socket.socket, data: bytes) -> None:
-    link.sendall(len(data).to_bytes(4) + data)
+def _send(connection: socket.socket, data: bytes) -> None:
+    connection.sendall(len(data).to_bytes(4) + data)
 
 
-def _receive(link: socket.socket, length_max: int, total_s: float) -> bytes:
+def _receive(connection: socket.socket, length_max: int, total_s: float) -> bytes:
     """Read one message within a total time, so that a slow sender cannot hold a connection."""
     deadline_s = time.monotonic() + total_s
 
@@ -132,7 +134,7 @@ def _receive(link: socket.socket, length_max: int, total_s: float) -> bytes:
         while len(data) < count:
             if time.monotonic() > deadline_s:
                 raise TimeoutError("the message arrives too slowly")
-            if not (chunk := link.recv(min(count - len(data), 1 << 16))):
+            if not (chunk := connection.recv(min(count - len(data), 1 << 16))):
                 raise ConnectionError("the message is truncated")
             data += chunk
         return bytes(data)

@@ -13,8 +13,8 @@ import numpy as np
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule, apply_report, make_schedules
 from veilgrid.deploy.devices.site_signals import (
+    SiteInterval,
     SiteSignals,
-    Slot,
     envelope_path,
     read_envelopes,
     site_signals,
@@ -23,7 +23,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import read_reports, write_reports
 from veilgrid.scenario.folders import open_scenario
 
-Plans = Callable[[datetime], Sequence[Schedule]]
+ScheduleProvider = Callable[[datetime], Sequence[Schedule]]
 """Returns the schedules that apply at a moment, or else the next ones."""
 
 
@@ -34,7 +34,7 @@ class LiveControl(Protocol):
         """Return the valid live set-points by device."""
         ...
 
-    def take_reading(self, label: str, payload: bytes) -> str:
+    def on_reading(self, label: str, payload: bytes) -> str:
         """Store a site's meter reading; return why it is rejected, or an empty string."""
         ...
 
@@ -56,7 +56,7 @@ class DeviceAgent:
 
     def __init__(
         self,
-        plans: Plans,
+        plans: ScheduleProvider,
         reports: Path,
         log: Callable[[str], None],
         signals: Callable[[], Sequence[SiteSignals]] = tuple,
@@ -82,7 +82,7 @@ class DeviceAgent:
         with self._lock:
             return self._signals()
 
-    def take(self, path: str, payload: bytes) -> tuple[str, str]:
+    def store_report(self, path: str, payload: bytes) -> tuple[str, str]:
         """Store a report to ``/DEVICE/…/set``; return the device, and why it is rejected if so."""
         with self._lock:
             self._reports, label, problem = apply_report(
@@ -94,8 +94,8 @@ class DeviceAgent:
         return label, problem
 
 
-class AgreedPlans:
-    """The stored daily plans of a site process, as :data:`Plans`."""
+class StoredPlans:
+    """The stored daily plans of a site process, as :data:`ScheduleProvider`."""
 
     def __init__(self, settings: Settings, sites: Sequence[str]) -> None:
         self._settings, self._sites = settings, sites
@@ -109,14 +109,14 @@ class AgreedPlans:
 
     def signals(self) -> list[SiteSignals]:
         """Return the signals of each site over the recent plans, so that they include tomorrow."""
-        slots: dict[str, list[Slot]] = {}
+        slots: dict[str, list[SiteInterval]] = {}
         for _, sites in self._recent():
             for site in sites:
                 earlier = slots.get(site.label, [])
-                is_contiguous = bool(earlier) and earlier[-1].end == site.slots[0].start
+                is_contiguous = bool(earlier) and earlier[-1].end == site.intervals[0].start
                 is_current = bool(earlier) and earlier[-1].end > datetime.now(UTC)
                 if is_contiguous or not is_current:
-                    slots[site.label] = [*(earlier if is_contiguous else ()), *site.slots]
+                    slots[site.label] = [*(earlier if is_contiguous else ()), *site.intervals]
         return [SiteSignals(label, site_slots) for label, site_slots in slots.items()]
 
     def _recent(self) -> list[tuple[list[Schedule], list[SiteSignals]]]:
@@ -129,10 +129,10 @@ class AgreedPlans:
         self._cache = cache
         return list(cache.values())
 
-    def _read(self, plan: Path, data: Path) -> tuple[list[Schedule], list[SiteSignals]]:
-        scenario, sites = open_scenario(data), json.loads(plan.read_bytes())
+    def _read(self, plan_path: Path, data_folder: Path) -> tuple[list[Schedule], list[SiteSignals]]:
+        scenario, sites = open_scenario(data_folder), json.loads(plan_path.read_bytes())
         series = {device["device"]: device for site in sites for device in site["devices"]}
-        signals, envelopes = [], read_envelopes(self._settings.state_folder, plan.stem) or {}
+        signals, envelopes = [], read_envelopes(self._settings.state_folder, plan_path.stem) or {}
         for site in sites:
             if not self._sites or site["site"] in self._sites:
                 # The key "kept" of a stored plan holds the site's solution vector and load.

@@ -45,7 +45,7 @@ def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
 
         def _reply(self, code: int, text: str) -> None:
             kind = "application/json" if text[:1] in "{[" else "text/plain; charset=utf-8"
-            self.answer(code, kind, f"{text}\n".encode())
+            self.respond(code, kind, f"{text}\n".encode())
 
     return Handler
 
@@ -83,7 +83,7 @@ def _post_report(agent: DeviceAgent, path: str, body: bytes) -> tuple[int, str]:
     if path.split("/", 2)[-1] not in _REPORTS:
         return 404, "reports go to /DEVICE/energy/set and /DEVICE/forecast/set"
     try:
-        _, problem = agent.take(path, body)
+        _, problem = agent.store_report(path, body)
     except SetupError as error:
         agent.log(str(error))
         return 503, "the report cannot be stored"

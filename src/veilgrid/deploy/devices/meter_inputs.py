@@ -16,14 +16,14 @@ from typing import Any, Final
 import click
 
 from veilgrid.deploy.http_client import fetch, tls_context
-from veilgrid.deploy.mqtt import Broker, client_of, connect_failure
+from veilgrid.deploy.mqtt import Broker, describe_connect_failure, make_client
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
 from veilgrid.source.messages import RoundOffer
 
-_STALE: Final = 2
+_STALE_INTERVALS: Final = 2
 """A reading that is older than this many intervals is no longer sent."""
 _TIMEOUT_S: Final = 5.0
-_FIRST_S: Final = 2.0
+_FIRST_MESSAGE_TIMEOUT_S: Final = 2.0
 _LENGTH_MAX: Final = 1 << 20
 _UNIT: Final = re.compile(r"([mkMG]?)(W|Wh|VA|var|A|V)")
 _PREFIXES: Final = {"m": 1e-3, "": 1.0, "k": 1e3, "M": 1e6, "G": 1e9}
@@ -65,26 +65,29 @@ class IntervalMeter:
         self._read, self._lock = read, threading.Lock()
         self._time_s, self._reading = -1, MeterValue("")
 
-    def __call__(self, offer: RoundOffer) -> float | None:
+    def __call__(self, announcement: RoundOffer) -> float | None:
         """Return the reading for a round of aggregation that the coordinator has announced."""
-        return self.at(offer.opening.time_s, max(offer.every_s, offer.hold_s // _STALE))
+        return self.reading_at(
+            announcement.announcement.time_s,
+            max(announcement.every_s, announcement.hold_s // _STALE_INTERVALS),
+        )
 
-    def differs(self, sent: object) -> bool:
+    def has_changed(self, sent: object) -> bool:
         """Return whether the meter's present reading differs from the one that was sent."""
         return self._read().value != sent
 
-    def at(self, time_s: int, every_s: int) -> float | None:
+    def reading_at(self, time_s: int, interval_s: int) -> float | None:
         """Return the reading of the interval that ends at a time, or print why there is none.
 
         A meter that has stopped must not be used indefinitely, so a reading that is older than two
-        intervals of ``every_s`` is dropped.
+        intervals of ``interval_s`` is dropped.
         """
         with self._lock:
             if time_s != self._time_s:
                 self._time_s, self._reading = time_s, self._read()
             reading = self._reading
         problem = reading.problem
-        if not problem and reading.age_s > _STALE * every_s:
+        if not problem and reading.age_s > _STALE_INTERVALS * interval_s:
             problem = f"has not changed for {reading.age_s:.0f} s"
         if not problem:
             return reading.value
@@ -92,27 +95,27 @@ class IntervalMeter:
         return None
 
 
-def number_in(text: str, pick: str | None) -> tuple[float, str]:
+def extract_number(text: str, json_path: str | None) -> tuple[float, str]:
     """Return the number in a text, and a problem that is empty if there is one number.
 
     Parameters
     ----------
     text
         A number, a row of cells of which the last is used, or JSON.
-    pick
+    json_path
         The path to the number in JSON: keys and indices, separated by dots.
     """
     content: Any = text
-    if pick is not None:
+    if json_path is not None:
         try:
             content = json.loads(text)
         except (ValueError, RecursionError):
             return math.nan, "is not JSON"
-        rest = pick
+        rest = json_path
         while rest:
             content, rest = _descend(content, rest)
             if content is None:
-                return math.nan, f"has no {pick}"
+                return math.nan, f"has no {json_path}"
     else:
         content, problem = _last_cell(text.strip())
         if problem:
@@ -123,7 +126,7 @@ def number_in(text: str, pick: str | None) -> tuple[float, str]:
         value = math.nan
     if math.isfinite(value):
         return value, ""
-    return value, f"has no number at {pick}" if pick else "does not end with a number"
+    return value, f"has no number at {json_path}" if json_path else "does not end with a number"
 
 
 def _last_cell(row: str) -> tuple[str, str]:
@@ -142,8 +145,8 @@ def _last_cell(row: str) -> tuple[str, str]:
     return cell.replace(",", ""), ""
 
 
-def added(
-    reads: Sequence[Callable[[], MeterValue]], unit: str | None = None
+def sum_reader(
+    readers: Sequence[Callable[[], MeterValue]], unit: str | None = None
 ) -> Callable[[], MeterValue]:
     """Return a reader for the sum of several meters, which fails while any of them fails.
 
@@ -152,7 +155,7 @@ def added(
     """
 
     def read() -> MeterValue:
-        readings = [_convert_unit(meter(), unit) for meter in reads]
+        readings = [_convert_unit(meter(), unit) for meter in readers]
         worst = max(readings, key=lambda reading: (bool(reading.problem), reading.age_s))
         units = sorted({reading.unit for reading in readings} - {""})
         if len(units) > 1 and not worst.problem:
@@ -186,15 +189,15 @@ def _descend(content: Any, path: str) -> tuple[Any, str]:
     return None, ""
 
 
-def _parse(where: str, text: str, pick: str | None, age_s: float = 0.0) -> MeterValue:
-    value, problem = number_in(text, pick)
-    measured_s, unit = _state_metadata(text, pick)
+def _parse(where: str, text: str, json_path: str | None, age_s: float = 0.0) -> MeterValue:
+    value, problem = extract_number(text, json_path)
+    measured_s, unit = _state_metadata(text, json_path)
     if measured_s is not None:
         age_s = max(age_s, time.time() - measured_s)
     return MeterValue(where, value, problem, age_s, unit)
 
 
-def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
+def _state_metadata(text: str, json_path: str | None) -> tuple[float | None, str]:
     """Return the time and the unit of a Home Assistant state, as far as the text has them."""
     try:
         state = json.loads(text)
@@ -203,7 +206,7 @@ def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
     if not isinstance(state, dict):
         return None, ""
     attributes = state.get("attributes")
-    has_unit = pick == "state" and isinstance(attributes, dict)
+    has_unit = json_path == "state" and isinstance(attributes, dict)
     unit = (attributes if has_unit else state).get("unit_of_measurement") or ""  # type: ignore[union-attr]
     timestamp = state.get("last_reported") or state.get("last_updated") or state.get("last_changed")
     try:
@@ -212,7 +215,7 @@ def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
         return None, str(unit)
 
 
-def file_reader(path: Path, pick: str | None) -> Callable[[], MeterValue]:
+def file_reader(path: Path, json_path: str | None) -> Callable[[], MeterValue]:
     """Return a reader for the last line of a file that grows or is rewritten."""
 
     def read() -> MeterValue:
@@ -222,13 +225,13 @@ def file_reader(path: Path, pick: str | None) -> Callable[[], MeterValue]:
         except OSError as error:
             return MeterValue(str(path), problem=f"cannot be read ({type(error).__name__})")
         text = next((line for line in reversed(lines) if line.strip()), "")
-        return _parse(str(path), text, pick, age_s)
+        return _parse(str(path), text, json_path, age_s)
 
     return read
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class HttpCredentials:
     """The credentials for a URL.
 
     Attributes
@@ -249,14 +252,16 @@ class Access:
     def header(self) -> str:
         """Return the value of the ``Authorization`` header; empty without credentials."""
         if self.token_file is not None:
-            return f"Bearer {first_line(self.token_file)}"
+            return f"Bearer {read_secret_file(self.token_file)}"
         if self.user is None:
             return ""
-        password = "" if self.password_file is None else first_line(self.password_file)
+        password = "" if self.password_file is None else read_secret_file(self.password_file)
         return f"Basic {b64encode(f'{self.user}:{password}'.encode()).decode()}"
 
 
-def url_reader(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
+def url_reader(
+    address: str, json_path: str | None, access: HttpCredentials
+) -> Callable[[], MeterValue]:
     """Return a reader that requests a URL for each reading."""
     headers = {"Accept": "application/json, text/plain"}
     if header := access.header():
@@ -268,7 +273,7 @@ def url_reader(address: str, pick: str | None, access: Access) -> Callable[[], M
             body = fetch(address, context, headers=headers, timeout_s=_TIMEOUT_S)
         except TransportError as error:
             return MeterValue(address, problem=str(error))
-        return _parse(address, body.decode("utf-8", "replace").strip(), pick)
+        return _parse(address, body.decode("utf-8", "replace").strip(), json_path)
 
     return read
 
@@ -279,12 +284,12 @@ class TopicReader:
     A retained message may be of any age, so it is used only if it carries its own time.
     """
 
-    def __init__(self, broker: Broker, topic: str, pick: str | None) -> None:
-        self._topic, self._pick, self._where = topic, pick, f"{topic} at {broker.address}"
+    def __init__(self, broker: Broker, topic: str, json_path: str | None) -> None:
+        self._topic, self._json_path, self._where = topic, json_path, f"{topic} at {broker.address}"
         self._last: tuple[float, str] | None = None
         self._has_message = threading.Event()
-        self._silence, self._failure = "is silent", "cannot be reached"
-        self._client = client_of(broker)
+        self._no_message_problem, self._connection_problem = "is silent", "cannot be reached"
+        self._client = make_client(broker)
         self._client.on_connect = self._on_connect
         self._client.on_message = self._on_message
         self._client.on_connect_fail = self._on_connect_fail
@@ -298,24 +303,27 @@ class TopicReader:
             client.subscribe(self._topic, 1)
 
     def _on_connect_fail(self, _client: Any, _data: Any) -> None:
-        self._failure = f"cannot be reached: the broker {connect_failure()}"
+        self._connection_problem = f"cannot be reached: the broker {describe_connect_failure()}"
 
     def _on_message(self, _client: Any, _data: Any, message: Any) -> None:
         text = bytes(message.payload)[:_LENGTH_MAX].decode("utf-8", "replace").strip()
-        if message.retain and _state_metadata(text, self._pick)[0] is None:
-            self._silence = "has only a retained message of unknown age"
+        if message.retain and _state_metadata(text, self._json_path)[0] is None:
+            self._no_message_problem = "has only a retained message of unknown age"
             return
         self._last = time.monotonic(), text
         self._has_message.set()
 
     def __call__(self) -> MeterValue:
         """Return the number in the last message."""
-        self._has_message.wait(_FIRST_S)
+        self._has_message.wait(_FIRST_MESSAGE_TIMEOUT_S)
         if self._last is None:
             is_connected = self._client.is_connected()
-            return MeterValue(self._where, problem=self._silence if is_connected else self._failure)
+            return MeterValue(
+                self._where,
+                problem=self._no_message_problem if is_connected else self._connection_problem,
+            )
         received_s, text = self._last
-        return _parse(self._where, text, self._pick, time.monotonic() - received_s)
+        return _parse(self._where, text, self._json_path, time.monotonic() - received_s)
 
     def close(self) -> None:
         """Disconnect from the broker."""
@@ -323,7 +331,7 @@ class TopicReader:
         self._client.loop_stop()
 
 
-def first_line(path: Path) -> str:
+def read_secret_file(path: Path) -> str:
     """Return the password or token that a file holds."""
     try:
         secret = path.read_text("utf-8").partition("\n")[0].strip()

@@ -27,10 +27,10 @@ from veilgrid.deploy.devices.mqtt_topics import (
 )
 from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.http_client import connection_problem
-from veilgrid.deploy.mqtt import Broker, client_of
+from veilgrid.deploy.mqtt import Broker, make_client
 from veilgrid.errors import TransportError
 
-WAIT_S: Final = 15.0
+BROKER_TIMEOUT_S: Final = 15.0
 """The timeout for the broker's responses."""
 _POLL_S: Final = 0.1
 _REFRESH_S: Final = 1.0
@@ -65,7 +65,7 @@ class _Connection:
 
     def _connect(self) -> Any:
         where, reasons = self._broker.address, list[Any]()
-        client = self._client = client_of(self._broker, is_v5=self.is_v5, reconnects=False)
+        client = self._client = make_client(self._broker, is_v5=self.is_v5, reconnects=False)
         client.max_inflight_messages_set(0)
         client.will_set(self._status_topic, "offline", qos=1, retain=True)
         client.on_connect = lambda _client, _data, _flags, reason, _more: reasons.append(reason)
@@ -91,7 +91,7 @@ class _Connection:
             self.denied[topic] = str(reason)
 
     def _wait(self, is_done: Callable[[], bool]) -> bool:
-        deadline = time.monotonic() + WAIT_S
+        deadline = time.monotonic() + BROKER_TIMEOUT_S
         while not is_done() and time.monotonic() < deadline and self.poll(_POLL_S):
             pass
         return is_done()
@@ -152,11 +152,11 @@ class DeviceLink:
         self._sites: Collection[str] = ()
         devices = ",".join(sorted(schedule.device for schedule in agent.schedules()))
         name = name or hashlib.sha256(devices.encode()).hexdigest()[:8]
-        self._status = f"{broker.prefix}/agents/{name}/status"
-        self._shared_status = f"{broker.prefix}/status"
-        self._known: dict[str, Schedule] = {}
-        self._foreign: deque[str] = deque(maxlen=1000)
-        self._verdicts: dict[str, str] = {}
+        self._status_topic = f"{broker.prefix}/agents/{name}/status"
+        self._shared_status_topic = f"{broker.prefix}/status"
+        self._schedules_by_label: dict[str, Schedule] = {}
+        self._unknown_labels: deque[str] = deque(maxlen=1000)
+        self._reading_problems: dict[str, str] = {}
         self._has_served = False
 
     def run(self, until: Callable[[], bool], *, withdraws: bool = True) -> None:
@@ -184,27 +184,33 @@ class DeviceLink:
                 return
 
     def _run_connected(self, until: Callable[[], bool], *, withdraws: bool) -> None:
-        connection = _Connection(self._broker, self._status)
+        connection = _Connection(self._broker, self._status_topic)
         try:
             # A connection has one last will, so the status that all agents share needs its own.
-            shared = _Connection(self._broker, self._shared_status, is_v5=connection.is_v5)
+            shared = _Connection(self._broker, self._shared_status_topic, is_v5=connection.is_v5)
             try:
                 self._serve(connection, shared, until)
             finally:
                 shared.close()
         finally:
             now = datetime.now(UTC)
-            for schedule in self._known.values():
+            for schedule in self._schedules_by_label.values():
                 if withdraws or schedule.interval(now) is None:
                     connection.publish(withdrawal_messages(schedule, self._broker.prefix))
             connection.close()
 
-    def _serve(self, link: _Connection, shared: _Connection, until: Callable[[], bool]) -> None:
+    def _serve(
+        self, connection: _Connection, shared: _Connection, until: Callable[[], bool]
+    ) -> None:
         prefix, where = self._broker.prefix, self._broker.address
-        for topic in (f"{prefix}/+/energy/set", f"{prefix}/+/forecast/set", self._shared_status):
-            link.subscribe(topic)
+        for topic in (
+            f"{prefix}/+/energy/set",
+            f"{prefix}/+/forecast/set",
+            self._shared_status_topic,
+        ):
+            connection.subscribe(topic)
         if self._agent.control is not None:
-            link.subscribe(f"{prefix}/sites/+/meter/set")
+            connection.subscribe(f"{prefix}/sites/+/meter/set")
         published, published_live, refreshed_s = None, dict[str, LiveSetpoint](), -math.inf
         while published is None or not until():
             now = datetime.now(UTC)
@@ -215,25 +221,25 @@ class DeviceLink:
                 current_state = devices, [schedule.interval(now) for schedule in devices], sites
                 self._sites = sites.keys()
                 if current_state != published:
-                    self._publish_devices(link, devices, now)
-                    self._publish_sites(link, now)
-                    statuses = self._status, self._shared_status
-                    link.publish(Message(topic, "online") for topic in statuses)
-                    self._confirm(link, len(devices), is_first=published is None)
+                    self._publish_devices(connection, devices, now)
+                    self._publish_sites(connection, now)
+                    statuses = self._status_topic, self._shared_status_topic
+                    connection.publish(Message(topic, "online") for topic in statuses)
+                    self._confirm(connection, len(devices), is_first=published is None)
                     published = current_state
             if live != published_live:
-                self._publish_setpoints(link, with_aliases(self._agent.schedules()), now)
+                self._publish_setpoints(connection, with_aliases(self._agent.schedules()), now)
                 published_live = live
-            if not (link.poll(_POLL_S) and shared.poll(0.0)):
+            if not (connection.poll(_POLL_S) and shared.poll(0.0)):
                 raise TransportError(f"the connection to the broker at {where} was lost")
-            while link.received:
-                self._on_message(link, link.received.pop(0))
+            while connection.received:
+                self._on_message(connection, connection.received.pop(0))
 
-    def _confirm(self, link: _Connection, count: int, *, is_first: bool) -> None:
+    def _confirm(self, connection: _Connection, count: int, *, is_first: bool) -> None:
         where = self._broker.address
-        if not link.flush():
+        if not connection.flush():
             raise TransportError(f"the broker at {where} does not acknowledge messages")
-        denied, link.denied = link.denied, {}
+        denied, connection.denied = connection.denied, {}
         for topic, reason in list(denied.items())[:1]:
             problem = f"the broker at {where} denies {len(denied)} topics, e.g. {topic}: {reason}"
             is_fatal = any(name.endswith("/power") for name in denied)
@@ -242,7 +248,7 @@ class DeviceLink:
             self._agent.log(problem)
         if is_first and not denied:
             self._agent.log(f"{count} devices have their schedule at {where}")
-        if is_first and not link.is_v5:
+        if is_first and not connection.is_v5:
             self._agent.log(
                 f"the broker at {where} lacks MQTT 5: it neither expires set-points nor reports "
                 "denied messages, so devices must check valid_until in DEVICE/setpoint"
@@ -251,43 +257,43 @@ class DeviceLink:
         self._report("")
 
     def _publish_devices(
-        self, link: _Connection, devices: Sequence[Schedule], now: datetime
+        self, connection: _Connection, devices: Sequence[Schedule], now: datetime
     ) -> None:
         prefix, discovery = self._broker.prefix, self._broker.discovery
         current = {schedule.label: schedule for schedule in with_aliases(devices)}
-        for label in self._known.keys() - current.keys():
-            link.publish(withdrawal_messages(self._known[label], prefix))
-        self._known = current
+        for label in self._schedules_by_label.keys() - current.keys():
+            connection.publish(withdrawal_messages(self._schedules_by_label[label], prefix))
+        self._schedules_by_label = current
         for schedule in devices:
-            link.publish(discovery_messages(schedule, prefix, discovery, self._status))
-        link.publish(schedule_message(schedule, prefix) for schedule in current.values())
-        self._publish_setpoints(link, current.values(), now)
+            connection.publish(discovery_messages(schedule, prefix, discovery, self._status_topic))
+        connection.publish(schedule_message(schedule, prefix) for schedule in current.values())
+        self._publish_setpoints(connection, current.values(), now)
 
     def _publish_setpoints(
-        self, link: _Connection, devices: Iterable[Schedule], now: datetime
+        self, connection: _Connection, devices: Iterable[Schedule], now: datetime
     ) -> None:
         prefix = self._broker.prefix
         for schedule in devices:
             if (end := schedule.valid_until(now)) is None:
-                link.publish(withdrawal_messages(schedule, prefix))
+                connection.publish(withdrawal_messages(schedule, prefix))
             else:
                 messages = [
                     *setpoint_messages(schedule, now, prefix),
                     instruction_message(schedule, now, prefix),
                 ]
-                link.publish(messages, (end - now).total_seconds())
+                connection.publish(messages, (end - now).total_seconds())
 
-    def _publish_sites(self, link: _Connection, now: datetime) -> None:
+    def _publish_sites(self, connection: _Connection, now: datetime) -> None:
         for site in self._agent.signals():
             payloads, site_topic = (
                 signal_payloads(site, now),
                 f"{self._broker.prefix}/sites/{site.label}",
             )
-            end = next((slot.end for slot in site.slots if slot.end > now), now)
+            end = next((slot.end for slot in site.intervals if slot.end > now), now)
             messages = [Message(f"{site_topic}/{name}", payloads.get(name, "")) for name in SIGNALS]
-            link.publish(messages, (end - now).total_seconds())
+            connection.publish(messages, (end - now).total_seconds())
 
-    def _on_reading(self, link: _Connection, label: str, message: Any) -> None:
+    def _on_reading(self, connection: _Connection, label: str, message: Any) -> None:
         """Forward a meter reading. Readings are frequent, so only a changed status is published."""
         control = self._agent.control
         if control is None or label not in self._sites:
@@ -295,32 +301,34 @@ class DeviceLink:
         if message.retain:
             problem = "a retained reading is ignored because its age is unknown"
         else:
-            problem = control.take_reading(label, bytes(message.payload))
-        if self._verdicts.get(label) != problem:
-            self._verdicts[label] = problem
+            problem = control.on_reading(label, bytes(message.payload))
+        if self._reading_problems.get(label) != problem:
+            self._reading_problems[label] = problem
             self._agent.log(f"{label}: meter reading {problem or 'accepted'}")
             topic = f"{self._broker.prefix}/sites/{label}/meter/taken"
-            link.publish([Message(topic, problem or "yes")])
+            connection.publish([Message(topic, problem or "yes")])
 
-    def _on_message(self, link: _Connection, message: Any) -> None:
+    def _on_message(self, connection: _Connection, message: Any) -> None:
         prefix = self._broker.prefix
-        if message.topic == self._shared_status:
+        if message.topic == self._shared_status_topic:
             if message.payload == b"offline" and not message.retain:  # Another agent has left.
-                link.publish([Message(self._shared_status, "online")])
+                connection.publish([Message(self._shared_status_topic, "online")])
             return
         path = message.topic.removeprefix(prefix)
         if path.startswith("/sites/") and path.endswith("/meter/set"):
-            self._on_reading(link, path.split("/")[2], message)
+            self._on_reading(connection, path.split("/")[2], message)
             return
         label = path.split("/")[1]
-        if label not in self._known and label not in self._foreign:
-            self._foreign.append(label)
+        if label not in self._schedules_by_label and label not in self._unknown_labels:
+            self._unknown_labels.append(label)
             self._agent.log(f"{label}: not a device of this agent, so its reports are ignored")
-        if label not in self._known or not message.payload:  # An empty one clears the topic.
+        if (
+            label not in self._schedules_by_label or not message.payload
+        ):  # An empty one clears the topic.
             return
         if message.retain:
             problem = "a retained report is ignored because its age is unknown"
             self._agent.log(f"{label}: {problem}")
         else:
-            problem = self._agent.take(path, bytes(message.payload))[1]
-        link.publish([Message(f"{prefix}/{label}/taken", problem or "yes")])
+            problem = self._agent.store_report(path, bytes(message.payload))[1]
+        connection.publish([Message(f"{prefix}/{label}/taken", problem or "yes")])

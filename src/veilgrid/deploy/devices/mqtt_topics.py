@@ -21,14 +21,14 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from veilgrid.deploy.telemetry import DeviceState, Reports, Step
+from veilgrid.deploy.telemetry import DeviceState, ForecastStep, Reports
 from veilgrid.scenario.scenario import Scenario
 
 if TYPE_CHECKING:
     import pandas as pd
 
 STEP_COUNT_MAX: Final = 10_000
-_LOCAL: Final = '{"mode": "local"}'
+_LOCAL_CONTROL: Final = '{"mode": "local"}'
 
 
 class Message(NamedTuple):
@@ -105,7 +105,9 @@ def with_aliases(devices: Sequence[Schedule]) -> list[Schedule]:
     ]
 
 
-def schedules(scenario: Scenario, planned: "pd.DataFrame", sites: Sequence[str]) -> list[Schedule]:
+def schedules_from_table(
+    scenario: Scenario, planned: "pd.DataFrame", sites: Sequence[str]
+) -> list[Schedule]:
     """Return the schedule of each device, or of those at some sites, from a run's ``devices``."""
     series = {
         str(name): {"p_mw": rows["p_mw"]}
@@ -122,7 +124,7 @@ def make_schedules(
     horizon, result = scenario.horizon, []
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
     names = [device.name for device in scenario.devices]
-    labels, plain_labels = unique_labels(names), [label_of(name) for name in names]
+    labels, plain_labels = unique_labels(names), [topic_label(name) for name in names]
     for device, label, plain_label in zip(scenario.devices, labels, plain_labels, strict=True):
         planned = series.get(device.name)
         if planned is None or (sites and str(device.bus) not in sites):
@@ -149,7 +151,7 @@ def make_schedules(
     return result
 
 
-def label_of(name: str) -> str:
+def topic_label(name: str) -> str:
     """Replace the characters of a name that a topic cannot hold."""
     return re.sub(r"[^A-Za-z0-9_-]+", "_", name) or "device"
 
@@ -159,7 +161,7 @@ def unique_labels(names: Sequence[str]) -> list[str]:
 
     A name in a non-Latin script, or one whose label would collide, gets a digest as a suffix.
     """
-    plain_labels = [label_of(name) for name in names]
+    plain_labels = [topic_label(name) for name in names]
     labels = []
     for name, label in zip(names, plain_labels, strict=True):
         letters = (unicodedata.name(letter, "") for letter in name if letter.isalpha())
@@ -195,7 +197,7 @@ def discovery_messages(
         "device_class": "power",
         "state_class": "measurement",
     }
-    yield entity(discovery, "sensor", f"{prefix}_{schedule.label}_power", common | power)
+    yield entity_message(discovery, "sensor", f"{prefix}_{schedule.label}_power", common | power)
     if not schedule.stored_kwh:
         return
     energy: dict[str, object] = {"unit_of_measurement": "kWh", "device_class": "energy_storage"}
@@ -204,7 +206,7 @@ def discovery_messages(
         "state_topic": f"{topic}/energy",
         **energy,
     }
-    yield entity(discovery, "sensor", f"{prefix}_{schedule.label}_energy", common | planned)
+    yield entity_message(discovery, "sensor", f"{prefix}_{schedule.label}_energy", common | planned)
     reported: dict[str, object] = {
         "name": "Stored energy",
         "command_topic": f"{topic}/energy/set",
@@ -214,10 +216,14 @@ def discovery_messages(
         "mode": "box",
         **energy,
     }
-    yield entity(discovery, "number", f"{prefix}_{schedule.label}_stored", common | reported)
+    yield entity_message(
+        discovery, "number", f"{prefix}_{schedule.label}_stored", common | reported
+    )
 
 
-def entity(discovery: str, component: str, identity: str, settings: dict[str, object]) -> Message:
+def entity_message(
+    discovery: str, component: str, identity: str, settings: dict[str, object]
+) -> Message:
     """Return the discovery message of one Home Assistant entity."""
     payload = json.dumps({"unique_id": identity, **settings}, ensure_ascii=False)
     return Message(f"{discovery}/{component}/{identity}/config", payload)
@@ -248,7 +254,7 @@ def setpoint_messages(schedule: Schedule, now: datetime, prefix: str) -> Iterato
 def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Message:
     """Return the present set-point with its expiry, or the instruction to use local control."""
     index, end = schedule.interval(now), schedule.valid_until(now)
-    payload = _LOCAL
+    payload = _LOCAL_CONTROL
     if index is not None and end is not None:
         live = schedule.live or LiveSetpoint("plan", round(schedule.power_kw[index], 4), end)
         fields = {"mode": live.mode, "kw": live.kw, "valid_until": end.isoformat()}
@@ -260,7 +266,7 @@ def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Messa
 
 def withdrawal_messages(schedule: Schedule, prefix: str) -> list[Message]:
     """Return the messages that replace retained set-points while no plan applies."""
-    payloads = {"power": "None", "setpoint": _LOCAL}
+    payloads = {"power": "None", "setpoint": _LOCAL_CONTROL}
     payloads |= {"energy": "None"} if schedule.stored_kwh else {}
     return [Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()]
 
@@ -327,7 +333,9 @@ def _apply_forecast(text: str, schedule: Schedule, reports: Reports) -> tuple[Re
     if len(powers) > STEP_COUNT_MAX:
         return reports, schedule.label, f"has {len(powers)} steps; the limit is {STEP_COUNT_MAX}"
     steps = [
-        Step((start + timedelta(minutes=minutes * index)).isoformat(), minutes, power / 1000.0)
+        ForecastStep(
+            (start + timedelta(minutes=minutes * index)).isoformat(), minutes, power / 1000.0
+        )
         for index, power in enumerate(powers)
     ]
     forecasts = {**reports.forecasts, schedule.device: steps}

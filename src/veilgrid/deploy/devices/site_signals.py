@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
-from veilgrid.grid.contract import charges_of, traded_sell
+from veilgrid.grid.contract import capped_sell_price, charges_of
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
@@ -27,7 +27,7 @@ SIGNALS: Final = (
 )
 
 
-class Slot(NamedTuple):
+class SiteInterval(NamedTuple):
     """One interval of a site: prices in currency/kWh and limits in kW."""
 
     start: datetime
@@ -43,18 +43,18 @@ class SiteSignals:
     """The prices and limits of one site; ``label`` is its name in topics."""
 
     label: str
-    slots: Sequence[Slot]
+    intervals: Sequence[SiteInterval]
 
 
-def envelope_path(state_folder: Path, slug: str) -> Path:
+def envelope_path(state_folder: Path, run_id: str) -> Path:
     """Return the file with the operating envelopes of a planning run."""
-    return state_folder / "sums" / f"{slug}.envelopes.json"
+    return state_folder / "sums" / f"{run_id}.envelopes.json"
 
 
-def read_envelopes(state_folder: Path, slug: str) -> dict[str, Floats] | None:
+def read_envelopes(state_folder: Path, run_id: str) -> dict[str, Floats] | None:
     """Return each bus's bounds on its net demand, (lower or upper, interval), in kW, if stored."""
     try:
-        stored = json.loads(envelope_path(state_folder, slug).read_bytes())
+        stored = json.loads(envelope_path(state_folder, run_id).read_bytes())
     except FileNotFoundError:
         return None
     return {bus: np.array(bounds) for bus, bounds in stored.items()}
@@ -85,7 +85,7 @@ def site_signals(
     """
     names = [str(bus.name) for bus in scenario.network.buses]
     index, horizon = names.index(site), scenario.horizon
-    buy, sell = scenario.buy, traded_sell(scenario.buy, scenario.sell)
+    buy, sell = scenario.buy, capped_sell_price(scenario.buy, scenario.sell)
     if price is not None and np.isfinite(price).all():
         buy = sell = price
     charges = charges_of(scenario.contracts, names, scenario.buy, scenario.sell)[index]
@@ -96,7 +96,7 @@ def site_signals(
     lower_kw, upper_kw = [1e3 * demand_mw] * 2 if envelope_kw is None else envelope_kw
     columns = buy / 1e3, sell / 1e3, upper_kw.clip(0.0), (-lower_kw).clip(0.0)
     slots = [
-        Slot(start, start + length, *(round(float(value), 6) + 0.0 for value in values))
+        SiteInterval(start, start + length, *(round(float(value), 6) + 0.0 for value in values))
         for start, *values in zip(starts, *columns, strict=True)
     ]
     return SiteSignals(unique_labels(names)[index], slots)
@@ -104,7 +104,7 @@ def site_signals(
 
 def signal_payloads(site: SiteSignals, now: datetime) -> dict[str, str]:
     """Return the payloads of a site by signal; intervals that have ended are left out."""
-    slots = [slot for slot in site.slots if slot.end > now]
+    slots = [slot for slot in site.intervals if slot.end > now]
     if not slots:
         return {}
 

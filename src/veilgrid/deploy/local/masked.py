@@ -14,16 +14,16 @@ from typing import Any
 import msgspec
 
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.coordination.baselines import fix_rule_decisions
-from veilgrid.deploy.attested_roles import attested, software_files
+from veilgrid.coordination.baselines import fix_run_time_and_conditional_decisions
+from veilgrid.deploy.attested_roles import create_software_attestation, with_attestation
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import LedgerAgreement, Patience
+from veilgrid.ledger.day.client import LedgerMembership, Timeouts
 from veilgrid.machine import Machine, NodeId
 from veilgrid.masked.assembly import (
     RoleArguments,
-    agreement_of,
     build_role,
+    membership_of,
     needs_evidence,
     role_arguments,
     roles_of,
@@ -34,11 +34,11 @@ from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.lifecycle import ProcessExit
 from veilgrid.runtime.supervisor.spec import ProcessSpec
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Size:
+class ProcessCounts:
     """The number of processes of each role."""
 
     validators: int = 4
@@ -64,10 +64,12 @@ class _ProcessArguments(msgspec.Struct, frozen=True):
     measurement: bytes
 
 
-def _specs(day: Day, agreement: LedgerAgreement, attestation_folder: Path) -> Iterator[ProcessSpec]:
+def _specs(
+    day: Day, agreement: LedgerMembership, attestation_folder: Path
+) -> Iterator[ProcessSpec]:
     """Yield the process of each role; none receives another site's bid."""
-    day, limits = fix_rule_decisions(day), Limits.of(day.network)
-    root, policy, measurement = software_files(attestation_folder)
+    day, limits = fix_run_time_and_conditional_decisions(day), Limits.of(day.network)
+    root, policy, measurement = create_software_attestation(attestation_folder)
     for node, role in roles_of(agreement).items():
         arguments = role_arguments(node, day, limits, agreement)
         yield ProcessSpec(
@@ -84,23 +86,23 @@ def build_process(
     me: NodeId,
     arguments: _ProcessArguments,
     records: Sequence[Any],
-    signer: Signs,
+    signer: SupportsSigning,
     randomness: Randomness,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
     """Build the state machine of any role, with software attestation; a factory for processes."""
     machine = build_role(me, arguments.role, records, signer, randomness, verify_keys)
-    agreement = with_keys(arguments.role.agreement, verify_keys)
+    agreement = with_keys(arguments.role.membership, verify_keys)
     if not needs_evidence(me, agreement):
         return machine
     provider = SoftwareProvider.load(Path(arguments.root), arguments.measurement)
-    return attested(machine, me, agreement, provider, Path(arguments.policy))
+    return with_attestation(machine, me, agreement, provider, Path(arguments.policy))
 
 
 class MaskedProcesses:
     """A masked day that is running in separate processes."""
 
-    def __init__(self, deployment: Deployment, agreement: LedgerAgreement) -> None:
+    def __init__(self, deployment: Deployment, agreement: LedgerMembership) -> None:
         self.deployment, self.agreement = deployment, agreement
         self._reported_steps = 0
 
@@ -130,14 +132,14 @@ class MaskedProcesses:
         """The time from the start of the operator's state machine to its last outcome."""
         return self.deployment.seconds(NodeId(self.agreement.operator))
 
-    def wait(self, timeout_s: float, watch: Callable[[StepEnded], None] | None = None) -> bool:
+    def wait(self, timeout_s: float, on_step: Callable[[StepEnded], None] | None = None) -> bool:
         """Wait for the end of the day; return False on timeout or if the operator exited."""
 
         def is_over() -> bool:
             steps = self.steps
             for step in steps[self._reported_steps :]:
-                if watch is not None:
-                    watch(step)
+                if on_step is not None:
+                    on_step(step)
             self._reported_steps = len(steps)
             has_exited = not self.deployment.is_running(NodeId(self.agreement.operator))
             return self.result is not None or has_exited
@@ -152,12 +154,12 @@ class MaskedProcesses:
 
 
 @contextmanager
-def deployed(
+def running_processes(
     day: Day,
-    size: Size,
+    counts: ProcessCounts,
     *,
     folder: Path | None = None,
-    patience: Patience | None = None,
+    timeouts: Timeouts | None = None,
     start_timeout_s: float = 120.0,
     on_exit: Callable[[ProcessExit], None] = lambda _: None,
 ) -> Iterator[MaskedProcesses]:
@@ -165,12 +167,12 @@ def deployed(
 
     Attestation evidence is signed in software with a temporary root key, not by hardware.
     """
-    agreement = agreement_of(
+    agreement = membership_of(
         day,
-        validator_count=size.validators,
-        worker_count=size.workers,
-        group_count=size.site_processes,
-        patience=patience,
+        validator_count=counts.validators,
+        worker_count=counts.workers,
+        site_process_count=counts.site_processes,
+        timeouts=timeouts,
     )
     agreement = msgspec.structs.replace(agreement, is_attested=True)
     with tempfile.TemporaryDirectory(prefix="veilgrid-evidence-") as attestation_folder:

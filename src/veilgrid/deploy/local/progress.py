@@ -11,13 +11,13 @@ import msgspec
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Persist, TimerFired
 from veilgrid.sealed import assembly
 from veilgrid.sealed.assembly import PartyArguments, SiteArguments
-from veilgrid.sealed.messages import BidsCommitted, Record, SplittingStates
+from veilgrid.sealed.messages import AdmmStates, CommittedBidsRecord, Record
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import DONE
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 
 class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
@@ -26,7 +26,7 @@ class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
     digests: dict[int, bytes]
 
 
-class Iterated(msgspec.Struct, frozen=True, tag=True):
+class IterationReport(msgspec.Struct, frozen=True, tag="Iterated"):
     """The public outputs of one iteration; cost and gap are in the public unit of prices."""
 
     iteration: int
@@ -38,13 +38,13 @@ class Iterated(msgspec.Struct, frozen=True, tag=True):
 class FinalState(msgspec.Struct, frozen=True, tag="Stood"):
     """The ADMM states of a process's sites when the plan was final. Secret."""
 
-    last_states: SplittingStates
+    last_states: AdmmStates
 
 
-ProgressEvent = BidsGathered | Iterated | FinalState
+ProgressEvent = BidsGathered | IterationReport | FinalState
 
 
-class WatchedParty:
+class ProgressReportingParty:
     """A party that reports each iteration, and when the committed bids are journalled."""
 
     def __init__(self, party: TaskRunner, *, has_bids: bool) -> None:
@@ -54,7 +54,7 @@ class WatchedParty:
         """Advance by one event."""
         effects = self._party.handle(event)
         are_bids_stored = any(
-            isinstance(effect, Persist) and isinstance(effect.record, BidsCommitted)
+            isinstance(effect, Persist) and isinstance(effect.record, CommittedBidsRecord)
             for effect in effects
         )
         is_resumed = self._has_bids and event == TimerFired(START)
@@ -71,12 +71,12 @@ class WatchedParty:
             self._reported_count = 0  # ADMM has restarted.
         new_entries, self._reported_count = history[self._reported_count :], len(history)
         return [
-            Decide(Iterated(entry.iteration, entry.cost, entry.gap, entry.residual))
+            Decide(IterationReport(entry.iteration, entry.cost, entry.gap, entry.residual))
             for entry in new_entries
         ]
 
 
-class WatchedSites:
+class ProgressReportingSites:
     """A site process that reports its final ADMM states."""
 
     def __init__(self, group: SiteGroup) -> None:
@@ -89,7 +89,9 @@ class WatchedSites:
             isinstance(effect, Decide) and isinstance(effect.outcome, SiteOutcome)
             for effect in effects
         )
-        return [Decide(FinalState(self._group.stand())), *effects] if is_planned else effects
+        return (
+            [Decide(FinalState(self._group.current_states())), *effects] if is_planned else effects
+        )
 
 
 def build_party(
@@ -97,13 +99,13 @@ def build_party(
     arguments: PartyArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
-) -> WatchedParty:
+) -> ProgressReportingParty:
     """Build one party; a factory for processes."""
     party = assembly.build_party(me, arguments, records, randomness, signer, verify_keys)
-    return WatchedParty(
-        party, has_bids=any(isinstance(record, BidsCommitted) for record in records)
+    return ProgressReportingParty(
+        party, has_bids=any(isinstance(record, CommittedBidsRecord) for record in records)
     )
 
 
@@ -112,9 +114,9 @@ def build_sites(
     arguments: SiteArguments,
     records: Sequence[SiteRecord],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
-) -> WatchedSites:
+) -> ProgressReportingSites:
     """Build the sites of one process; a factory for processes."""
     group = assembly.build_sites(me, arguments, records, randomness, signer, verify_keys)
-    return WatchedSites(group)
+    return ProgressReportingSites(group)

@@ -21,32 +21,32 @@ from veilgrid.deploy.local.sealed import SITE_PROCESSES, Participants, ProcessSo
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, is_temporary, write_file
 from veilgrid.machine import NodeId
-from veilgrid.plan.carry_over import KEEP_OPTION
+from veilgrid.plan.carry_over import ENERGY_FROM_FILES_OPTION
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import KEY_LENGTH, Journal
 from veilgrid.runtime.posix import try_lock
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.messages import BidsCommitted
+from veilgrid.sealed.messages import CommittedBidsRecord
 from veilgrid.sealed.resume import (
-    DayBegun,
-    Kept,
+    DayStartRecord,
     MachineRecord,
     MachineRecords,
+    RunRecord,
     bid_count,
     committed_bid_count,
 )
 from veilgrid.sealed.scheme import RunState
 from veilgrid.secret import Randomness, Secret
 
-_JOURNAL: Final = "journal"
-_KEY: Final = "key"
+_HEADER_JOURNAL: Final = "journal"
+_KEY_FILE: Final = "key"
 _SUFFIX: Final = ".journal"
 _RELEASE_TIMEOUT_S: Final = 10.0
 
 LogCallback = Callable[[str], None]
 
 
-def folder_of(target: Path) -> Path:
+def journal_folder(target: Path) -> Path:
     """Return the folder of the journals of a run that writes its results to ``target``."""
     path = target.absolute()
     return path.with_name(path.name + ".unfinished")
@@ -54,18 +54,18 @@ def folder_of(target: Path) -> Path:
 
 def check_journal_folder(target: Path) -> None:
     """Raise an error if the journals' folder contains files that veilgrid did not write."""
-    folder = folder_of(target)
+    folder = journal_folder(target)
     contents = {path.name for path in folder.iterdir()} if folder.is_dir() else set()
-    names = {name.removesuffix(".new") for name in contents} - {_JOURNAL, _KEY}
+    names = {name.removesuffix(".new") for name in contents} - {_HEADER_JOURNAL, _KEY_FILE}
     foreign = [name for name in names if not (name.endswith(_SUFFIX) or is_temporary(name))]
     if foreign or (folder.exists() and not folder.is_dir()):
         problem = "contains files other than the journals of an interrupted run"
         raise InputError([Finding(str(folder), problem, "move it away")])
 
 
-def drop(target: Path) -> None:
+def remove_journals(target: Path) -> None:
     """Remove the journals, because the results are written or the run is abandoned."""
-    folder = folder_of(target)
+    folder = journal_folder(target)
     if folder.is_dir():
         check_journal_folder(target)
         shutil.rmtree(folder)
@@ -73,7 +73,10 @@ def drop(target: Path) -> None:
 
 def resume_hint(target: Path) -> str:
     """Return the message that tells the user how to resume an interrupted run."""
-    return f"progress is saved in {folder_of(target)}; repeat the command with --resume to continue"
+    return (
+        f"progress is saved in {journal_folder(target)}; repeat "
+        "the command with --resume to continue"
+    )
 
 
 @dataclass
@@ -89,23 +92,23 @@ class UnfinishedDay:
     """
 
     folder: Path
-    header: DayBegun
+    header: DayStartRecord
     records: dict[NodeId, Sequence[Any]]
-    tell: LogCallback
+    log: LogCallback
     _key: Secret[bytes]
     _journals: dict[NodeId, Journal] = field(default_factory=dict)
     _committed_parties: set[NodeId] = field(default_factory=set)
 
     @property
-    def is_by_processes(self) -> bool:
+    def uses_processes(self) -> bool:
         """True if the day runs in separate processes; a resumed day keeps its original mode."""
         return self.header.site_processes > 0
 
-    def incarnation(self) -> RunState:
+    def resume_state(self) -> RunState:
         """Return the state with which the day resumes in this process."""
-        return self.header.incarnation(self.records, self._persist)
+        return self.header.run_state(self.records, self._persist)
 
-    def drive(self) -> ProcessSolver:
+    def process_solver(self) -> ProcessSolver:
         """Return the driver that resumes the day in separate processes."""
         participants = Participants(
             keys=self.header.keys(),
@@ -113,7 +116,7 @@ class UnfinishedDay:
             site_processes=self.header.site_processes,
         )
         return ProcessSolver(
-            tell=self.tell,
+            log=self.log,
             participants=participants,
             journals=self._journal,
             on_committed=self._report_committed,
@@ -133,22 +136,22 @@ class UnfinishedDay:
             self._journals[node] = Journal.open(path, Codec(MachineRecords), key)
         self._journals[node].append(record)
         self._journals[node].sync()
-        if isinstance(record, BidsCommitted) and node not in self._committed_parties:
+        if isinstance(record, CommittedBidsRecord) and node not in self._committed_parties:
             self._committed_parties.add(node)
-            if len(self._committed_parties) == len(self.header.boxes):
+            if len(self._committed_parties) == len(self.header.decryption_keys):
                 self._report_committed(bid_count(record))
 
     def _report_committed(self, count: int) -> None:
         text = f"the bids of {count} sites are committed and saved in {self.folder}"
-        self.tell(f"{text}; if this run is interrupted, --resume continues it")
+        self.log(f"{text}; if this run is interrupted, --resume continues it")
 
 
 @contextmanager
-def kept(
+def open_journals(
     target: Path,
     scenario: Scenario,
     randomness: Randomness,
-    tell: LogCallback,
+    log: LogCallback,
     *,
     is_resumed: bool,
     is_by_processes: bool,
@@ -168,16 +171,16 @@ def kept(
         It cannot be written or read, or another run uses it.
     """
     check_journal_folder(target)
-    folder = folder_of(target)
+    folder = journal_folder(target)
     if not is_resumed and folder.is_dir():
-        drop(target)
-        tell("discarded the journals of an interrupted run, because --resume was not given")
-    digest, key = _digest(scenario), _key(folder)
+        remove_journals(target)
+        log("discarded the journals of an interrupted run, because --resume was not given")
+    digest, key = _scenario_digest(scenario), _load_or_create_key(folder)
     digest += b"network" if is_alone_in_network else b""
-    journal = Journal.open(folder / _JOURNAL, Codec(Kept), key)
+    journal = Journal.open(folder / _HEADER_JOURNAL, Codec(RunRecord), key)
     try:
         header = _read_header(journal, digest, folder, key)
-        records = _records(folder, key) if header else {}
+        records = _read_records(folder, key) if header else {}
         count = committed_bid_count(header, records) if header else 0
         if header is None or not count:
             if is_resumed:
@@ -185,24 +188,24 @@ def kept(
                 if journal.records and header is None:
                     reason = "its bids were committed by another version of veilgrid"
                     reason += ", or with another --alone"
-                tell(f"{scenario.name} starts from the beginning: {reason}")
+                log(f"{scenario.name} starts from the beginning: {reason}")
             for path in folder.glob(f"*{_SUFFIX}"):
                 path.unlink()
             count = len(scenario.network.buses)
             processes = SITE_PROCESSES if is_by_processes else 0
-            header = DayBegun.drawn(digest, count, randomness, site_processes=processes)
+            header = DayStartRecord.generate(digest, count, randomness, site_processes=processes)
             records = {}
             journal.compact([header])
         else:
-            tell(
+            log(
                 f"{scenario.name} resumes from the committed bids of {count} sites and their "
                 "last saved ADMM states"
             )
-        unfinished = UnfinishedDay(folder, header, records, tell, key)
+        unfinished = UnfinishedDay(folder, header, records, log, key)
         try:
             yield unfinished
         except KeyboardInterrupt:
-            tell(resume_hint(target))
+            log(resume_hint(target))
             raise
         finally:
             unfinished.close()
@@ -210,7 +213,7 @@ def kept(
         journal.close()
 
 
-def _digest(scenario: Scenario) -> bytes:
+def _scenario_digest(scenario: Scenario) -> bytes:
     """Hash the files and the site problems built from them, since bids match only those."""
     files = sorted(scenario.files().items())
     parts = (f"{name} {len(content)}\n".encode() + content for name, content in files)
@@ -222,12 +225,12 @@ def _digest(scenario: Scenario) -> bytes:
     return hashlib.sha256(b"".join(parts)).digest() + problems.digest()
 
 
-def _key(folder: Path) -> Secret[bytes]:
+def _load_or_create_key(folder: Path) -> Secret[bytes]:
     """Return the key of the journals, and create it if there is none."""
-    path = folder / _KEY
+    path = folder / _KEY_FILE
     folder.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
     if not path.is_file():
-        for journal in (folder / _JOURNAL, *folder.glob(f"*{_SUFFIX}")):
+        for journal in (folder / _HEADER_JOURNAL, *folder.glob(f"*{_SUFFIX}")):
             journal.unlink(missing_ok=True)
         new_key = secrets.token_bytes(KEY_LENGTH)
         write_file(path, new_key, mode=PRIVATE_FILE, overwrite=False, durable=True)
@@ -243,7 +246,7 @@ def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, S
     return folder / f"{node}{_SUFFIX}", Secret(node_key.digest())
 
 
-def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
+def _read_records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
     """Return the records in each machine's journal."""
     by_node: dict[NodeId, Sequence[Any]] = {}
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
@@ -267,11 +270,15 @@ def _await_release(path: Path) -> None:
 
 def _read_header(
     journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]
-) -> DayBegun | None:
+) -> DayStartRecord | None:
     """Return the first record of an earlier run; None if there is none or its bids are stale."""
-    header = next((record for record in journal.records if isinstance(record, DayBegun)), None)
+    header = next(
+        (record for record in journal.records if isinstance(record, DayStartRecord)), None
+    )
     if header is not None and header.digest[:32] != digest[:32]:
-        advice = f"run without --resume to start again; a later day may need {KEEP_OPTION}"
+        advice = (
+            f"run without --resume to start again; a later day may need {ENERGY_FROM_FILES_OPTION}"
+        )
         raise InputError([Finding(str(folder), "belongs to another scenario", advice)])
     if header is None or header.digest != digest:
         return None

@@ -15,16 +15,16 @@ import numpy as np
 
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.outcome import (
-    Coordination,
+    CoordinationResult,
     Interrupted,
     Progress,
-    ProgressSink,
+    ProgressCallback,
     RunStatus,
 )
-from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
-from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, standalone_plans
 from veilgrid.coordination.public.serialise import pack_public, pack_site
-from veilgrid.deploy.local.progress import BidsGathered, FinalState, Iterated, ProgressEvent
+from veilgrid.deploy.local.progress import BidsGathered, FinalState, IterationReport, ProgressEvent
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -45,26 +45,26 @@ from veilgrid.sealed.assembly import (
     SiteArguments,
 )
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
-from veilgrid.sealed.messages import Collected, DayEnded, SplittingStates, Stopped
-from veilgrid.sealed.scheme import Driven, blank, coordination_of, record_on_ledger
+from veilgrid.sealed.messages import AbortNotice, AdmmStates, AgentOutcome, PartyOutcome
+from veilgrid.sealed.scheme import MachineRun, assemble_result, empty_result, record_on_ledger
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.sealed.size_limits import check_size
-from veilgrid.sealed.warm_start import Start
+from veilgrid.sealed.warm_start import WarmStart
 from veilgrid.secret import Randomness, Secret, SystemRandomness
 
 SITE_PROCESSES: Final = 3
 """The default number of site processes."""
 
-PATIENCE_NS: Final = 60_000_000_000
+TIMEOUT_NS: Final = 60_000_000_000
 """Timeout between processes on one host; the supervisor notices a dead process at once."""
 
 START_TIMEOUT_S: Final = 300.0
 
-_ENDS = DayEnded | Stopped | SiteOutcome | Collected
-_OUTCOMES = _ENDS | ProgressEvent
+_FINAL_OUTCOMES = PartyOutcome | AbortNotice | SiteOutcome | AgentOutcome
+_OUTCOMES = _FINAL_OUTCOMES | ProgressEvent
 _PARTY_FACTORY: Final = "veilgrid.deploy.local.progress:build_party"
 
-Journals = Callable[[NodeId], tuple[Path, Secret[bytes]]]
+JournalLocator = Callable[[NodeId], tuple[Path, Secret[bytes]]]
 """A function that returns the file of a process's journal and the key that encrypts it."""
 
 
@@ -86,17 +86,17 @@ class Participants:
     name: bytes
     degree: int = 1
     site_processes: int = 1
-    patience_ns: int = PATIENCE_NS
+    timeout_ns: int = TIMEOUT_NS
 
     @classmethod
     def generate(
         cls, party_count: int, site_count: int, randomness: Randomness, **options: Any
     ) -> "Participants":
         """Generate fresh keys for a day."""
-        keys = Keys.drawn(party_count, site_count, randomness)
-        return cls(keys=keys, name=b"day " + randomness.octets(16).hex().encode(), **options)
+        keys = Keys.generate(party_count, site_count, randomness)
+        return cls(keys=keys, name=b"day " + randomness.random_bytes(16).hex().encode(), **options)
 
-    def groups(self, day: Day) -> dict[NodeId, list[int]]:
+    def buses_by_process(self, day: Day) -> dict[NodeId, list[int]]:
         """Assign buses to site processes, distributing the flexible sites evenly."""
         count = max(1, min(self.site_processes, len(day.flexible)))
         if count == 1:
@@ -110,18 +110,18 @@ def sealed_specs(
     day: Day,
     public: PublicDay,
     participants: Participants,
-    start: SplittingStates | None = None,
-    journals: Journals | None = None,
-    alone: Mapping[int, Floats] | None = None,
+    start: AdmmStates | None = None,
+    journals: JournalLocator | None = None,
+    baseline_plans: Mapping[int, Floats] | None = None,
 ) -> list[ProcessSpec]:
     """Return the processes of a day: the parties, the site processes and the settlement agent."""
-    keys, groups = participants.keys, participants.groups(day)
+    keys, groups = participants.keys, participants.buses_by_process(day)
     process_of_bus = {bus: group for group, buses in groups.items() for bus in buses}
     agreement = replace(
         keys.agreement(participants.name, participants.degree), groups=process_of_bus
     )
     packed_agreement, packed_public = PackedAgreement.of(agreement), pack_public(public)
-    alone = alone or plans_alone(day)
+    baseline_plans = baseline_plans or standalone_plans(day)
 
     def spec(node: NodeId, role: str, factory: str, records: str, arguments: Any) -> ProcessSpec:
         journal, key = journals(node) if journals else (None, None)
@@ -142,7 +142,7 @@ def sealed_specs(
             packed_agreement,
             packed_public,
             {bus: pack_site(day.sites[bus]) for bus in buses},
-            {bus: octets_of(alone[bus]) for bus in buses},
+            {bus: encode_doubles(baseline_plans[bus]) for bus in buses},
             {bus: keys.site_seeds[bus].reveal_to(recipient) for bus in buses},
             {bus: keys.sites[bus].salt_key.reveal_to(recipient) for bus in buses},
             None if start is None else _states_of(start, buses),
@@ -155,10 +155,10 @@ def sealed_specs(
             _PARTY_FACTORY,
             "veilgrid.sealed.messages:Record",
             PartyArguments(
-                packed_agreement, packed_public, bytes(decryption_key), participants.patience_ns
+                packed_agreement, packed_public, bytes(decryption_key), participants.timeout_ns
             ),
         )
-        for name, decryption_key in zip(agreement.parties, keys.boxes, strict=True)
+        for name, decryption_key in zip(agreement.parties, keys.decryption_keys, strict=True)
     ]
     sites = [
         spec(
@@ -171,7 +171,7 @@ def sealed_specs(
         for group, buses in groups.items()
     ]
     seed = keys.agent.seed.reveal_to("its own process")
-    agent_arguments = AgentArguments(packed_agreement, public.register.unit, seed)
+    agent_arguments = AgentArguments(packed_agreement, public.public_parameters.price_unit, seed)
     factory = "veilgrid.sealed.assembly:build_agent"
     return [
         *parties,
@@ -186,24 +186,24 @@ def sealed_specs(
     ]
 
 
-def _states_of(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
+def _states_of(last_states: AdmmStates, buses: list[int]) -> AdmmStates:
     """Return the ADMM states of a subset of the buses."""
-    subset = [bus for bus in last_states.own if bus in set(buses)]
-    values = decode_doubles(last_states.values).reshape(4, len(last_states.own), -1)
-    indices = [last_states.own.index(bus) for bus in subset]
-    return SplittingStates(subset, np.ascontiguousarray(values[:, indices]).tobytes())
+    subset = [bus for bus in last_states.buses if bus in set(buses)]
+    values = decode_doubles(last_states.values).reshape(4, len(last_states.buses), -1)
+    indices = [last_states.buses.index(bus) for bus in subset]
+    return AdmmStates(subset, np.ascontiguousarray(values[:, indices]).tobytes())
 
 
-def _merge_states(parts: list[SplittingStates]) -> SplittingStates:
+def _merge_states(parts: list[AdmmStates]) -> AdmmStates:
     """Merge the ADMM states of all site processes."""
     pairs = [
-        (bus, decode_doubles(part.values).reshape(4, len(part.own), -1)[:, index])
+        (bus, decode_doubles(part.values).reshape(4, len(part.buses), -1)[:, index])
         for part in parts
-        for index, bus in enumerate(part.own)
+        for index, bus in enumerate(part.buses)
     ]
     pairs.sort(key=lambda pair: pair[0])
     values = np.stack([values for _, values in pairs], axis=1)
-    return SplittingStates([bus for bus, _ in pairs], octets_of(values))
+    return AdmmStates([bus for bus, _ in pairs], encode_doubles(values))
 
 
 @dataclass
@@ -214,10 +214,10 @@ class SealedDay:
     roles: dict[NodeId, str]
     _read_counts: dict[NodeId, int] = field(default_factory=dict)
     _progress: list[ProgressEvent] = field(default_factory=list)
-    _ends: dict[NodeId, Any] = field(default_factory=dict)
+    _final_outcomes: dict[NodeId, Any] = field(default_factory=dict)
 
     def wait(
-        self, timeout_s: float, watch: Callable[[NodeId, ProgressEvent], None] | None = None
+        self, timeout_s: float, on_progress: Callable[[NodeId, ProgressEvent], None] | None = None
     ) -> bool:
         """Wait until all processes have finished the day; return False on timeout.
 
@@ -234,8 +234,8 @@ class SealedDay:
 
         def is_finished() -> bool:
             for node in self.roles:
-                self._read_outcomes(node, watch)
-            return len(self._ends) == len(self.roles)
+                self._read_outcomes(node, on_progress)
+            return len(self._final_outcomes) == len(self.roles)
 
         self.deployment.wait_until(lambda: is_finished() or bool(lost()), timeout_s)
         if is_finished():
@@ -245,50 +245,58 @@ class SealedDay:
         return False
 
     def _read_outcomes(
-        self, node: NodeId, watch: Callable[[NodeId, ProgressEvent], None] | None
+        self, node: NodeId, on_progress: Callable[[NodeId, ProgressEvent], None] | None
     ) -> None:
         first = self._read_counts.setdefault(node, 0)
         for outcome in self.deployment.outcomes(node, _OUTCOMES, first):
             self._read_counts[node] += 1
-            if isinstance(outcome, _ENDS):
-                self._ends[node] = outcome
+            if isinstance(outcome, _FINAL_OUTCOMES):
+                self._final_outcomes[node] = outcome
                 continue
             self._progress.append(outcome)
-            if watch is not None:
-                watch(node, outcome)
+            if on_progress is not None:
+                on_progress(node, outcome)
 
     @property
-    def operator(self) -> Collected | Stopped:
+    def operator_outcome(self) -> AgentOutcome | AbortNotice:
         """The settlement agent's outcome of the day."""
-        outcome = self._ends[AGENT_NODE]
-        invariant(isinstance(outcome, Collected | Stopped), "the operator has no sites")
+        outcome = self._final_outcomes[AGENT_NODE]
+        invariant(isinstance(outcome, AgentOutcome | AbortNotice), "the operator has no sites")
         return outcome  # type: ignore[no-any-return]
 
     def reports(self, kind: type) -> list[Any]:
         """Return all progress reports of one type."""
         return [event for event in self._progress if isinstance(event, kind)]
 
-    def stop(self) -> tuple[Driven, list[ProcessResult]]:
+    def stop(self) -> tuple[MachineRun, list[ProcessResult]]:
         """Stop all processes; return their outcomes, with sites merged, and their statistics."""
         results = self.deployment.stop(_OUTCOMES)
-        final_outcomes: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
-        sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
+        final_outcomes: dict[NodeId, list[Any]] = {
+            node: [end] for node, end in self._final_outcomes.items()
+        }
+        sites = [
+            self._final_outcomes.get(node) for node, role in self.roles.items() if role == "site"
+        ]
         planned = [outcome for outcome in sites if isinstance(outcome, SiteOutcome)]
         if len(planned) == len(sites):
             final_outcomes[SITES] = [_merge_outcomes(planned)]
-        execution = Driven(
+        execution = MachineRun(
             final_outcomes,
             sum(result.frames_sent for result in results),
-            sum(result.octets_sent for result in results),
+            sum(result.bytes_sent for result in results),
         )
         return execution, results
 
 
-def _merge_outcomes(ends: list[SiteOutcome]) -> SiteOutcome:
+def _merge_outcomes(final_outcomes: list[SiteOutcome]) -> SiteOutcome:
     """Merge the outcomes of several site processes."""
 
     def merge(name: str) -> Any:
-        return {bus: value for outcome in ends for bus, value in getattr(outcome, name).items()}
+        return {
+            bus: value
+            for outcome in final_outcomes
+            for bus, value in getattr(outcome, name).items()
+        }
 
     return SiteOutcome(
         setpoints=merge("setpoints"),
@@ -296,28 +304,28 @@ def _merge_outcomes(ends: list[SiteOutcome]) -> SiteOutcome:
         own_costs=merge("own_costs"),
         price_p=merge("price_p"),
         price_q=merge("price_q"),
-        public=ends[0].public,
+        public=final_outcomes[0].public,
     )
 
 
 @contextmanager
-def deployed(
+def running_processes(
     day: Day,
     public: PublicDay,
     participants: Participants,
     *,
-    start: SplittingStates | None = None,
-    journals: Journals | None = None,
+    start: AdmmStates | None = None,
+    journals: JournalLocator | None = None,
     wiring: Wiring | None = None,
-    tell: Callable[[str], None] = lambda _: None,
+    log: Callable[[str], None] = lambda _: None,
     on_exit: Callable[[ProcessExit], None] = lambda _: None,
-    alone: Mapping[int, Floats] | None = None,
+    baseline_plans: Mapping[int, Floats] | None = None,
 ) -> Iterator[SealedDay]:
     """Start the processes of a day, keep them running, and stop each by its pid on exit."""
     if not _are_kernels_compiled():
-        tell("compiling the kernels of secure computation, once per installation")
+        log("compiling the kernels of secure computation, once per installation")
         warm_up()  # Otherwise every party would compile the same kernels.
-    specs = sealed_specs(day, public, participants, start, journals, alone)
+    specs = sealed_specs(day, public, participants, start, journals, baseline_plans)
     with Deployment(specs, wiring=wiring) as deployment:
         deployment.start(START_TIMEOUT_S)
         deployment.keep_running(on_exit)
@@ -334,7 +342,7 @@ class ProcessSolver:
 
     Attributes
     ----------
-    tell
+    log
         Called with progress messages for the user.
     participants
         The keys and the name of the day; ``None`` generates fresh ones.
@@ -347,10 +355,10 @@ class ProcessSolver:
     which follows if the first had no plan, gets fresh keys and keeps no journals.
     """
 
-    tell: Callable[[str], None]
+    log: Callable[[str], None]
     site_processes: int = SITE_PROCESSES
     participants: Participants | None = None
-    journals: Journals | None = None
+    journals: JournalLocator | None = None
     on_committed: Callable[[int], None] | None = None
     _planned_days: list[str] = field(default_factory=list)
 
@@ -365,10 +373,10 @@ class ProcessSolver:
         day: Day,
         limits: Limits,
         start: object,
-        progress: ProgressSink | None,
+        progress: ProgressCallback | None,
         randomness: Randomness | None = None,
         alone: Mapping[int, Floats] | None = None,
-    ) -> Coordination:
+    ) -> CoordinationResult:
         """Plan a day as :func:`veilgrid.sealed.scheme.plan_sealed` does, and record it.
 
         ``alone`` holds each site's stand-alone plan, which is its plan without coordination.
@@ -384,32 +392,39 @@ class ProcessSolver:
             )
         self._planned_days.append(day.name)
         on_progress = _ProgressListener(
-            public.register.unit, progress, on_committed, len(participants.keys.boxes)
+            public.public_parameters.price_unit,
+            progress,
+            on_committed,
+            len(participants.keys.decryption_keys),
         )
-        warm_start = Start.fitted(start, day)
-        with deployed(
+        warm_start = WarmStart.usable_states(start, day)
+        with running_processes(
             day,
             public,
             participants,
             start=warm_start,
             journals=journals,
-            tell=self.tell,
-            on_exit=lambda process_exit: self.tell(str(process_exit)),
-            alone=alone,
+            log=self.log,
+            on_exit=lambda process_exit: self.log(str(process_exit)),
+            baseline_plans=alone,
         ) as sealed:
-            self.tell(f"{day.name}: {_describe_processes(sealed.deployment.processes)}")
+            self.log(f"{day.name}: {_describe_processes(sealed.deployment.processes)}")
             try:
                 while not sealed.wait(60.0, on_progress):
                     pass
             except Interrupted:
-                return blank(day, RunStatus.ABORTED, on_progress.history)
+                return empty_result(day, RunStatus.ABORTED, on_progress.history)
             execution, _ = sealed.stop()
-        coordination = coordination_of(day, execution, SITES, public.register.unit, limits)
+        coordination = assemble_result(
+            day, execution, SITES, public.public_parameters.price_unit, limits
+        )
         if coordination.status is not RunStatus.CONVERGED:
             return coordination
         final_states = [state.last_states for state in sealed.reports(FinalState)]
-        if day.flexible and len(final_states) == len(participants.groups(day)):
-            coordination = replace(coordination, warm=Start.of(day, _merge_states(final_states)))
+        if day.flexible and len(final_states) == len(participants.buses_by_process(day)):
+            coordination = replace(
+                coordination, warm=WarmStart.of(day, _merge_states(final_states))
+            )
         salts = {
             bus: keys.salt(participants.name, bus) for bus, keys in participants.keys.sites.items()
         }
@@ -430,7 +445,7 @@ class _ProgressListener:
     def __init__(
         self,
         unit: float,
-        progress: ProgressSink | None,
+        progress: ProgressCallback | None,
         on_committed: Callable[[int], None] | None,
         party_count: int,
     ) -> None:
@@ -449,7 +464,7 @@ class _ProgressListener:
                 ):
                     self._on_committed(len(digests))
                     self._on_committed = None
-            case Iterated(iteration, cost, gap, residual) if node == "party-1":
+            case IterationReport(iteration, cost, gap, residual) if node == "party-1":
                 unit = self._unit
                 self.history.append(Progress(iteration, residual, gap * unit, cost * unit))
                 if self._progress is not None:
@@ -465,25 +480,25 @@ class SealedRun:
     seconds
         The time from the start of the state machines to the last site's result, without process
         startup.
-    octets_a_party
+    bytes_per_party
         The largest number of bytes that a party sent.
     peak_megabytes
         The largest resident size of any process.
     rounds
         The number of MPC rounds.
-    trips
+    message_delays
         The number of one-way message delays on the critical path.
     processor_seconds
         The CPU time of the busiest party and of the site process, each including about 1.5 s of
         startup.
     """
 
-    coordination: Coordination
+    coordination: CoordinationResult
     seconds: float
-    octets_a_party: int
+    bytes_per_party: int
     peak_megabytes: float
     rounds: int
-    trips: int
+    message_delays: int
     processor_seconds: tuple[float, float]
 
 
@@ -509,21 +524,23 @@ def run_sealed(
     participants = Participants.generate(
         party_count, len(day.sites), SystemRandomness(), degree=degree
     )
-    with deployed(day, public, participants, wiring=wiring) as sealed:
+    with running_processes(day, public, participants, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):
             raise RunAborted(f"the day did not finish within {timeout_s:.0f} s")
         execution, results = sealed.stop()
-    coordination = coordination_of(day, execution, SITES, public.register.unit, limits)
+    coordination = assemble_result(
+        day, execution, SITES, public.public_parameters.price_unit, limits
+    )
     parties = [result for result in results if result.node not in (SITES, AGENT_NODE)]
     day_end = next(outcome for outcome in execution.outcomes[parties[0].node])
-    invariant(isinstance(day_end, DayEnded), "a day with a result was ended by its parties")
+    invariant(isinstance(day_end, PartyOutcome), "a day with a result was ended by its parties")
     return SealedRun(
         coordination=coordination,
         seconds=max(result.seconds for result in results),
-        octets_a_party=max(result.octets_sent for result in parties),
-        peak_megabytes=max(result.peak_memory_octets for result in results) / 1e6,
+        bytes_per_party=max(result.bytes_sent for result in parties),
+        peak_megabytes=max(result.peak_memory_bytes for result in results) / 1e6,
         rounds=day_end.round_count,
-        trips=day_end.trip_count,
+        message_delays=day_end.message_delay_count,
         processor_seconds=(
             max(result.processor_seconds for result in parties),
             max(result.processor_seconds for result in results if result.node == SITES),

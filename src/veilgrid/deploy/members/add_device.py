@@ -12,7 +12,7 @@ from veilgrid.files import write_file
 from veilgrid.scenario.scenario import Scenario
 
 _TABLE: Final = "devices.csv"
-_PREFIXES: Final = (("_kw", "_mw", -3), ("_mw", "_kw", 3))
+_UNIT_CONVERSIONS: Final = (("_kw", "_mw", -3), ("_mw", "_kw", 3))
 """A unit in a given key, the unit of the table's column, and the power of ten between them."""
 
 
@@ -60,7 +60,7 @@ def _with_row(lines: list[str], cells: Mapping[str, str]) -> list[str]:
 
 def _in_table_unit(key: str, value: str, header: list[str]) -> tuple[str, str]:
     """Convert between kW and MW, or kWh and MWh, if the table has the column in the other unit."""
-    for given, other, exponent in _PREFIXES:
+    for given, other, exponent in _UNIT_CONVERSIONS:
         if key not in header and (column := key.replace(given, other)) in header:
             try:
                 return column, f"{Decimal(value).scaleb(exponent):f}"

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.deploy.enrolment import REQUESTS
+from veilgrid.deploy.enrolment import REQUESTS_FOLDER
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import is_valid_name, write_public
 from veilgrid.signature import KEY_LENGTH
@@ -94,13 +94,13 @@ def decode_invitation(token: str) -> MemberInvitation:
 
 def save_issued(folder: Path, name: str, issued: IssuedInvitation) -> None:
     """Store the record of a member's invitation, in place of any earlier one."""
-    (folder / REQUESTS).mkdir(exist_ok=True)
-    write_public(folder / REQUESTS / f"{name}{_SUFFIX}", msgspec.json.encode(issued) + b"\n")
+    (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+    write_public(folder / REQUESTS_FOLDER / f"{name}{_SUFFIX}", msgspec.json.encode(issued) + b"\n")
 
 
 def load_issued(folder: Path, name: str) -> IssuedInvitation | None:
     """Return the record of a member's invitation, or None if there is no valid one."""
-    path = folder / REQUESTS / f"{name}{_SUFFIX}"
+    path = folder / REQUESTS_FOLDER / f"{name}{_SUFFIX}"
     if not is_valid_name(name) or not path.is_file():
         return None
     try:

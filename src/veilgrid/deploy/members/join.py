@@ -5,11 +5,11 @@ The *bundle* is the operator's response: an archive with the member's certificat
 
 from pathlib import Path
 
-from veilgrid.deploy.daily.bulletin import Request
+from veilgrid.deploy.daily.messages import Request
 from veilgrid.deploy.daily.transport import call_with_invitation
-from veilgrid.deploy.enrolment import REQUEST, install_bundle, make_request
+from veilgrid.deploy.enrolment import REQUEST_SUFFIX, install_bundle, make_request
 from veilgrid.deploy.members.invitations import MemberInvitation
-from veilgrid.deploy.settings import DEPLOYMENT, ProcessEntry, read_deployment
+from veilgrid.deploy.settings import DEPLOYMENT_FILE, ProcessEntry, read_deployment
 from veilgrid.errors import Finding, InputError, Unreachable
 
 
@@ -25,7 +25,7 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[Pro
     Unreachable
         There is no response that is signed with the operator's key from the invitation.
     """
-    path = folder / f"{invitation.name}{REQUEST}"
+    path = folder / f"{invitation.name}{REQUEST_SUFFIX}"
     if not path.is_file() or _has_another_operator(folder, invitation):
         make_request(folder, invitation.name, (), invitation.buses, "127.0.0.1", 0)
     request = Request(kind="join", application=path.read_bytes())
@@ -40,8 +40,8 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[Pro
 
 
 def _has_another_operator(folder: Path, invitation: MemberInvitation) -> bool:
-    if not (folder / DEPLOYMENT).exists():
+    if not (folder / DEPLOYMENT_FILE).exists():
         return False
-    processes = read_deployment(folder / DEPLOYMENT).process
+    processes = read_deployment(folder / DEPLOYMENT_FILE).process
     keys = {entry.verify_key for entry in processes if entry.role == "operator"}
     return invitation.operator_key.hex() not in keys

@@ -13,10 +13,10 @@ from pathlib import Path
 import msgspec
 
 from veilgrid.deploy.enrolment import (
-    BUNDLE,
-    BUNDLES,
-    REQUEST,
-    REQUESTS,
+    BUNDLE_SUFFIX,
+    BUNDLES_FOLDER,
+    REQUEST_SUFFIX,
+    REQUESTS_FOLDER,
     SigningRequest,
     decode_request,
     encode_request,
@@ -24,18 +24,18 @@ from veilgrid.deploy.enrolment import (
     read_request,
     write_bundles,
 )
-from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT, entry_text, node_text
+from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET, entry_text, node_text
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.member_data import DATA, write_template
+from veilgrid.deploy.member_data import SITES_FOLDER, write_template
 from veilgrid.deploy.members.invitations import (
     IssuedInvitation,
     MemberInvitation,
     load_issued,
     save_issued,
 )
-from veilgrid.deploy.next_day import PUBLIC
+from veilgrid.deploy.next_day import PUBLIC_SCENARIO_FOLDER
 from veilgrid.deploy.settings import (
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     FORMAT,
     DeploymentFile,
     NodeFile,
@@ -85,7 +85,7 @@ def unused_name(folder: Path, bus: str) -> str:
 
 def has_joined_before(folder: Path, name: str) -> bool:
     """Return whether a present or former member has this name."""
-    return is_valid_name(name) and (folder / REQUESTS / f"{name}{REQUEST}").exists()
+    return is_valid_name(name) and (folder / REQUESTS_FOLDER / f"{name}{REQUEST_SUFFIX}").exists()
 
 
 def _issue_invitation(
@@ -102,7 +102,7 @@ def _issue_invitation(
     save_issued(folder, name, issued)
     return MemberInvitation(
         host=operator.host,
-        port=deployment.bulletin_port,
+        port=deployment.daily_inputs_port,
         operator=operator.node,
         operator_key=bytes.fromhex(operator.verify_key),
         name=name,
@@ -111,7 +111,7 @@ def _issue_invitation(
     )
 
 
-def admit_invited(folder: Path, name: str, application: bytes, now_s: float) -> bytes:
+def admit_invited(folder: Path, name: str, request_data: bytes, now_s: float) -> bytes:
     """Admit a member whose request was signed with its invitation, and return its bundle.
 
     A member that repeats its request gets a bundle again. This runs in the operator's process, so
@@ -122,7 +122,7 @@ def admit_invited(folder: Path, name: str, application: bytes, now_s: float) -> 
     InputError
         The invitation is used or has expired, or the request asks for something else.
     """
-    request = decode_request(application, name)
+    request = decode_request(request_data, name)
     entry = _site_entry(request, name)
     with _lock_membership(folder) as deployment:
         issued = load_issued(folder, name)
@@ -139,11 +139,13 @@ def admit_invited(folder: Path, name: str, application: bytes, now_s: float) -> 
             raise InputError([Finding(f"the invitation of {name}", problem, advice)])
         files = KeyFolder(folder).certificate_files(request, _lifetime_days(folder, deployment))
         files[f"nodes/{entry.node}.toml"] = _node_file(entry.node, issued.status_port)
-        template = open_scenario(folder / PUBLIC).files()
-        files |= {f"{DATA}/{entry.node}/{file}": content for file, content in template.items()}
+        template = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files()
+        files |= {
+            f"{SITES_FOLDER}/{entry.node}/{file}": content for file, content in template.items()
+        }
         if not is_member:
             _check_vacancy(folder, deployment, name, entry)
-            _enter_member(folder, deployment, request, entry)
+            _record_member(folder, deployment, request, entry)
         save_issued(folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))
         return pack_bundle(folder, files)
 
@@ -164,9 +166,9 @@ def add_member(folder: Path, request_path: Path) -> tuple[ProcessEntry, Path]:
         _check_vacancy(folder, deployment, request.organisation, entry)
         KeyFolder(folder).certify([request], _lifetime_days(folder, deployment))
         _write_member_files(folder, deployment, entry.node)
-        _enter_member(folder, deployment, request, entry)
+        _record_member(folder, deployment, request, entry)
         write_bundles(folder)
-    return entry, folder / BUNDLES / f"{request.organisation}{BUNDLE}"
+    return entry, folder / BUNDLES_FOLDER / f"{request.organisation}{BUNDLE_SUFFIX}"
 
 
 def remove_member(folder: Path, node: str) -> ProcessEntry:
@@ -178,7 +180,7 @@ def remove_member(folder: Path, node: str) -> ProcessEntry:
         It is not a member's site process.
     """
     with _lock_membership(folder) as deployment:
-        operator_site = _host_entry(folder, deployment)
+        operator_site = _operator_site_entry(folder, deployment)
         sites = [entry for entry in deployment.process if entry.role == "site"]
         members = {entry.node: entry for entry in sites if entry != operator_site}
         if node not in members:
@@ -210,10 +212,12 @@ def _write_member_files(folder: Path, deployment: DeploymentFile, node: str) -> 
 
     Files of former members are counted, so that members on one host never share a port.
     """
-    port = deployment.bulletin_port + STATUS_PORT + len(list(folder.glob("nodes/*.toml")))
+    port = (
+        deployment.daily_inputs_port + STATUS_PORT_OFFSET + len(list(folder.glob("nodes/*.toml")))
+    )
     port = port if port <= PORT_MAX else 0
     write_public(folder / "nodes" / f"{node}.toml", _node_file(node, port))
-    write_template(folder, node, open_scenario(folder / PUBLIC).files())
+    write_template(folder, node, open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files())
     return port
 
 
@@ -222,19 +226,22 @@ def _node_file(node: str, status_port: int) -> bytes:
         format=FORMAT,
         node=node,
         state=f"../state/{node}",
-        data=f"../{DATA}/{node}",
+        data=f"../{SITES_FOLDER}/{node}",
         status=f"127.0.0.1:{status_port}",
     )
     return node_text(file).encode()
 
 
-def _enter_member(
+def _record_member(
     folder: Path, deployment: DeploymentFile, request: SigningRequest, entry: ProcessEntry
 ) -> None:
     """Store a request, and move its buses from the operator's site process to the member."""
-    (folder / REQUESTS).mkdir(exist_ok=True)
-    write_public(folder / REQUESTS / f"{request.organisation}{REQUEST}", encode_request(request))
-    operator_site = _host_entry(folder, deployment)
+    (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+    write_public(
+        folder / REQUESTS_FOLDER / f"{request.organisation}{REQUEST_SUFFIX}",
+        encode_request(request),
+    )
+    operator_site = _operator_site_entry(folder, deployment)
     vacant = [bus for bus in operator_site.buses if bus not in entry.buses]
     _write_entries(folder, [*_with_buses(deployment.process, operator_site, vacant), entry])
 
@@ -249,8 +256,8 @@ def _check_vacancy(
 def _conflicts(
     folder: Path, deployment: DeploymentFile, name: str, node: str, buses: Sequence[str]
 ) -> Iterator[Finding]:
-    operator_site, nodes = _host_entry(folder, deployment), {node}
-    earlier_request = folder / REQUESTS / f"{name}{REQUEST}"
+    operator_site, nodes = _operator_site_entry(folder, deployment), {node}
+    earlier_request = folder / REQUESTS_FOLDER / f"{name}{REQUEST_SUFFIX}"
     if earlier_request.exists():
         nodes |= {process.entry.node for process in read_request(earlier_request).processes}
     if nodes & {entry.node for entry in deployment.process}:
@@ -268,9 +275,9 @@ def _conflicts(
         yield Finding(name, f"would leave {operator_site.node} without a bus")
 
 
-def _host_entry(folder: Path, deployment: DeploymentFile) -> ProcessEntry:
+def _operator_site_entry(folder: Path, deployment: DeploymentFile) -> ProcessEntry:
     """Return the operator's own site process, which holds the vacant buses."""
-    if not deployment.bulletin_port or not (folder / PUBLIC).is_dir():
+    if not deployment.daily_inputs_port or not (folder / PUBLIC_SCENARIO_FOLDER).is_dir():
         problem = "is not the operator's folder of a deployment with daily inputs"
         raise InputError([Finding(str(folder), problem, "see docs/operator.md")])
     for entry in deployment.process:
@@ -287,7 +294,7 @@ def _with_buses(
 
 
 def _write_entries(folder: Path, entries: Sequence[ProcessEntry]) -> None:
-    path = folder / DEPLOYMENT
+    path = folder / DEPLOYMENT_FILE
     head = path.read_text(encoding="utf-8").partition("[[process]]")[0]
     write_mounted(path, (head + "\n".join(map(entry_text, entries))).encode())
 
@@ -295,7 +302,7 @@ def _write_entries(folder: Path, entries: Sequence[ProcessEntry]) -> None:
 @contextlib.contextmanager
 def _lock_membership(folder: Path) -> Iterator[DeploymentFile]:
     """Keep a command and the running operator from changing the membership at the same time."""
-    _host_entry(folder, read_deployment(folder / DEPLOYMENT))
-    with (folder / PUBLIC / "scenario.toml").open("rb") as lock:
+    _operator_site_entry(folder, read_deployment(folder / DEPLOYMENT_FILE))
+    with (folder / PUBLIC_SCENARIO_FOLDER / "scenario.toml").open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        yield read_deployment(folder / DEPLOYMENT)
+        yield read_deployment(folder / DEPLOYMENT_FILE)

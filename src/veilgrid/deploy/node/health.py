@@ -19,13 +19,13 @@ from typing import Any, Final, Literal, Self
 from veilgrid.errors import SetupError
 from veilgrid.runtime.link import Metrics
 
-State = Literal["starting", "waiting", "planning", "computing", "ended", "failed"]
-STATES: Final[tuple[State, ...]] = (
+ProcessState = Literal["starting", "waiting", "planning", "computing", "ended", "failed"]
+STATES: Final[tuple[ProcessState, ...]] = (
     *("starting", "waiting", "planning"),
     *("computing", "ended", "failed"),
 )
 _TIMEOUT_S: Final = 5.0
-FIGURES_MAX: Final = 1000
+RESULTS_MAX: Final = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +61,7 @@ class ProcessStatus:
     node: str
     role: str
     day: str = ""
-    state: State = "starting"
+    state: ProcessState = "starting"
     missing: Mapping[str, str] = field(default_factory=dict)
     clocks_ahead_s: Mapping[str, float] = field(default_factory=dict)
     days_ended: int = 0
@@ -91,14 +91,14 @@ class StatusRegistry:
         self.status = ProcessStatus(node=node, role=role)
         self._lock = threading.Lock()
         self.metrics = Metrics()
-        self.lines: deque[bytes] = deque(maxlen=FIGURES_MAX)
+        self.result_lines: deque[bytes] = deque(maxlen=RESULTS_MAX)
 
     def update(self, **changes: Any) -> None:
         """Replace parts of the status."""
         with self._lock:
             self.status = replace(self.status, **changes)
 
-    def ended(self, *, is_planned: bool) -> None:
+    def record_day_end(self, *, is_planned: bool) -> None:
         """Count a day that is over."""
         status = self.status
         if is_planned:
@@ -107,9 +107,9 @@ class StatusRegistry:
         else:
             self.update(state="failed", days_failed=status.days_failed + 1)
 
-    def figure(self, line: bytes, time_s: float) -> None:
+    def record_result(self, line: bytes, time_s: float) -> None:
         """Publish and count one result of a committee."""
-        self.lines.append(line)
+        self.result_lines.append(line)
         self.update(figures=self.status.figures + 1, figure_s=time_s)
 
     def collect(self) -> Iterator[Any]:
@@ -210,10 +210,10 @@ class PlainHandler(BaseHTTPRequestHandler):
     server_version, sys_version = "veilgrid", ""
     timeout = _TIMEOUT_S
 
-    def answer(self, code: int, kind: str, body: bytes) -> None:
+    def respond(self, code: int, media_type: str, body: bytes) -> None:
         """Send a complete response with the given media type."""
         self.send_response(code)
-        self.send_header("Content-Type", kind)
+        self.send_header("Content-Type", media_type)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -239,7 +239,7 @@ class ThreadServer:
     """
 
     def __init__(self, handler: type[PlainHandler], address: str, advice: str) -> None:
-        host, port = split(address)
+        host, port = split_address(address)
         try:
             self._server = ThreadingHTTPServer((host, port), handler)
         except OSError as error:
@@ -263,11 +263,13 @@ class ThreadServer:
 class StatusServer(ThreadServer):
     """The server of ``/health``, ``/metrics`` and ``/figures``."""
 
-    def __init__(self, board: StatusRegistry, address: str) -> None:
-        super().__init__(_handler(board), address, "change `status` in the process's file")
+    def __init__(self, status_registry: StatusRegistry, address: str) -> None:
+        super().__init__(
+            _handler(status_registry), address, "change `status` in the process's file"
+        )
 
 
-def split(address: str) -> tuple[str, int]:
+def split_address(address: str) -> tuple[str, int]:
     """Return host and port of ``HOST:PORT``.
 
     Raises
@@ -281,7 +283,7 @@ def split(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
+def query_health(address: str) -> tuple[bool, dict[str, Any]]:
     """Query ``/health`` of a process; return whether it is healthy, and its status.
 
     Raises
@@ -289,7 +291,7 @@ def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
     SetupError
         The process does not respond.
     """
-    host, port = split(address)
+    host, port = split_address(address)
     connection = http.client.HTTPConnection(host, port, timeout=_TIMEOUT_S)
     try:
         connection.request("GET", "/health")
@@ -302,24 +304,24 @@ def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
         connection.close()
 
 
-def _handler(board: StatusRegistry) -> type[PlainHandler]:
+def _handler(status_registry: StatusRegistry) -> type[PlainHandler]:
     from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
     registry = CollectorRegistry()
-    registry.register(board)
+    registry.register(status_registry)
 
     class Handler(PlainHandler):
         def do_GET(self) -> None:
             if self.path == "/metrics":
-                self.answer(200, CONTENT_TYPE_LATEST, generate_latest(registry))
+                self.respond(200, CONTENT_TYPE_LATEST, generate_latest(registry))
             elif self.path == "/health":
-                status = board.status
+                status = status_registry.status
                 body = json.dumps({"healthy": status.is_healthy, **asdict(status)}).encode()
-                self.answer(200 if status.is_healthy else 503, "application/json", body)
+                self.respond(200 if status.is_healthy else 503, "application/json", body)
             elif self.path == "/figures":
-                body = b"".join(line + b"\n" for line in tuple(board.lines))
-                self.answer(200, "application/x-ndjson", body)
+                body = b"".join(line + b"\n" for line in tuple(status_registry.result_lines))
+                self.respond(200, "application/x-ndjson", body)
             else:
-                self.answer(404, "text/plain", b"/health, /metrics or /figures\n")
+                self.respond(404, "text/plain", b"/health, /metrics or /figures\n")
 
     return Handler

@@ -27,9 +27,9 @@ from veilgrid.pki import write_private
 from veilgrid.plan.settlement import MICRO, deviation_payment
 from veilgrid.scenario.discovery import match_files
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.scenario.for_date import READINGS, are_readings
+from veilgrid.scenario.for_date import READINGS_FILE, is_readings_file
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, format_more_rows, merge_repeated_findings
+from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated_findings
 
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0
@@ -39,7 +39,7 @@ _log = logging.getLogger("veilgrid.node")
 
 @contextmanager
 def settling_in_background(
-    read: Callable[[], Settings], folder_of: Callable[[Settings], Path]
+    read_settings: Callable[[], Settings], folder_of: Callable[[Settings], Path]
 ) -> Iterator[None]:
     """Settle new readings every few seconds, also while the process plans or serves a day."""
     stop = threading.Event()
@@ -48,7 +48,7 @@ def settling_in_background(
         last_error = ""
         while True:
             try:
-                settings = read()
+                settings = read_settings()
                 if settings.me.role != "site":
                     return
                 for path in settle_past_days(settings, folder_of(settings)):
@@ -80,28 +80,30 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
     """
     written, errors = [], list[Finding]()
     for day, (plan_path, data_folder) in plan_files(settings).items():
-        day_folder = settings.own_folder / day
-        files = [path for path in day_folder.glob("[!.~]*") if are_readings(path.name)]
+        day_folder = settings.owner_folder / day
+        files = [path for path in day_folder.glob("[!.~]*") if is_readings_file(path.name)]
         path = out / day / f"{settings.node}.settled.json"
         if not files or not data_folder.is_dir():
             continue
         newest = max(file.stat().st_mtime for file in (*files, plan_path))
         if path.exists() and path.stat().st_mtime >= newest:
             continue
-        scenario, plan, notes = (
+        scenario, plan, diagnostics = (
             open_scenario(data_folder),
             json.loads(plan_path.read_bytes()),
-            Notes(),
+            Diagnostics(),
         )
         try:
             contents = {file.name: file.read_bytes() for file in files}
-            metered = _read_meters(contents, scenario, plan, notes)
+            metered = _read_meters(contents, scenario, plan, diagnostics)
         except InputError as error:
             errors += [replace(item, where=f"{day}/{item.where}") for item in error.findings]
             continue
         price = settings.deployment.deviation_price
-        result = settled(scenario.day(), plan, metered, scenario.network.base_mva, price)
-        result["remarks"] = [str(warning) for warning in merge_repeated_findings(notes.remarks)]
+        result = settle_day(scenario.day(), plan, metered, scenario.network.base_mva, price)
+        result["remarks"] = [
+            str(warning) for warning in merge_repeated_findings(diagnostics.warnings)
+        ]
         for warning in result["remarks"]:
             _log.warning("%s/%s", day, warning)
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -113,12 +115,15 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
 
 
 def _read_meters(
-    files: Mapping[str, bytes], scenario: Scenario, plan: list[dict[str, Any]], notes: Notes
+    files: Mapping[str, bytes],
+    scenario: Scenario,
+    plan: list[dict[str, Any]],
+    diagnostics: Diagnostics,
 ) -> dict[str, Floats]:
     """Return the net demand in MW of the planned sites that have a column."""
-    file = match_files(files, (READINGS,), notes).get(READINGS)
+    file = match_files(files, (READINGS_FILE,), diagnostics).get(READINGS_FILE)
     if file is None:
-        raise InputError(notes.findings or [Finding(READINGS, "is missing")])
+        raise InputError(diagnostics.errors or [Finding(READINGS_FILE, "is missing")])
     file = readings_file(file.name, file.data, file.unit)
     horizon, names = scenario.horizon, [entry["site"] for entry in plan]
     powers_mw = {
@@ -132,20 +137,21 @@ def _read_meters(
     }
     customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
     metered = [name for name in names if name in customers or powers_mw[name].any()]
-    readings = read_readings(file, names, horizon, notes, required=metered, default_unit="MW")
+    readings = read_readings(file, names, horizon, diagnostics, required=metered, default_unit="MW")
     for name, values in readings.net_kwh.items():
         if len(gaps := np.flatnonzero(np.isnan(values))):
-            notes.fault(
-                readings.at(gaps[0], name), "has no reading" + format_more_rows(len(gaps) - 1)
+            diagnostics.add_error(
+                readings.cell_location(gaps[0], name),
+                "has no reading" + format_more_rows(len(gaps) - 1),
             )
     peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
     limit_kw = _PLAUSIBLE_FACTOR * peak_kw
-    check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, notes)
-    raise_errors(notes)
+    check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, diagnostics)
+    raise_errors(diagnostics)
     return {name: kwh / horizon.hours / 1000 for name, kwh in readings.net_kwh.items()}
 
 
-def settled(
+def settle_day(
     day: Day,
     plan: list[dict[str, Any]],
     metered: dict[str, Floats],

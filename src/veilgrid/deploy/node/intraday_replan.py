@@ -15,7 +15,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
-_STORED: Final = ("stored energy", "stored heat")
+_STORAGE_ROW_KINDS: Final = ("stored energy", "stored heat")
 
 
 def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
@@ -23,22 +23,22 @@ def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
 
     A site without an earlier plan of the day is assumed to have run uncontrolled so far.
     """
-    planning_run = settings.turn
-    if planning_run is None or not planning_run.since or settings.me.role != "site":
+    planning_run = settings.planning_run
+    if planning_run is None or not planning_run.replan_from or settings.me.role != "site":
         return day
     # The key "kept" of a stored plan holds the site's solution vector and load.
     earlier_plans = {
         site["site"]: site["kept"] for site in last_plan(settings, planning_run.day, planning_run)
     }
     measured = read_measured_energy(settings.data_folder)
-    elapsed_count = begun(day.horizon, planning_run.since)
+    elapsed_count = elapsed_interval_count(day.horizon, planning_run.replan_from)
 
     def earlier_plan(site: Site) -> Mapping[str, Any]:
         fallback = {"x": site.uncontrolled, "load_p": site.load_p, "load_q": site.load_q}
         return earlier_plans.get(str(site.name), fallback)  # type: ignore[no-any-return]
 
     sites = tuple(
-        fixed(site, earlier_plan(site), elapsed_count, measured, base_mva)
+        fix_site_intervals(site, earlier_plan(site), elapsed_count, measured, base_mva)
         if str(site.name) in settings.me.buses
         else site
         for site in day.sites
@@ -46,19 +46,19 @@ def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
     return replace(day, sites=sites)
 
 
-def begun(horizon: Horizon, since: str) -> int:
+def elapsed_interval_count(horizon: Horizon, local_time: str) -> int:
     """Return the number of intervals that have begun before a local time of day."""
     start = horizon.local_time(0)
-    now = datetime.combine(start.date(), time.fromisoformat(since), horizon.zone)
+    now = datetime.combine(start.date(), time.fromisoformat(local_time), horizon.zone)
     now += timedelta(days=now.time() < start.time())
     hours = (now.timestamp() - start.timestamp()) / 3600
     return min(math.ceil(hours / horizon.hours - 1e-9), horizon.interval_count)
 
 
-def fixed(
+def fix_site_intervals(
     site: Site,
-    earlier: Mapping[str, Any],
-    count: int,
+    earlier_plan: Mapping[str, Any],
+    elapsed_count: int,
     measured: Mapping[str, float],
     base_mva: float,
 ) -> Site:
@@ -68,21 +68,21 @@ def fixed(
     ----------
     site
         The site as read from its owner's files.
-    earlier
+    earlier_plan
         ``x`` (variable,), ``load_p`` and ``load_q`` (interval,) of the plan so far, per-unit.
-    count
+    elapsed_count
         The number of elapsed intervals.
     measured
         The stored energy or heat in MWh, by device. Other devices are assumed to be on plan.
     base_mva
         The base of the per-unit values.
     """
-    x = np.asarray(earlier["x"])
-    if x.shape != site.lower.shape or not count:
+    x = np.asarray(earlier_plan["x"])
+    if x.shape != site.lower.shape or not elapsed_count:
         return site
     is_elapsed = np.zeros(x.shape, dtype=bool)
     for span in site.spans:
-        is_elapsed[span.start : span.start + count] = True
+        is_elapsed[span.start : span.start + elapsed_count] = True
     lower, upper = np.where(is_elapsed, x, site.lower), np.where(is_elapsed, x, site.upper)
     elapsed_activity = site.matrix @ np.where(is_elapsed, x, 0.0)
     is_elapsed_row = np.asarray((abs(site.matrix) @ ~is_elapsed) == 0.0)
@@ -95,26 +95,28 @@ def fixed(
     energy_columns = {span.device: span.start for span in site.spans if span.group == "energy"}
     first_row = 0
     for device, row_kind, length in site.row_names:
-        if row_kind in _STORED and device in measured and count < length:
+        if row_kind in _STORAGE_ROW_KINDS and device in measured and elapsed_count < length:
             # The next interval starts from the measured energy instead of the planned one.
-            last = energy_columns[device] + count - 1
+            last = energy_columns[device] + elapsed_count - 1
             correction = (x[last] - measured[device] / base_mva) * site.matrix[
-                first_row + count, last
+                first_row + elapsed_count, last
             ]
-            row_lower[first_row + count] += correction
-            row_upper[first_row + count] += correction
+            row_lower[first_row + elapsed_count] += correction
+            row_upper[first_row + elapsed_count] += correction
         first_row += length
 
     def load(name: str) -> Floats:
-        return np.concatenate([earlier[name][:count], getattr(site, name)[count:]])
+        return np.concatenate(
+            [earlier_plan[name][:elapsed_count], getattr(site, name)[elapsed_count:]]
+        )
 
     # A grid rule applies only to the remaining intervals.
-    is_remaining = np.arange(site.interval_count) >= count
+    is_remaining = np.arange(site.interval_count) >= elapsed_count
     conditions = tuple(
         rule._replace(
             bound=np.where(is_remaining, rule.bound, row_upper[rule.row :][: len(is_remaining)])
         )
-        for rule in site.conditions
+        for rule in site.conditional_bounds
     )
     uncontrolled = np.where(is_elapsed, x, site.uncontrolled)
     return replace(
@@ -123,7 +125,7 @@ def fixed(
         upper=upper,
         row_lower=row_lower,
         row_upper=row_upper,
-        conditions=conditions,
+        conditional_bounds=conditions,
         uncontrolled=uncontrolled,
         load_p=load("load_p"),
         load_q=load("load_q"),

@@ -19,17 +19,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.daily.member import fetch_bulletin
-from veilgrid.deploy.daily.operator import BulletinService, Pause
+from veilgrid.deploy.daily.member import fetch_daily_inputs
+from veilgrid.deploy.daily.operator import DailyInputsService, WaitCallback
 from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
-from veilgrid.deploy.daily.transport import serving
-from veilgrid.deploy.day_files import at_gate_closure, store_plan, tariff_warnings
+from veilgrid.deploy.daily.transport import serve_requests
+from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan, tariff_warnings
 from veilgrid.deploy.deployment_file import MPC_SCHEMES
-from veilgrid.deploy.gate_closure import Turn, following, present
+from veilgrid.deploy.gate_closure import PlanningRun, current_run, next_run
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
-from veilgrid.deploy.node.role import Work
-from veilgrid.deploy.node.role_wiring import work_of
+from veilgrid.deploy.node.role import ProcessRole
+from veilgrid.deploy.node.role_wiring import build_process_role
 from veilgrid.deploy.node.serve import ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import (
@@ -43,14 +43,14 @@ from veilgrid.masked.messages import DayResult, StepEnded
 from veilgrid.pki import write_private
 from veilgrid.runtime.driver import EXIT_BUG, run_guarded
 from veilgrid.runtime.node import until_fatal
-from veilgrid.sealed.ledger.record import is_sound
+from veilgrid.sealed.ledger.record import has_passed_power_flow
 
 _RETRY_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class RunOptions:
     """The timeouts of a process, and its output folder.
 
     Attributes
@@ -59,7 +59,7 @@ class Options:
         The time to wait for the peers.
     linger_s
         The time for which it keeps serving its peers after the day has ended.
-    stays
+    keeps_serving
         If True, it keeps serving until it is stopped.
     out
         The folder for plans; with None, no files are written.
@@ -67,7 +67,7 @@ class Options:
 
     wait_s: float
     linger_s: float
-    stays: bool
+    keeps_serving: bool
     out: Path | None
 
 
@@ -77,21 +77,21 @@ class DayRunner:
 
     Attributes
     ----------
-    left_out
+    excluded
         Site processes that the operator has excluded from this run, each with the reason.
-    found
+    result
         The result, as ``--json`` prints it.
     """
 
     settings: Settings
-    options: Options
-    board: StatusRegistry
+    options: RunOptions
+    status_registry: StatusRegistry
     until_s: float = math.inf
-    left_out: dict[str, str] = field(default_factory=dict)
-    found: dict[str, Any] = field(default_factory=dict)
+    excluded: dict[str, str] = field(default_factory=dict)
+    result: dict[str, Any] = field(default_factory=dict)
     stop: threading.Event = field(default_factory=threading.Event)
     is_stopped: bool = False
-    _last: Any = None
+    _last_outcome: Any = None
     _written: bytes = b""
 
     def run(self) -> int:
@@ -102,83 +102,85 @@ class DayRunner:
         RunAborted
             The day has ended without a result.
         """
-        role = work_of(self.settings)
+        role = build_process_role(self.settings)
         ended = [False]
 
         async def main() -> int:
             serve_options = ServeOptions(
                 wait_s=self.options.wait_s,
                 linger_s=self.options.linger_s,
-                stays=self.options.stays,
+                keeps_serving=self.options.keeps_serving,
                 until_s=self.until_s,
                 grace_s=math.inf
-                if self.settings.turn is None
-                else self.settings.deployment.patience_s,
-                left_out=frozenset(self.left_out),
-                tell=lambda text, is_warning: (_log.warning if is_warning else _log.info)(
+                if self.settings.planning_run is None
+                else self.settings.deployment.timeout_s,
+                excluded=frozenset(self.excluded),
+                log=lambda text, is_warning: (_log.warning if is_warning else _log.info)(
                     "%s", text
                 ),
                 on_outcome=lambda outcome: self._on_outcome(role, outcome),
-                board=self.board,
+                status_registry=self.status_registry,
                 is_stopped=self.stop.is_set,
             )
-            ended[0], self.is_stopped = await serve(self.settings, role.part, serve_options)
+            ended[0], self.is_stopped = await serve(self.settings, role.protocol, serve_options)
             return 0
 
         code = run_guarded(until_fatal(main()))
         if code:
             return code
-        if role.part.is_stop(self._last):
-            raise RunAborted(self._last.reason, ", ".join(self._last.culprits) or None)
+        if role.protocol.is_abort(self._last_outcome):
+            raise RunAborted(
+                self._last_outcome.reason, ", ".join(self._last_outcome.culprits) or None
+            )
         if not ended[0]:
             _log.warning("stopped before the day had ended")
         self._write(role, is_ended=ended[0])
-        return 0 if ended[0] and is_wanted(self._last) else 1
+        return 0 if ended[0] and is_usable_plan(self._last_outcome) else 1
 
-    def _on_outcome(self, work: Work, outcome: Any) -> None:
-        protocol = work.part
+    def _on_outcome(self, role: ProcessRole, outcome: Any) -> None:
+        protocol = role.protocol
         if isinstance(outcome, StepEnded):
             residual = f"primal residual {outcome.primal:.1e}"
             _log.info("step %d (%s): %s", outcome.step, outcome.kind, residual)
-        elif protocol.is_stop(outcome):
-            self._last = outcome
+        elif protocol.is_abort(outcome):
+            self._last_outcome = outcome
             _log.error("the day has ended without a result: %s", outcome.reason)
-        elif protocol.is_end(outcome):
-            self._last = outcome
+        elif protocol.is_result(outcome):
+            self._last_outcome = outcome
             _log_end(outcome)
-            self._report_exclusions(work, outcome)
-            self._write(work, is_ended=True)
+            self._report_exclusions(role, outcome)
+            self._write(role, is_ended=True)
 
-    def _report_exclusions(self, work: Work, outcome: Any) -> None:
+    def _report_exclusions(self, role: ProcessRole, outcome: Any) -> None:
         """Add the sites that the protocol excluded to those that were left out beforehand."""
         if isinstance(outcome, DayResult):
             excluded = dict.fromkeys(outcome.excluded, "the ledger excluded it as silent or faulty")
         else:
             reasons = getattr(outcome, "public", {}).get("excluded", {})
-            excluded = {work.buses[int(bus)]: reason for bus, reason in reasons.items()}
-        before = _by_site(self.settings, self.left_out)
+            excluded = {role.buses[int(bus)]: reason for bus, reason in reasons.items()}
+        before = _by_site(self.settings, self.excluded)
         for site in sorted(excluded.keys() - before.keys()):
             _log.warning("site %s is left out and follows its fallback: %s", site, excluded[site])
-        self.board.update(left_out=excluded | before)
+        self.status_registry.update(left_out=excluded | before)
 
-    def _write(self, work: Work, *, is_ended: bool) -> None:
+    def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if the end has added to it."""
-        sites = work.plan() if is_ended else []
+        sites = role.read_plans() if is_ended else []
         # The key "kept" holds the solution vector, which only re-planning and control need.
         plans = [{key: value for key, value in site.items() if key != "kept"} for site in sites]
-        self.found = _result_json(self.settings, work.part.day, self._last, plans)
-        self.found |= _notices(self.board)
-        document = json.dumps(self.found, indent=1).encode() + b"\n"
+        self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
+        self.result |= _notices(self.status_registry)
+        document = json.dumps(self.result, indent=1).encode() + b"\n"
         if not is_ended or document == self._written:
             return
         # Devices follow the stored plan, and the next day starts from its end.
-        if is_wanted(self._last) or _status(self._last) == "iteration_limit":
+        if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
             store_plan(self.settings, [site for site in sites if "kept" in site])
         self._written, folder = document, self.options.out
         if folder is None:
             return
         node = self.settings.node
-        for name, content in {"json": document, **work.files()}.items():
+        for name, content in {"json": document, **role.result_files()}.items():
             folder.mkdir(parents=True, exist_ok=True)
             path = folder / f"{node}.{name}"
             write_private(path, content)
@@ -203,146 +205,168 @@ class DailyRunner:
 
     def __init__(
         self,
-        read: Callable[[], Settings],
-        options: Options,
-        board: StatusRegistry,
+        read_settings: Callable[[], Settings],
+        options: RunOptions,
+        status_registry: StatusRegistry,
         rehearsals: int = 0,
     ) -> None:
-        self._read, self._options, self._board = read, options, board
+        self._read_settings, self._options, self._status_registry = (
+            read_settings,
+            options,
+            status_registry,
+        )
         self._rehearsals = rehearsals
         self._stopped = threading.Event()
-        self._service = BulletinService(read)
-        self.found: dict[str, Any] = {}
+        self._service = DailyInputsService(read_settings)
+        self.result: dict[str, Any] = {}
 
     def run(self) -> int:
         """Return the exit code: 0 after a stop signal, or if all rehearsal days were planned."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
-        settings = self._read()
+        settings = self._read_settings()
         if settings.me.role == "site" and settings.deployment.scheme in MPC_SCHEMES:
             from veilgrid.coordination.storage_kernel import compile_storage_kernel
 
             compile_storage_kernel()
-        is_publisher = settings.deployment.bulletin_port and settings.me.role == "operator"
+        is_publisher = settings.deployment.daily_inputs_port and settings.me.role == "operator"
         with (
-            serving(settings, self._service.respond) if is_publisher else contextlib.nullcontext(),
-            settling_in_background(self._read, self._folder),
+            serve_requests(settings, self._service.respond)
+            if is_publisher
+            else contextlib.nullcontext(),
+            settling_in_background(self._read_settings, self._output_folder),
         ):
-            return self._run_turns()
+            return self._run_schedule()
 
-    def _run_turns(self) -> int:
-        planning_run, worst_code = present(self._read().deployment, time.time()), 0
+    def _run_schedule(self) -> int:
+        planning_run, worst_code = current_run(self._read_settings().deployment, time.time()), 0
         for planned in itertools.count(1):
-            run = self._read().deployment.run
+            run = self._read_settings().deployment.run
             code = self._plan(planning_run)
             gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
             gc.collect()
             worst_code = max(worst_code, code)
             if code == EXIT_BUG or planned == self._rehearsals:
                 return worst_code
-            upcoming = following(self._read().deployment, planning_run)
-            if self._rehearsals or not self._await_next_turn(upcoming, run if code else None):
+            upcoming = next_run(self._read_settings().deployment, planning_run)
+            if self._rehearsals or not self._await_gate_closure(upcoming, run if code else None):
                 planning_run = upcoming
             if self._stopped.is_set():
                 break
         return worst_code if self._rehearsals else 0
 
-    def _folder(self, settings: Settings) -> Path:
+    def _output_folder(self, settings: Settings) -> Path:
         return self._options.out or settings.deployment_path.parent / "plans"
 
-    def _await_next_turn(self, later: Turn, failed_run: int | None) -> bool:
+    def _await_gate_closure(self, upcoming: PlanningRun, failed_run: int | None) -> bool:
         """Wait for the next gate closure; return True if ``run`` is incremented for a retry."""
-        _log.info("%s is planned at its gate closure, in %s", later.name, _time_until(later))
-        while (remaining_s := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
-            if failed_run is not None and self._read().deployment.run > failed_run:
+        _log.info("%s is planned at its gate closure, in %s", upcoming.name, _time_until(upcoming))
+        while (
+            remaining_s := upcoming.gate_closure_s - time.time()
+        ) > 0 and not self._stopped.is_set():
+            if failed_run is not None and self._read_settings().deployment.run > failed_run:
                 return True
             self._stopped.wait(
                 min(remaining_s, _RETRY_S)
             )  # A corrected clock takes effect at once.
         return False
 
-    def _plan(self, turn: Turn) -> int:
+    def _plan(self, planning_run: PlanningRun) -> int:
         """Repeat one planning run until it has ended or the next one is due."""
-        end_s = following(self._read().deployment, turn).begins_s
+        end_s = next_run(self._read_settings().deployment, planning_run).gate_closure_s
         deadline_s = end_s
         if self._rehearsals:
             end_s, deadline_s = math.inf, time.time() + 2 * self._options.wait_s
         while True:
             try:
-                code, is_final = self._attempt(turn, end_s)
+                code, is_final = self._attempt(planning_run, end_s)
             except RunAborted as error:
-                _log.error("%s: %s", turn.name, error)
-                self._board.update(warnings=(*self._board.status.warnings, str(error)))
+                _log.error("%s: %s", planning_run.name, error)
+                self._status_registry.update(
+                    warnings=(*self._status_registry.status.warnings, str(error))
+                )
                 return error.exit_code
             except VeilgridError as error:
-                _log.error("%s: %s", turn.name, error)
-                self._board.update(warnings=(str(error),))
+                _log.error("%s: %s", planning_run.name, error)
+                self._status_registry.update(warnings=(str(error),))
                 code, is_final = error.exit_code, False
             if is_final or self._stopped.is_set():
                 return code
             if time.time() + _RETRY_S >= deadline_s:
-                _log.error("%s was not planned", turn.name)
-                self._board.ended(is_planned=False)
+                _log.error("%s was not planned", planning_run.name)
+                self._status_registry.record_day_end(is_planned=False)
                 return code
             self._stopped.wait(_RETRY_S)
 
-    def _attempt(self, turn: Turn, end_s: float) -> tuple[int, bool]:
+    def _attempt(self, planning_run: PlanningRun, end_s: float) -> tuple[int, bool]:
         """Attempt a planning run; return the exit code, and whether that result is final."""
-        settings, excluded_nodes = self._read(), dict[str, str]()
-        out, inputs, key_warnings = self._folder(settings) / turn.slug, None, list[str]()
-        self._board.update(day=turn.name, state="waiting", left_out={}, warnings=())
-        if settings.deployment.bulletin_port:
+        settings, excluded_nodes = self._read_settings(), dict[str, str]()
+        out, inputs, key_warnings = (
+            self._output_folder(settings) / planning_run.run_id,
+            None,
+            list[str](),
+        )
+        self._status_registry.update(
+            day=planning_run.name, state="waiting", left_out={}, warnings=()
+        )
+        if settings.deployment.daily_inputs_port:
             pause = self._pause_until(end_s)
             if settings.me.role == "operator":
-                daily_inputs = self._service.open(turn, pause, retries=not self._rehearsals)
+                daily_inputs = self._service.publish(
+                    planning_run, pause, retries=not self._rehearsals
+                )
             else:
-                daily_inputs = fetch_bulletin(settings, turn, pause)
-            inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.left_out)
-            notices, key_warnings = membership_changes(settings, turn, inputs)
+                daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
+            inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.excluded)
+            notices, key_warnings = membership_changes(settings, planning_run, inputs)
             for notice in notices:
-                _log.warning("%s: %s", turn.name, notice)
+                _log.warning("%s: %s", planning_run.name, notice)
             if all(
                 entry.node != settings.node
                 for entry in announced_deployment(settings, inputs).process
             ):
                 excluded_nodes[settings.me.node] = "it was not a member at gate closure"
             else:
-                settings = settings_for_run(settings, turn, daily_inputs)
-        warnings = tuple(tariff_warnings(settings, turn)) if inputs is None else inputs.warnings
+                settings = settings_for_run(settings, planning_run, daily_inputs)
+        warnings = (
+            tuple(tariff_warnings(settings, planning_run)) if inputs is None else inputs.warnings
+        )
         warnings = (*warnings, *key_warnings)
-        self._board.update(
+        self._status_registry.update(
             warnings=warnings, left_out=_by_site(settings, excluded_nodes), missing={}
         )
         for warning in warnings:
-            _log.warning("%s: %s", turn.name, warning)
+            _log.warning("%s: %s", planning_run.name, warning)
         for node, reason in excluded_nodes.items():
-            _log.warning("%s: %s is left out and follows its fallback: %s", turn.name, node, reason)
+            _log.warning(
+                "%s: %s is left out and follows its fallback: %s", planning_run.name, node, reason
+            )
         if settings.me.node in excluded_nodes:
-            self._board.ended(is_planned=False)
-            self._write_absence(turn, excluded_nodes[settings.me.node])
+            self._status_registry.record_day_end(is_planned=False)
+            self._write_exclusion(planning_run, excluded_nodes[settings.me.node])
             return 1, True
-        settings = at_gate_closure(settings, turn, inputs)
-        options = Options(
+        settings = snapshot_at_gate_closure(settings, planning_run, inputs)
+        options = RunOptions(
             wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,
-            stays=not self._rehearsals,
+            keeps_serving=not self._rehearsals,
             out=out,
         )
         day = DayRunner(
             settings,
             options,
-            self._board,
+            self._status_registry,
             until_s=end_s,
-            left_out=excluded_nodes,
+            excluded=excluded_nodes,
             stop=self._stopped,
         )
         code = day.run()
-        self.found = day.found
+        self.result = day.result
         if day.is_stopped:
             self._stopped.set()
         return code, code not in (SetupError.exit_code, TransportError.exit_code)
 
-    def _pause_until(self, end_s: float) -> Pause:
+    def _pause_until(self, end_s: float) -> WaitCallback:
         """Return a function that waits for the daily inputs until a deadline, and logs why."""
         if self._rehearsals:
             end_s = time.time() + self._options.wait_s
@@ -350,7 +374,7 @@ class DailyRunner:
 
         def pause(seconds: float, waiting_for: dict[str, str]) -> None:
             missing = {name: f"{name}: {reason}" for name, reason in waiting_for.items()}
-            self._board.update(missing=missing)
+            self._status_registry.update(missing=missing)
             if new_reasons := [reason for reason in missing.values() if reason not in logged]:
                 logged.update(new_reasons)
                 _log.warning("waiting for the day's inputs: %s", "; ".join(new_reasons))
@@ -359,49 +383,54 @@ class DailyRunner:
 
         return pause
 
-    def _write_absence(self, turn: Turn, reason: str) -> None:
+    def _write_exclusion(self, planning_run: PlanningRun, reason: str) -> None:
         """Write a result file that gives the reason why this process has no plan."""
-        settings = self._read()
-        identity = {"node": settings.me.node, "role": settings.me.role, "day": turn.name}
-        self.found = {**identity, "status": "left_out", "reason": reason, "sites": []} | _notices(
-            self._board
+        settings = self._read_settings()
+        identity = {"node": settings.me.node, "role": settings.me.role, "day": planning_run.name}
+        self.result = {**identity, "status": "left_out", "reason": reason, "sites": []} | _notices(
+            self._status_registry
         )
-        path = self._folder(settings) / turn.slug / f"{settings.node}.json"
+        path = self._output_folder(settings) / planning_run.run_id / f"{settings.node}.json"
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_private(path, json.dumps(self.found, indent=1).encode() + b"\n")
+            write_private(path, json.dumps(self.result, indent=1).encode() + b"\n")
         except OSError as error:
             _log.error("%s cannot be written (%s)", path, error.strerror)
 
 
-def _by_site(settings: Settings, left_out: dict[str, str]) -> dict[str, str]:
+def _by_site(settings: Settings, excluded_nodes: dict[str, str]) -> dict[str, str]:
     """Return the reason for each bus of the processes that are left out."""
-    entries = [entry for entry in settings.deployment.process if entry.node in left_out]
+    entries = [entry for entry in settings.deployment.process if entry.node in excluded_nodes]
     return {
-        bus: f"{entry.node}: {left_out[entry.node]}" for entry in entries for bus in entry.buses
+        bus: f"{entry.node}: {excluded_nodes[entry.node]}"
+        for entry in entries
+        for bus in entry.buses
     }
 
 
-def _notices(board: StatusRegistry) -> dict[str, Any]:
-    return {"warnings": list(board.status.warnings), "left_out": dict(board.status.left_out)}
+def _notices(status_registry: StatusRegistry) -> dict[str, Any]:
+    return {
+        "warnings": list(status_registry.status.warnings),
+        "left_out": dict(status_registry.status.left_out),
+    }
 
 
-def _time_until(turn: Turn) -> str:
-    minutes = max(round((turn.begins_s - time.time()) / 60), 0)
+def _time_until(planning_run: PlanningRun) -> str:
+    minutes = max(round((planning_run.gate_closure_s - time.time()) / 60), 0)
     return f"{minutes // 60} h {minutes % 60:02d} min"
 
 
-def is_wanted(outcome: Any) -> bool:
+def is_usable_plan(outcome: Any) -> bool:
     """Return whether a day ended with a plan that can be carried out."""
     if isinstance(outcome, DayResult):
         return outcome.status == "converged" and outcome.is_ac_passed
-    return _is_sound(outcome) and _status(outcome) in ("closed", "converged")
+    return _passes_ac_check(outcome) and _status(outcome) in ("closed", "converged")
 
 
-def _is_sound(outcome: Any) -> bool:
+def _passes_ac_check(outcome: Any) -> bool:
     """Return whether the plan of a sealed day, if there is one, passes the AC power flow."""
     certificate = getattr(outcome, "public", {}).get("certificate")
-    return not certificate or is_sound(certificate.get("electrical", {}))
+    return not certificate or has_passed_power_flow(certificate.get("electrical", {}))
 
 
 def _status(outcome: Any) -> str:
@@ -421,7 +450,7 @@ def _result_json(
     details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
     if electrical := (public.get("certificate") or {}).get("electrical"):
         extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
-        details["ac_check"] = {"passed": is_sound(electrical), **extremes}
+        details["ac_check"] = {"passed": has_passed_power_flow(electrical), **extremes}
     return {**identity, "status": _status(outcome), "sites": plan, **details}
 
 
@@ -434,5 +463,5 @@ def _log_end(outcome: Any) -> None:
     absent = getattr(outcome, "public", {}).get("unrecorded")
     if absent:
         _log.warning("the ledger has no record of %s", ", ".join(absent))
-    if not _is_sound(outcome):
+    if not _passes_ac_check(outcome):
         _log.error("the plan fails the AC power flow and must not be carried out")

@@ -9,37 +9,37 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.coordination.baselines import fix_rule_decisions
-from veilgrid.deploy.attested_roles import attested
+from veilgrid.coordination.baselines import fix_run_time_and_conditional_decisions
+from veilgrid.deploy.attested_roles import with_attestation
 from veilgrid.deploy.node.role import (
-    Work,
+    ProcessRole,
+    attestation_provider,
     check_membership,
     ledger_agreement,
-    planned,
-    provider_of,
+    site_plan_json,
     with_ordering_engine,
 )
-from veilgrid.deploy.node.serve import Part
+from veilgrid.deploy.node.serve import ProtocolSpec
 from veilgrid.deploy.settings import Settings
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import bus_of, client_of
 from veilgrid.machine import Machine
 from veilgrid.masked import messages
-from veilgrid.masked.assembly import PATIENCE, build_role, needs_evidence, role_arguments
-from veilgrid.masked.messages import Closed, DayResult
+from veilgrid.masked.assembly import TIMEOUTS, build_role, needs_evidence, role_arguments
+from veilgrid.masked.messages import DayClosed, DayResult
 from veilgrid.secret import SystemRandomness
 
 ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
 
 
-def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
+def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessRole:
     """Return the protocol and the result readers of this process for one day."""
-    day = fix_rule_decisions(day)
+    day = fix_run_time_and_conditional_decisions(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
     agreement = ledger_agreement(settings, day.name, buses, day.flexible)
-    agreement = msgspec.structs.replace(agreement, patience=PATIENCE)
+    agreement = msgspec.structs.replace(agreement, timeouts=TIMEOUTS)
     me, signer = settings.node, settings.signer()
     machines: list[Machine] = []
 
@@ -47,23 +47,25 @@ def masked_work(settings: Settings, day: Day, base_mva: float) -> Work:
         arguments = role_arguments(me, day, limits, agreement)
         machine = build_role(me, arguments, records, signer, SystemRandomness(), verify_keys={})
         if needs_evidence(me, agreement):
-            machine = attested(machine, me, agreement, provider_of(settings), settings.policy_path)
+            machine = with_attestation(
+                machine, me, agreement, attestation_provider(settings), settings.policy_path
+            )
         machines.append(machine)
         return machine
 
-    protocol = Part(
+    protocol = ProtocolSpec(
         day=agreement.day,
         messages=messages.MESSAGES,
         records=messages.RECORDS,
         build=build,
-        peers=ROLES,
+        peer_roles=ROLES,
         quorum=("validator", agreement.genesis.quorum),
-        needed=frozenset(),
-        is_end=lambda outcome: isinstance(outcome, DayResult | Closed),
+        required_roles=frozenset(),
+        is_result=lambda outcome: isinstance(outcome, DayResult | DayClosed),
     )
     if settings.me.role != "site":
-        return Work(with_ordering_engine(protocol, settings, agreement))
-    return Work(protocol, plan=lambda: _site_plans(machines[-1], base_mva))
+        return ProcessRole(with_ordering_engine(protocol, settings, agreement))
+    return ProcessRole(protocol, read_plans=lambda: _site_plans(machines[-1], base_mva))
 
 
 def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
@@ -78,6 +80,8 @@ def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
         amount = payments.get(client_of(bus))
         payment = None if amount is None else amount / 1e6
         plans.append(
-            planned(device.site, x, base_mva, payment=payment, cost_alone=device.cost_alone)
+            site_plan_json(
+                device.site, x, base_mva, payment=payment, cost_alone=device.standalone_cost
+            )
         )
     return plans

@@ -11,34 +11,34 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.attest.evidence import Provider
-from veilgrid.deploy.node.serve import Part
+from veilgrid.deploy.node.serve import ProtocolSpec
 from veilgrid.deploy.settings import SCHEMES, ProcessEntry, Settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.plan import schemes
 
 SEALED_ROLES: Final = frozenset({"operator", "party", "site", "validator"})
 
 
 @dataclass(slots=True)
-class Work:
+class ProcessRole:
     """The protocol that a process runs on one day, and the results that its owner may read.
 
     Attributes
     ----------
-    plan
+    read_plans
         Returns the set-points, payment and cost of each site that the process may know.
-    files
+    result_files
         Returns further result files, by the suffix of their names.
     buses
         The names of all buses in the network's order, to name the sites that a sealed day excludes.
     """
 
-    part: Part
-    plan: Callable[[], list[dict[str, Any]]] = list
-    files: Callable[[], dict[str, bytes]] = dict
+    protocol: ProtocolSpec
+    read_plans: Callable[[], list[dict[str, Any]]] = list
+    result_files: Callable[[], dict[str, bytes]] = dict
     buses: Sequence[str] = ()
 
 
@@ -54,7 +54,7 @@ def check_membership(
     SetupError
         The scheme does not use the role of this process.
     """
-    findings = list(_findings(settings, names))
+    findings = list(_membership_errors(settings, names))
     if not is_flexible:
         problem = "has no flexible devices"
         findings.append(Finding(settings.deployment.scenario, problem, "there is nothing to plan"))
@@ -68,7 +68,7 @@ def check_membership(
         )
 
 
-def _findings(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
+def _membership_errors(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
     where, deployment = str(settings.deployment_path), settings.deployment
     if deployment.scheme not in SCHEMES:
         problem = f"is {deployment.scheme!r}"
@@ -88,12 +88,12 @@ def _findings(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
             yield Finding(where, problem, "run `veilgrid init` again")
 
 
-def names_of(settings: Settings, role: str) -> tuple[str, ...]:
+def nodes_with_role(settings: Settings, role: str) -> tuple[str, ...]:
     """Return the names of the processes of a role, in the order of ``deployment.toml``."""
     return tuple(entry.node for entry in settings.deployment.process if entry.role == role)
 
 
-def groups_of(settings: Settings) -> dict[str, str]:
+def node_by_bus(settings: Settings) -> dict[str, str]:
     """Return the name of the process that runs the edge device of each bus."""
     return {bus: entry.node for entry in settings.deployment.process for bus in entry.buses}
 
@@ -104,26 +104,28 @@ def _verify_key(entry: ProcessEntry) -> bytes:
 
 def ledger_agreement(
     settings: Settings, name: str, buses: Sequence[str], flexible: Sequence[int]
-) -> LedgerAgreement:
+) -> LedgerMembership:
     """Return the membership of a day's ledger, which is the same in every process's files.
 
     ``flexible`` holds the indices of the buses with flexible devices.
     """
-    return LedgerAgreement(
-        day=day_of(settings, name),
-        operator=names_of(settings, "operator")[0],
-        validators=names_of(settings, "validator"),
-        workers=names_of(settings, "worker"),
+    return LedgerMembership(
+        day=run_name(settings, name),
+        operator=nodes_with_role(settings, "operator")[0],
+        validators=nodes_with_role(settings, "validator"),
+        workers=nodes_with_role(settings, "worker"),
         buses=tuple(buses),
         flexible=tuple(flexible),
-        groups=groups_of(settings),
+        process_by_bus=node_by_bus(settings),
         keys={entry.node: _verify_key(entry) for entry in settings.deployment.process},
         is_attested=settings.deployment.attested,
-        has_engine=settings.deployment.ledger == "cometbft",
+        uses_cometbft=settings.deployment.ledger == "cometbft",
     )
 
 
-def with_ordering_engine(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
+def with_ordering_engine(
+    protocol: ProtocolSpec, settings: Settings, agreement: LedgerMembership
+) -> ProtocolSpec:
     """Add CometBFT to a validator's protocol if the deployment's ledger runs on it.
 
     Raises
@@ -131,16 +133,16 @@ def with_ordering_engine(part: Part, settings: Settings, agreement: LedgerAgreem
     SetupError
         CometBFT or the Python packages for its interface are not installed.
     """
-    if not agreement.has_engine or settings.me.role != "validator":
-        return part
+    if not agreement.uses_cometbft or settings.me.role != "validator":
+        return protocol
     try:
-        from veilgrid.deploy.cometbft.validator import beside_engine
+        from veilgrid.deploy.cometbft.validator import with_cometbft
     except ImportError:
         raise SetupError("a ledger on CometBFT needs the extra veilgrid[cometbft]") from None
-    return beside_engine(part, settings, agreement)
+    return with_cometbft(protocol, settings, agreement)
 
 
-def provider_of(settings: Settings) -> Provider:
+def attestation_provider(settings: Settings) -> Provider:
     """Return the provider of this process's attestation evidence.
 
     Raises
@@ -148,7 +150,7 @@ def provider_of(settings: Settings) -> Provider:
     SetupError
         The deployment requires evidence, but no provider is configured.
     """
-    provider = settings.hardware_provider() or settings.provider()
+    provider = settings.hardware_provider() or settings.software_provider()
     if provider is None:
         raise SetupError(
             f"{settings.deployment_path} says attested = true, but {settings.path} names no "
@@ -157,7 +159,7 @@ def provider_of(settings: Settings) -> Provider:
     return provider
 
 
-def planned(
+def site_plan_json(
     site: Site,
     x: Floats | None,
     base_mva: float,
@@ -199,15 +201,15 @@ def planned(
     return plan
 
 
-def day_of(settings: Settings, name: str) -> str:
+def run_name(settings: Settings, name: str) -> str:
     """Return the name of this run of a day."""
     run = settings.deployment.run
-    if settings.turn is not None:
-        name = f"{name} on {settings.turn.name}"
+    if settings.planning_run is not None:
+        name = f"{name} on {settings.planning_run.name}"
     return name if run == 1 else f"{name} run {run}"
 
 
-def session_of(settings: Settings, name: str) -> bytes:
+def session_name(settings: Settings, name: str) -> bytes:
     """Return a session name that binds the day to the contents of ``deployment.toml``."""
     digest = hashlib.sha256(settings.deployment_path.read_bytes()).hexdigest()
-    return f"{day_of(settings, name)} {digest}".encode()
+    return f"{run_name(settings, name)} {digest}".encode()

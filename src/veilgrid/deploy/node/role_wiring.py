@@ -1,15 +1,15 @@
 """Build a process's role for one day, according to the coordination scheme of its deployment."""
 
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
-from veilgrid.deploy.node.masked_roles import masked_work
-from veilgrid.deploy.node.role import Work
-from veilgrid.deploy.node.sealed_roles import sealed_work
+from veilgrid.deploy.node.masked_roles import build_masked_role
+from veilgrid.deploy.node.role import ProcessRole
+from veilgrid.deploy.node.sealed_roles import build_sealed_role
 from veilgrid.deploy.settings import Settings
 from veilgrid.plan.schemes import uses_mpc
 from veilgrid.scenario.folders import open_scenario
 
 
-def work_of(settings: Settings) -> Work:
+def build_process_role(settings: Settings) -> ProcessRole:
     """Read the inputs that the process may see, and return its role for the day.
 
     Raises
@@ -20,9 +20,9 @@ def work_of(settings: Settings) -> Work:
         The scheme of the deployment does not use this role, or a file cannot be read.
     """
     if uses_mpc(settings.deployment.scheme):
-        return sealed_work(settings)
+        return build_sealed_role(settings)
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
-    return masked_work(
+    return build_masked_role(
         settings, fix_elapsed_intervals(settings, scenario.day(), base_mva), base_mva
     )

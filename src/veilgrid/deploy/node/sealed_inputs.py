@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from veilgrid.coordination.baselines import fix_standalone_decisions
-from veilgrid.coordination.public.public_day import PublicDay, cost_alone, plans_alone
+from veilgrid.coordination.public.public_day import PublicDay, standalone_cost, standalone_plans
 from veilgrid.deploy.daily.calendar import source_intervals
-from veilgrid.deploy.day_files import register_horizons
+from veilgrid.deploy.day_files import fixed_parameter_horizons
 from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.settings import Settings
@@ -20,7 +20,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed.register_file import Registered, unfit
+from veilgrid.sealed.public_parameters_file import PublicParametersFile, find_mismatches
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,32 +31,32 @@ class SealedInputs:
     ----------
     sites
         The process's sites by bus; empty for other roles.
-    alone, costs_alone
+    standalone_plans, standalone_costs
         The plan and the cost of each of these sites without coordination.
-    hours
+    interval_hours
         The length of an interval; only a site process knows it.
     """
 
-    registered: Registered
+    parameter_file: PublicParametersFile
     sites: Mapping[int, Site]
-    alone: Mapping[int, Floats]
-    costs_alone: Mapping[int, float]
-    hours: float = 0.0
+    standalone_plans: Mapping[int, Floats]
+    standalone_costs: Mapping[int, float]
+    interval_hours: float = 0.0
 
     @property
     def day(self) -> str:
         """The name of the day."""
-        return self.registered.day
+        return self.parameter_file.day
 
     @property
     def public(self) -> PublicDay:
         """The public parameters."""
-        return self.registered.public
+        return self.parameter_file.public
 
     @property
     def buses(self) -> tuple[str, ...]:
         """The names of all buses."""
-        return self.registered.buses
+        return self.parameter_file.buses
 
 
 def read_sealed_inputs(settings: Settings) -> SealedInputs:
@@ -70,13 +70,13 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
         The file of public parameters cannot be read, or is not the one that ``deployment.toml``
         names.
     """
-    if not settings.deployment.register:
+    if not settings.deployment.public_parameters_file:
         scenario = open_scenario(settings.scenario)
         day = fix_elapsed_intervals(settings, scenario.day(), scenario.network.base_mva)
-        return _select_inputs(settings, Registered.of(scenario), day)
-    path = str(settings.register_path)
+        return _select_inputs(settings, PublicParametersFile.of(scenario), day)
+    path = str(settings.public_parameters_path)
     parameter_file = _at_clock_times(
-        settings, Registered.read(settings.read_public_parameters(), path)
+        settings, PublicParametersFile.decode(settings.read_public_parameters(), path)
     )
     if settings.me.role != "site":
         return SealedInputs(parameter_file, {}, {}, {})
@@ -90,7 +90,7 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
     day = scenario.day()
     findings = [
         Finding(str(folder), problem, "only your numbers may differ from the public parameters")
-        for problem in unfit(scenario, day, settings.me.buses, parameter_file)
+        for problem in find_mismatches(scenario, day, settings.me.buses, parameter_file)
     ]
     if findings:
         raise InputError(findings)
@@ -99,34 +99,44 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
     )
 
 
-def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
+def _at_clock_times(
+    settings: Settings, parameter_file: PublicParametersFile
+) -> PublicParametersFile:
     """Keep a fixed tariff at its wall-clock times on the day of a clock change.
 
     The public parameters hold no start time, so they are assumed to cover one day from midnight.
     """
-    register, planning_run = registered.public.register, settings.turn
+    public_parameters, planning_run = parameter_file.public.public_parameters, settings.planning_run
     if planning_run is None or not (
-        horizons := register_horizons(settings, planning_run, register.interval_count)
+        horizons := fixed_parameter_horizons(
+            settings, planning_run, public_parameters.interval_count
+        )
     ):
-        return registered
+        return parameter_file
     index = source_intervals(*horizons)
-    register = replace(register, buy=register.buy[index], sell=register.sell[index])
-    return replace(registered, public=replace(registered.public, register=register))
+    public_parameters = replace(
+        public_parameters, buy=public_parameters.buy[index], sell=public_parameters.sell[index]
+    )
+    return replace(
+        parameter_file, public=replace(parameter_file.public, public_parameters=public_parameters)
+    )
 
 
-def _select_inputs(settings: Settings, registered: Registered, day: Day) -> SealedInputs:
+def _select_inputs(
+    settings: Settings, parameter_file: PublicParametersFile, day: Day
+) -> SealedInputs:
     if settings.me.role != "site":
-        return SealedInputs(registered, {}, {}, {})
-    buses = [bus for bus, name in enumerate(registered.buses) if name in settings.me.buses]
+        return SealedInputs(parameter_file, {}, {}, {})
+    buses = [bus for bus, name in enumerate(parameter_file.buses) if name in settings.me.buses]
     sites = list(day.sites)
     for bus in buses:
         sites[bus] = fix_standalone_decisions(day, sites[bus])
     decided_day = replace(day, sites=tuple(sites))
-    plans = plans_alone(decided_day)
+    plans = standalone_plans(decided_day)
     return SealedInputs(
-        registered,
+        parameter_file,
         {bus: sites[bus] for bus in buses},
         {bus: plans[bus] for bus in buses},
-        {bus: cost_alone(decided_day, bus, plans[bus]) for bus in buses},
+        {bus: standalone_cost(decided_day, bus, plans[bus]) for bus in buses},
         day.horizon.hours,
     )

@@ -12,20 +12,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.node.health import State, StatusRegistry
+from veilgrid.deploy.node.health import ProcessState, StatusRegistry
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import OtherRun, RunAborted, Unreachable
+from veilgrid.errors import RunAborted, RunMismatch, Unreachable
 from veilgrid.machine import Machine
 from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.link import Run
-from veilgrid.runtime.node import NodeProcess, alarm, freeze_garbage_collector
+from veilgrid.runtime.link import RunIdentity
+from veilgrid.runtime.node import NodeProcess, freeze_garbage_collector, log_audit_failure
 from veilgrid.runtime.transport import CLOCK_DIFFERENCE_S
 from veilgrid.sealed.attestation import AdmissionGate
 
 _POLL_S: Final = 0.1
-_WATCH_S: Final = 0.5
+_MONITOR_INTERVAL_S: Final = 0.5
 _SAME_DAY_CHECK_S: Final = 3.0
 """The time for which a process whose day has ended checks whether its peers plan another day."""
 _SILENT_S: Final = 8.0
@@ -35,7 +35,7 @@ _COMPACTION_INTERVAL_S: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class ProtocolSpec:
     """The protocol that one process of a deployment runs on one day.
 
     Attributes
@@ -46,24 +46,24 @@ class Part:
         The unions of its message types and of its journal's record types.
     build
         Builds the state machine from the journal's records.
-    peers
+    peer_roles
         The roles of the processes that it connects to.
     quorum
         A role, and the number of its processes without which the day cannot have a result.
-    needed
+    required_roles
         The roles of which all processes must be connected at the first start.
-    is_end
+    is_result
         Returns whether an outcome is this process's result of the day.
-    is_stop
+    is_abort
         Returns whether an outcome reports that the day ended without a result.
-    is_over
+    has_ended
         Returns whether the records show that the day has ended, so that no peer is awaited.
-    kept
+    retain_records
         Returns the records that are still needed. The journal is compacted to them at the start and
         every hour. None for a day that ends, whose journal needs no compaction.
-    beside
+    background_task
         A background task that may post events to the machine. Its exceptions end the process.
-    what
+    activity
         The name of the activity in the log.
     state
         The state that ``/health`` shows during the activity.
@@ -73,16 +73,16 @@ class Part:
     messages: Any
     records: Any
     build: Callable[[Sequence[Any]], Machine]
-    peers: frozenset[str]
+    peer_roles: frozenset[str]
     quorum: tuple[str, int]
-    needed: frozenset[str]
-    is_end: Callable[[Any], bool]
-    is_stop: Callable[[Any], bool] = lambda _: False
-    is_over: Callable[[Sequence[Any]], bool] = lambda _: False
-    kept: Callable[[Sequence[Any]], Sequence[Any]] | None = None
-    beside: Callable[[NodeProcess], Coroutine[Any, Any, None]] | None = None
-    what: str = "the day"
-    state: State = "planning"
+    required_roles: frozenset[str]
+    is_result: Callable[[Any], bool]
+    is_abort: Callable[[Any], bool] = lambda _: False
+    has_ended: Callable[[Sequence[Any]], bool] = lambda _: False
+    retain_records: Callable[[Sequence[Any]], Sequence[Any]] | None = None
+    background_task: Callable[[NodeProcess], Coroutine[Any, Any, None]] | None = None
+    activity: str = "the day"
+    state: ProcessState = "planning"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,19 +95,19 @@ class ServeOptions:
         The time to wait for the peers.
     linger_s
         The time for which it keeps serving after the day has ended, so that peers learn the result.
-    stays
+    keeps_serving
         If True and the day has a result, it keeps serving until it is stopped.
     until_s : seconds since 1970
         The start of the next day, at which this one is ended in any case.
     grace_s
         The time to wait for the remaining peers once those that the day needs are connected.
-    left_out
+    excluded
         Processes that do not take part in this day.
-    tell
+    log
         Called with a log message, and whether it is a warning.
     on_outcome
         Called with each outcome.
-    board
+    status_registry
         The status that monitoring reads.
     is_stopped
         Returns whether a stop signal has arrived while the day was being prepared.
@@ -115,13 +115,13 @@ class ServeOptions:
 
     wait_s: float
     linger_s: float
-    stays: bool
-    tell: Callable[[str, bool], None]
+    keeps_serving: bool
+    log: Callable[[str, bool], None]
     on_outcome: Callable[[Any], None]
-    board: StatusRegistry
+    status_registry: StatusRegistry
     until_s: float = math.inf
     grace_s: float = math.inf
-    left_out: frozenset[str] = frozenset()
+    excluded: frozenset[str] = frozenset()
     is_stopped: Callable[[], bool] = bool
 
 
@@ -131,8 +131,8 @@ class _Progress:
 
     machine: Machine | None = None
     is_ended: bool = False
-    leave_s: float = 0.0
-    leaving: asyncio.Event = field(default_factory=asyncio.Event)
+    exit_at_s: float = 0.0
+    exit_scheduled: asyncio.Event = field(default_factory=asyncio.Event)
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -142,7 +142,9 @@ def journal_path(settings: Settings, day: str) -> Path:
     return settings.journal_path.parent / f"{file_stem}.journal"
 
 
-async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[bool, bool]:
+async def serve(
+    settings: Settings, protocol: ProtocolSpec, options: ServeOptions
+) -> tuple[bool, bool]:
     """Run one process until it is stopped or has finished its protocol.
 
     Returns
@@ -162,58 +164,64 @@ async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[
     progress, machines = _Progress(), list[Machine]()
 
     def on_outcome(outcome: Any) -> None:
-        is_result, is_abort = part.is_end(outcome), part.is_stop(outcome)
+        is_result, is_abort = protocol.is_result(outcome), protocol.is_abort(outcome)
         if progress.is_ended and (is_result or is_abort):
             return  # The end has already been reported from the journal.
         options.on_outcome(outcome)
         if is_result or is_abort:
             progress.is_ended = True
-            keeps_serving = options.stays and not is_abort
-            progress.leave_s = options.until_s if keeps_serving else time.time() + options.linger_s
-            options.board.ended(is_planned=is_result)
-            progress.leaving.set()
+            keeps_serving = options.keeps_serving and not is_abort
+            progress.exit_at_s = (
+                options.until_s if keeps_serving else time.time() + options.linger_s
+            )
+            options.status_registry.record_day_end(is_planned=is_result)
+            progress.exit_scheduled.set()
 
-    journal, records = _open_journal(settings, part)
+    journal, records = _open_journal(settings, protocol)
     node_process = NodeProcess(
         settings.node,
-        codec=Codec(part.messages),
+        codec=Codec(protocol.messages),
         credentials=settings.credentials,
         signer=settings.signer(),
         build=lambda _: machines[0],
         on_decide=on_outcome,
         journal=journal,
-        audit=AuditLog(settings.audit_path, alarm),
-        run=_run_of(settings, part.day),
+        audit=AuditLog(settings.audit_path, log_audit_failure),
+        run=_run_identity(settings, protocol.day),
     )
-    options.board.metrics = node_process.metrics
-    options.board.update(day=part.day, state="waiting")
-    has_ended = part.is_over(records)
+    options.status_registry.metrics = node_process.metrics
+    options.status_registry.update(day=protocol.day, state="waiting")
+    has_ended = protocol.has_ended(records)
     loop = asyncio.get_running_loop()
-    monitor = loop.create_task(PeerWatch(settings, options, node_process, progress).run())
+    monitor = loop.create_task(PeerMonitor(settings, options, node_process, progress).run())
     try:
         with _stop_on_signals(progress.stopped):
             if options.is_stopped():
                 return False, True
-            connecting = _connect(settings, part, options, node_process, is_over=has_ended)
+            connecting = _connect(settings, protocol, options, node_process, has_ended=has_ended)
             if not await _unless_stopped(progress.stopped, connecting):
                 return False, True
             # Kernels may compile for a minute: a thread lets heartbeats continue meanwhile.
-            machines.append(await loop.run_in_executor(None, part.build, records))
+            machines.append(await loop.run_in_executor(None, protocol.build, records))
             progress.machine = machines[0]
             node_process.build()
             if has_ended:
-                on_outcome(next(filter(part.is_end, records)))
+                on_outcome(next(filter(protocol.is_result, records)))
             freeze_garbage_collector()
             verb = "resumes" if node_process.record_count else "begins"
-            options.tell(f"{part.what} {verb}", False)
+            options.log(f"{protocol.activity} {verb}", False)
             if not progress.is_ended:
-                options.board.update(state=part.state)
+                options.status_registry.update(state=protocol.state)
             end = loop.create_task(_stop_when_due(node_process, progress))
             run = loop.create_task(node_process.run(()))
-            background_tasks = [loop.create_task(part.beside(node_process))] if part.beside else []
+            background_tasks = (
+                [loop.create_task(protocol.background_task(node_process))]
+                if protocol.background_task
+                else []
+            )
             background_tasks += (
-                [loop.create_task(_compact_periodically(node_process, part.kept))]
-                if part.kept
+                [loop.create_task(_compact_periodically(node_process, protocol.retain_records))]
+                if protocol.retain_records
                 else []
             )
             try:
@@ -228,14 +236,14 @@ async def serve(settings: Settings, part: Part, options: ServeOptions) -> tuple[
     return progress.is_ended, progress.stopped.is_set()
 
 
-def _open_journal(settings: Settings, part: Part) -> tuple[Journal, Sequence[Any]]:
+def _open_journal(settings: Settings, protocol: ProtocolSpec) -> tuple[Journal, Sequence[Any]]:
     """Open the journal of a day; return it and the records that are still needed."""
     settings.journal_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    path = journal_path(settings, part.day)
-    journal = Journal.open(path, Codec(part.records), settings.journal_key())
-    if part.kept is None:
+    path = journal_path(settings, protocol.day)
+    journal = Journal.open(path, Codec(protocol.records), settings.journal_key())
+    if protocol.retain_records is None:
         return journal, journal.records
-    records = part.kept(journal.records)
+    records = protocol.retain_records(journal.records)
     journal.compact(records)
     return journal, records
 
@@ -249,10 +257,10 @@ async def _compact_periodically(
         node_process.compact(retain)
 
 
-def _run_of(settings: Settings, day: str) -> Run:
+def _run_identity(settings: Settings, day: str) -> RunIdentity:
     """Return the identity of the run that peers compare, with a name that fits the handshake."""
     name = day.encode()[:_DAY_LENGTH_MAX].decode(errors="ignore")
-    return Run(name, hashlib.sha256(day.encode() + settings.shared_digest()).digest()[:16])
+    return RunIdentity(name, hashlib.sha256(day.encode() + settings.shared_digest()).digest()[:16])
 
 
 @contextlib.contextmanager
@@ -272,10 +280,10 @@ def _stop_on_signals(stopped: asyncio.Event) -> Iterator[None]:
             signal.signal(number, before)
 
 
-async def _unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+async def _unless_stopped(stopped: asyncio.Event, coroutine: Coroutine[Any, Any, None]) -> bool:
     """Await a coroutine; return False if the process was stopped first."""
     loop = asyncio.get_running_loop()
-    task, stop = loop.create_task(work), loop.create_task(stopped.wait())
+    task, stop = loop.create_task(coroutine), loop.create_task(stopped.wait())
     try:
         await asyncio.wait({task, stop}, return_when=asyncio.FIRST_COMPLETED)
         if task.done():
@@ -303,9 +311,11 @@ async def _run_with(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") ->
 
 async def _stop_when_due(node_process: NodeProcess, progress: _Progress) -> None:
     """Stop the machine on a signal, or when its time of serving after the day is over."""
-    if await _unless_stopped(progress.stopped, _wait_for(progress.leaving)):
+    if await _unless_stopped(progress.stopped, _wait_for(progress.exit_scheduled)):
         # The clock is polled, because it may be set or the host suspended.
-        while (remaining_s := progress.leave_s - time.time()) > 0 and not progress.stopped.is_set():
+        while (
+            remaining_s := progress.exit_at_s - time.time()
+        ) > 0 and not progress.stopped.is_set():
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(progress.stopped.wait(), min(remaining_s, 1.0))
     await node_process.stop()
@@ -317,22 +327,24 @@ async def _wait_for(event: asyncio.Event) -> None:
 
 async def _connect(
     settings: Settings,
-    part: Part,
+    protocol: ProtocolSpec,
     options: ServeOptions,
     node_process: NodeProcess,
     *,
-    is_over: bool,
+    has_ended: bool,
 ) -> None:
     """Listen, and wait for all peers at the first start, or for a quorum after a restart."""
-    peers = tuple(peer for peer in settings.peers(part.peers) if peer.node not in options.left_out)
+    peers = tuple(
+        peer for peer in settings.peers(protocol.peer_roles) if peer.node not in options.excluded
+    )
     if settings.me.port is not None:
         port = node_process.listen(settings.listen_host, settings.me.port)
-        options.tell(f"{settings.node} listens on {settings.listen_host} port {port}", False)
+        options.log(f"{settings.node} listens on {settings.listen_host} port {port}", False)
     node_process.update_peers(peers)
-    if is_over:
-        await _check_same_day(part, node_process)
+    if has_ended:
+        await _check_same_day(protocol, node_process)
         return
-    role, count = part.quorum
+    role, count = protocol.quorum
     candidates = {peer.node for peer in peers if peer.role == role}
     needed = max(count - (settings.me.role == role), 0)
     is_resumed = node_process.record_count > 0
@@ -340,7 +352,9 @@ async def _connect(
     def has_quorum() -> bool:
         return len(candidates - set(node_process.missing)) >= needed
 
-    required = {peer.node for peer in peers if peer.role in part.needed and not is_resumed}
+    required = {
+        peer.node for peer in peers if peer.role in protocol.required_roles and not is_resumed
+    }
     loop = asyncio.get_running_loop()
     deadline, grace_end = loop.time() + options.wait_s, math.inf
     while missing := sorted(node_process.missing):
@@ -356,10 +370,10 @@ async def _connect(
     if not has_quorum() or required & set(missing):
         reasons = "; ".join(_missing_reasons(settings, node_process).values())
         raise Unreachable(f"no connection to {', '.join(missing)}: {reasons}")
-    options.tell(f"continuing without {', '.join(missing)}", True)
+    options.log(f"continuing without {', '.join(missing)}", True)
 
 
-async def _check_same_day(part: Part, node_process: NodeProcess) -> None:
+async def _check_same_day(protocol: ProtocolSpec, node_process: NodeProcess) -> None:
     """Check that the day which has ended here is the one that the peers plan.
 
     If no peer can be reached, all have finished. A process in another run stays until every peer
@@ -367,21 +381,21 @@ async def _check_same_day(part: Part, node_process: NodeProcess) -> None:
 
     Raises
     ------
-    OtherRun
+    RunMismatch
         The peers plan another day, so this process has the files of an earlier one.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _SAME_DAY_CHECK_S
-    others: list[OtherRun] = []
+    others: list[RunMismatch] = []
     while loop.time() < deadline and len(others) < node_process.peer_count:
         failures = node_process.failures
-        others = [failure for failure in failures.values() if isinstance(failure, OtherRun)]
+        others = [failure for failure in failures.values() if isinstance(failure, RunMismatch)]
         if not others and len(failures) < node_process.peer_count:
             return
         await asyncio.sleep(_POLL_S)
     if others:
         advice = "copy the current deployment.toml and the files that it names to this host"
-        raise OtherRun(f"{part.day!r} has ended here before, but {others[0]}; {advice}")
+        raise RunMismatch(f"{protocol.day!r} has ended here before, but {others[0]}; {advice}")
 
 
 def _missing_reasons(settings: Settings, node_process: NodeProcess) -> dict[str, str]:
@@ -399,7 +413,7 @@ def _missing_reasons(settings: Settings, node_process: NodeProcess) -> dict[str,
     return reasons
 
 
-class PeerWatch:
+class PeerMonitor:
     """A monitor that reports lost or silent peers, peers in another run, and clock offsets.
 
     Every process runs one, so that a fault is visible on each host within seconds.
@@ -416,23 +430,23 @@ class PeerWatch:
         self._node_process, self._progress = node_process, progress
         self._reported_missing: dict[str, str] = {}
         self._reported_clocks: set[str] = set()
-        self._refused: set[str] = set()
-        self._expires_s = options.board.status.certificate_expires_s
+        self._rejected: set[str] = set()
+        self._expires_s = options.status_registry.status.certificate_expires_s
 
     async def run(self) -> None:
         """Check the peers twice a second until cancelled."""
         loop = asyncio.get_running_loop()
-        await asyncio.sleep(_WATCH_S)
+        await asyncio.sleep(_MONITOR_INTERVAL_S)
         while True:
             before = loop.time()
-            await asyncio.sleep(_WATCH_S)
-            if loop.time() - before > 2 * _WATCH_S + 1:
+            await asyncio.sleep(_MONITOR_INTERVAL_S)
+            if loop.time() - before > 2 * _MONITOR_INTERVAL_S + 1:
                 continue  # This process was busy itself, so it could not receive heartbeats.
             self._check()
 
     def _check(self) -> None:
-        status_registry, log = self._options.board, self._options.tell
-        clocks = {str(node): ahead for node, ahead in self._node_process.clocks_ahead_s.items()}
+        status_registry, log = self._options.status_registry, self._options.log
+        clocks = {str(node): ahead for node, ahead in self._node_process.clock_offsets_s.items()}
         status_registry.update(clocks_ahead_s=clocks)
         for node, ahead in clocks.items():
             if abs(ahead) >= CLOCK_DIFFERENCE_S and node not in self._reported_clocks:
@@ -449,7 +463,7 @@ class PeerWatch:
         if time.time() >= self._options.until_s:
             raise RunAborted("the next day begins", ", ".join(self._reported_missing) or None)
         missing = _missing_reasons(self._settings, self._node_process)
-        for node, seconds in self._node_process.silences_s.items():
+        for node, seconds in self._node_process.idle_times_s.items():
             if seconds > _SILENT_S:
                 missing[str(node)] = f"{node} has been silent for {seconds:.0f} s"
         status_registry.update(missing=missing)
@@ -474,17 +488,17 @@ class PeerWatch:
         machine = self._progress.machine
         if not isinstance(machine, AdmissionGate) or self._progress.is_ended:
             return
-        for node in machine.refused.keys() - self._refused:
-            self._options.tell(f"evidence of {node} is rejected: {machine.refused[node]}", True)
-        self._refused = set(map(str, machine.refused))
+        for node in machine.rejected.keys() - self._rejected:
+            self._options.log(f"evidence of {node} is rejected: {machine.rejected[node]}", True)
+        self._rejected = set(map(str, machine.rejected))
         parties = [
             entry.node for entry in self._settings.deployment.process if entry.role == "party"
         ]
         degree = self._settings.deployment.degree
         degree = (len(parties) - 1) // 2 if degree is None else degree
-        admitted = [node for node in parties if node not in self._refused]
+        admitted = [node for node in parties if node not in self._rejected]
         if len(admitted) <= degree:
-            names = ", ".join(sorted(self._refused & set(parties)))
+            names = ", ".join(sorted(self._rejected & set(parties)))
             raise RunAborted("too few parties have presented valid evidence", names)
 
 

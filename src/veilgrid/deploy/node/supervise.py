@@ -12,7 +12,7 @@ from veilgrid.deploy.maintenance import try_renewal
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import (
     COMMITTEE,
-    DEPLOYMENT,
+    DEPLOYMENT_FILE,
     node_files,
     read_deployment,
     read_settings,
@@ -25,13 +25,13 @@ _SHUTDOWN_TIMEOUT_S: Final = 20.0
 
 def is_deployment(path: Path) -> bool:
     """Return whether ``veilgrid init`` or ``veilgrid join`` has filled this folder."""
-    return (path / DEPLOYMENT).is_file()
+    return (path / DEPLOYMENT_FILE).is_file()
 
 
 def results_folder(folder: Path) -> Path:
     """Return the default folder for a deployment's plans, or for a committee's statistics."""
     plans, statistics = folder / "plans", folder / "figures"
-    is_committee = read_deployment(folder / DEPLOYMENT).scheme == COMMITTEE
+    is_committee = read_deployment(folder / DEPLOYMENT_FILE).scheme == COMMITTEE
     return statistics if is_committee and not plans.exists() else plans
 
 

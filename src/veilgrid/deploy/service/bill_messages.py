@@ -21,7 +21,7 @@ class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     accounts: dict[str, Account]
 
 
-class Delivery(msgspec.Struct, frozen=True, tag=True):
+class StatementDelivery(msgspec.Struct, frozen=True, tag="Delivery"):
     """The statements of one site process from one revision of a bill."""
 
     job: BillJob

@@ -7,7 +7,7 @@ import msgspec
 
 from veilgrid.deploy.settings import Settings
 
-State = Literal["waiting", "running", "failed", "closed"]
+RunState = Literal["waiting", "running", "failed", "closed"]
 
 
 class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     first_day: str
     last_day: str
-    state: State
+    state: RunState
     detail: str = ""
     since_s: float = 0.0
     substation_difference_kwh: float | None = None

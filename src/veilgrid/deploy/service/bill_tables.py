@@ -26,13 +26,13 @@ from veilgrid.billing.totals import MICRO, Reconciliation
 from veilgrid.deploy.service.bill_messages import Account
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
-from veilgrid.scenario.discovery import File
-from veilgrid.tables.reader import Notes, format_names, suggest_name
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
-SHARES: Final = "shares.csv"
-OTHERS: Final = "others"
+SHARES_FILE: Final = "shares.csv"
+DEFAULT_ROW: Final = "others"
 """The row of the table of shares that applies to every member without a row of its own."""
-_INPUTS: Final = "inputs"
+_INPUTS_FOLDER: Final = "inputs"
 _SUBSTATION_MAX_KW: Final = 100_000.0
 _INTERVAL_MAX_MINUTES: Final = 720
 """With one row a day, a time at midnight could be the start or the end of its interval."""
@@ -40,8 +40,8 @@ _Energies = dict[tuple[int, int], float]
 """kWh by the start and the end of an interval, in seconds since 1970."""
 
 
-def agreed_shares(
-    settings: Settings, accounts: Mapping[str, Account], notes: Notes
+def read_member_shares(
+    settings: Settings, accounts: Mapping[str, Account], diagnostics: Diagnostics
 ) -> dict[str, float]:
     """Return each member's share by this host's copy of the table; without one, all are equal.
 
@@ -50,28 +50,34 @@ def agreed_shares(
     InputError
         The table is invalid, or gives no member a share.
     """
-    path, equal_shares = settings.deployment_path.parent / SHARES, dict.fromkeys(accounts, 1.0)
+    path, equal_shares = settings.deployment_path.parent / SHARES_FILE, dict.fromkeys(accounts, 1.0)
     if not path.exists():
         return equal_shares
     if settings.deployment.sharing_key == "pro-rata":
-        notes.remark(SHARES, "is not used by the pro-rata key", "set sharing_key")
+        diagnostics.add_warning(SHARES_FILE, "is not used by the pro-rata key", "set sharing_key")
         return equal_shares
-    by_bus = read_shares(File(SHARES, path.read_bytes()), notes)
+    by_bus = read_shares(InputFile(SHARES_FILE, path.read_bytes()), diagnostics)
     buses = {account.bus for account in accounts.values()}
-    for name in sorted(by_bus.keys() - buses - {OTHERS}):
+    for name in sorted(by_bus.keys() - buses - {DEFAULT_ROW}):
         problem = f"{name} is not a member in this period, so the row is not used"
-        notes.remark(SHARES, problem, suggest_name(name, buses - by_bus.keys()))
-    if OTHERS not in by_bus and (unlisted := sorted(buses - by_bus.keys())):
+        diagnostics.add_warning(SHARES_FILE, problem, suggest_name(name, buses - by_bus.keys()))
+    if DEFAULT_ROW not in by_bus and (unlisted := sorted(buses - by_bus.keys())):
         problem = f"has no row for {format_names(unlisted)}, whose share is therefore zero"
-        notes.remark(SHARES, problem, f"add a row for each, or the row {OTHERS}")
-    default = by_bus.get(OTHERS, 0.0)
+        diagnostics.add_warning(
+            SHARES_FILE, problem, f"add a row for each, or the row {DEFAULT_ROW}"
+        )
+    default = by_bus.get(DEFAULT_ROW, 0.0)
     shares = {name: by_bus.get(account.bus, default) for name, account in accounts.items()}
     if not any(shares.values()):
-        raise InputError([Finding(SHARES, "gives no member a share", "name members by their bus")])
+        raise InputError(
+            [Finding(SHARES_FILE, "gives no member a share", "name members by their bus")]
+        )
     return shares
 
 
-def operator_addresses(settings: Settings, members: list[str], notes: Notes) -> dict[str, Address]:
+def read_operator_addresses(
+    settings: Settings, members: list[str], diagnostics: Diagnostics
+) -> dict[str, Address]:
     """Return the addresses in ``inputs/addresses.*``; there are none without that file.
 
     Raises
@@ -84,7 +90,7 @@ def operator_addresses(settings: Settings, members: list[str], notes: Notes) -> 
         raise InputError([Finding(paths[1].name, "is a second table of addresses", "keep one")])
     if not paths:
         return {}
-    return read_addresses(File(paths[0].name, paths[0].read_bytes()), members, notes)
+    return read_addresses(InputFile(paths[0].name, paths[0].read_bytes()), members, diagnostics)
 
 
 class SubstationMeter:
@@ -115,7 +121,7 @@ class SubstationMeter:
         self.version += files.keys() != self._files.keys()
         self._files = files
 
-    def reconcile(self, bill: Bill, notes: Notes) -> Reconciliation | None:
+    def reconcile(self, bill: Bill, diagnostics: Diagnostics) -> Reconciliation | None:
         """Compare the meter with the members' totals; add a warning if that is not possible."""
         if not self._files:
             return None
@@ -124,7 +130,7 @@ class SubstationMeter:
         end_s, energies, is_ambiguous = start_s + 60 * horizon.minutes, _Energies(), False
         for content in self._files.values():
             if isinstance(content, Finding):
-                notes.remark(content.where, content.problem, content.advice)
+                diagnostics.add_warning(content.where, content.problem, content.advice)
                 continue
             for span, energy_kwh in content.items():
                 if start_s <= span[0] and span[1] <= end_s:
@@ -138,8 +144,10 @@ class SubstationMeter:
                 if is_ambiguous or gaps_s.min() < 0
                 else f"lacks the readings of {gaps_s.sum() / 3600:g} hours of this period"
             )
-            advice = f"the comparison is made as soon as {_INPUTS}/{SUBSTATION}* covers it once"
-            notes.remark("substation meter", problem, advice)
+            advice = (
+                f"the comparison is made as soon as {_INPUTS_FOLDER}/{SUBSTATION}* covers it once"
+            )
+            diagnostics.add_warning("substation meter", problem, advice)
             return None
         members_net = sum(
             statement.totals.drawn - statement.totals.fed_in for statement in bill.statements
@@ -156,22 +164,24 @@ class SubstationMeter:
 
 
 def _input_files(settings: Settings, pattern: str) -> list[Path]:
-    return sorted((settings.deployment_path.parent / _INPUTS).glob(pattern))
+    return sorted((settings.deployment_path.parent / _INPUTS_FOLDER).glob(pattern))
 
 
 def _read_substation(path: Path, zone: str) -> _Energies:
-    notes, file = Notes(), readings_file(path.name, path.read_bytes())
+    diagnostics, file = Diagnostics(), readings_file(path.name, path.read_bytes())
     header = read_header(file)
-    horizon = infer_horizon(header, zone, None, None, notes, minutes_max=_INTERVAL_MAX_MINUTES)
-    columns = meter_columns(header, notes)
+    horizon = infer_horizon(
+        header, zone, None, None, diagnostics, minutes_max=_INTERVAL_MAX_MINUTES
+    )
+    columns = meter_columns(header, diagnostics)
     if len(columns) != 1:
         columns = [name for name in columns if name.casefold() == SUBSTATION]
     if len(columns) != 1:
         advice = f"keep one column of net import, or name it {SUBSTATION}"
         raise InputError([Finding(path.name, "does not have exactly one meter's column", advice)])
-    readings = read_readings(file, columns, horizon, notes)
-    check_plausible(readings, columns, horizon.hours, _SUBSTATION_MAX_KW, notes)
-    raise_errors(notes)
+    readings = read_readings(file, columns, horizon, diagnostics)
+    check_plausible(readings, columns, horizon.hours, _SUBSTATION_MAX_KW, diagnostics)
+    raise_errors(diagnostics)
     start_s, length_s = round(horizon.local_time(0).timestamp()), 60 * horizon.interval_minutes
     return {
         (start_s + interval * length_s, start_s + (interval + 1) * length_s): float(energy_kwh)

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from veilgrid.billing.archive import close_period, encode, load, load_period
+from veilgrid.billing.archive import close_period, encode_json, load, load_period
 from veilgrid.billing.readings import (
     check_plausible,
     fill_gaps,
@@ -24,9 +24,9 @@ from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.billing.verification import verify_statement
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.service.bill_messages import BillJob, Delivery
+from veilgrid.deploy.service.bill_messages import BillJob, StatementDelivery
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.meters import GRID, METERS, MeterHistory
+from veilgrid.deploy.service.meters import GRID_TABLE, METERS_FOLDER, MeterHistory
 from veilgrid.deploy.service.periods import Period, interval_at, period_of_terms
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, SetupError
@@ -34,15 +34,15 @@ from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
-from veilgrid.scenario.for_date import are_readings
-from veilgrid.tables.reader import Notes
+from veilgrid.scenario.for_date import is_readings_file
+from veilgrid.tables.reader import Diagnostics
 
-BILLS: Final = "bills"
-Render = Callable[[Bill], Mapping[str, bytes]]
+BILLS_FOLDER: Final = "bills"
+BillRenderer = Callable[[Bill], Mapping[str, bytes]]
 """Returns the printable files of a bill by relative path."""
-_COVERAGE: Final = 0.9
+_COVERAGE_MIN: Final = 0.9
 """Live readings must cover this fraction of an interval for it to be billed from them."""
-_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
+_STATEMENT_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
 """A statement's number becomes part of a file name."""
 
 
@@ -51,10 +51,10 @@ class PeriodRecord(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    billed
+    billed_versions
         On the operator's host, the version of each site process's readings in the last run; None
         before the first. It is 0 for a process that a correction has had to do without.
-    stored
+    stored_revisions
         On a member's host, the number of bills and corrections that it has received.
     warnings
         On the operator's host, the assumptions in the terms, such as estimated prices.
@@ -63,8 +63,8 @@ class PeriodRecord(msgspec.Struct, frozen=True):
     """
 
     job: BillJob
-    billed: dict[str, float] | None = None
-    stored: int = 0
+    billed_versions: dict[str, float] | None = msgspec.field(default=None, name="billed")
+    stored_revisions: int = msgspec.field(default=0, name="stored")
     warnings: tuple[Finding, ...] = ()
     round_count: int = 0
     last_round_s: float = 0.0
@@ -89,7 +89,9 @@ class PeriodRecords:
     def save(self, label: str, record: PeriodRecord) -> None:
         """Store the record of a period."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-        write_file(self._folder / f"{label}.json", encode(record), mode=PRIVATE_FILE, durable=True)
+        write_file(
+            self._folder / f"{label}.json", encode_json(record), mode=PRIVATE_FILE, durable=True
+        )
         self.by_label[label] = record
 
 
@@ -98,18 +100,18 @@ class Archive:
     """The folder ``bills`` among a host's plans, in the format of `veilgrid.billing.archive`."""
 
     folder: Path
-    render: Render
+    render: BillRenderer
 
-    def close(self, bill: Bill) -> tuple[Path, bool]:
+    def close_period(self, bill: Bill) -> tuple[Path, bool]:
         """Store the operator's bill; return its folder, and whether it differs from the last."""
         closed = close_period(bill, self.folder, self.render)
         return closed.folder, closed.is_new
 
-    def bill_in_force(self, terms: BillingTerms) -> Bill:
+    def latest_bill(self, terms: BillingTerms) -> Bill:
         """Return the latest revision of a closed period's bill."""
         return load_period(self._folder_of(terms, 0)).bill
 
-    def delivery(self, job: BillJob, node: str, revision: int) -> Delivery | None:
+    def load_delivery(self, job: BillJob, node: str, revision: int) -> StatementDelivery | None:
         """Return a site process's statements from one revision of a bill, if that exists."""
         folder = self._folder_of(job.terms, revision)
         if not folder.is_dir():
@@ -117,9 +119,9 @@ class Archive:
         paths = sorted(folder.glob("statements/*.json"))
         statements = [load(path, Statement, STATEMENT_FORMAT) for path in paths]
         members = {name for name, account in job.accounts.items() if account.node == node}
-        return Delivery(job, tuple(s for s in statements if s.member in members), revision)
+        return StatementDelivery(job, tuple(s for s in statements if s.member in members), revision)
 
-    def store(self, delivery: Delivery, warnings: Sequence[Finding] = ()) -> Path:
+    def store(self, delivery: StatementDelivery, warnings: Sequence[Finding] = ()) -> Path:
         """Store a member's statements as the operator has numbered them; replace nothing."""
         target = self._folder_of(delivery.job.terms, delivery.revision)
         if target.exists():
@@ -144,37 +146,43 @@ class Archive:
 def readings_version(settings: Settings, period: Period) -> float:
     """Return when a site process's readings of a period last changed; 0 if it has none."""
     days = period.days()
-    modified_times = [path.stat().st_mtime for day in days for path in _files(settings, day)]
-    is_recorded = any((settings.state_folder / METERS / f"{day}.json").exists() for day in days)
+    modified_times = [
+        path.stat().st_mtime for day in days for path in _reading_files(settings, day)
+    ]
+    is_recorded = any(
+        (settings.state_folder / METERS_FOLDER / f"{day}.json").exists() for day in days
+    )
     return max(modified_times, default=float(is_recorded))
 
 
-def is_complete(settings: Settings, period: Period) -> bool:
+def has_complete_readings(settings: Settings, period: Period) -> bool:
     """Return whether the readings of a period's last day are available.
 
     If the member has supplied a file for an earlier day, recorded live readings do not suffice.
     """
     *earlier, last = period.days()
-    if _files(settings, last):
+    if _reading_files(settings, last):
         return True
-    writes_files = any(_files(settings, day) for day in earlier)
-    return not writes_files and (settings.state_folder / METERS / f"{last}.json").exists()
+    writes_files = any(_reading_files(settings, day) for day in earlier)
+    return not writes_files and (settings.state_folder / METERS_FOLDER / f"{last}.json").exists()
 
 
-def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, MeterSeries]:
+def load_local_readings(
+    directory: Directory, job: BillJob, diagnostics: Diagnostics
+) -> dict[str, MeterSeries]:
     """Return the checked readings of this process's members, without those that have none.
 
     A day's file takes precedence over the recorded live readings. An invalid file is left out, and
-    its errors are added to ``notes``.
+    its errors are added to ``diagnostics``.
     """
     settings, terms = directory.settings, job.terms
     buses = {
         name: account.bus for name, account in job.accounts.items() if account.node == settings.node
     }
-    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE)
+    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE_MIN)
     all_missing = np.full(terms.horizon.interval_count, np.nan)
     net_kwh = {
-        bus: recorded.get((GRID, bus), all_missing) * 1e3 * terms.horizon.hours
+        bus: recorded.get((GRID_TABLE, bus), all_missing) * 1e3 * terms.horizon.hours
         for bus in buses.values()
     }
     period = period_of_terms(settings.deployment, terms)
@@ -186,22 +194,28 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
         if not 0 <= start <= len(all_missing) - horizon.interval_count:
             continue
         try:
-            columns = _read_day(_files(settings, day), list(net_kwh), horizon, terms.power_max_kw)
+            columns = _read_day(
+                _reading_files(settings, day), list(net_kwh), horizon, terms.power_max_kw
+            )
         except InputError as error:
             for finding in error.findings:
-                notes.fault(f"{day}/{finding.where}", finding.problem, finding.advice)
+                diagnostics.add_error(f"{day}/{finding.where}", finding.problem, finding.advice)
             continue
         for bus, values in columns.items():
             day_kwh = net_kwh[bus][start : start + len(values)]
             day_kwh[:] = np.where(np.isnan(values), day_kwh, values)
-    presence = dict(zip([member.name for member in terms.members], terms.presence(), strict=True))
+    presence = dict(
+        zip([member.name for member in terms.members], terms.membership_mask(), strict=True)
+    )
     filled = {
         name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()
     }
     return {name: series for name, series in filled.items() if series is not None}
 
 
-def check_delivery(directory: Directory, archive: Archive, delivery: Delivery) -> list[Finding]:
+def check_delivery(
+    directory: Directory, archive: Archive, delivery: StatementDelivery
+) -> list[Finding]:
     """Check a site process's statements, and return warnings to be stored with them.
 
     A statement that differs from the present readings is no error: the process may have been
@@ -214,15 +228,15 @@ def check_delivery(directory: Directory, archive: Archive, delivery: Delivery) -
     """
     job, node, warnings = delivery.job, directory.settings.node, []
     expected = sorted(name for name, account in job.accounts.items() if account.node == node)
-    earlier = archive.delivery(job, node, delivery.revision - 1) if delivery.revision else None
+    earlier = archive.load_delivery(job, node, delivery.revision - 1) if delivery.revision else None
     previous = {statement.member: statement for statement in earlier.statements} if earlier else {}
-    readings, problems = own_readings(directory, job, Notes()), []
+    readings, problems = load_local_readings(directory, job, Diagnostics()), []
     if sorted(statement.member for statement in delivery.statements) != expected:
         problems.append("it is for other members")
     for statement in delivery.statements:
         where, old = f"statement {statement.number}", previous.get(statement.member)
         problems += verify_statement(statement, job.terms).problems
-        if not _NUMBER.fullmatch(statement.number):
+        if not _STATEMENT_NUMBER.fullmatch(statement.number):
             problems.append("its number is malformed")
         billed_before = (old.number, old.total_cents) if old else ("", 0)
         if delivery.revision and old is None:
@@ -243,9 +257,9 @@ def check_delivery(directory: Directory, archive: Archive, delivery: Delivery) -
     return warnings
 
 
-def _files(settings: Settings, day: date) -> list[Path]:
-    paths = (settings.own_folder / day.isoformat()).glob("[!.~]*")
-    return sorted(path for path in paths if are_readings(path.name))
+def _reading_files(settings: Settings, day: date) -> list[Path]:
+    paths = (settings.owner_folder / day.isoformat()).glob("[!.~]*")
+    return sorted(path for path in paths if is_readings_file(path.name))
 
 
 def _read_day(
@@ -255,8 +269,8 @@ def _read_day(
         return {}
     if len(paths) > 1:
         raise InputError([Finding(paths[1].name, "is a second file of readings", "keep one")])
-    notes, file = Notes(), readings_file(paths[0].name, paths[0].read_bytes())
-    readings = read_readings(file, buses, horizon, notes)
-    check_plausible(readings, list(readings.net_kwh), horizon.hours, power_max_kw, notes)
-    raise_errors(notes)
+    diagnostics, file = Diagnostics(), readings_file(paths[0].name, paths[0].read_bytes())
+    readings = read_readings(file, buses, horizon, diagnostics)
+    check_plausible(readings, list(readings.net_kwh), horizon.hours, power_max_kw, diagnostics)
+    raise_errors(diagnostics)
     return readings.net_kwh

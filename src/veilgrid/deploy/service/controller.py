@@ -23,11 +23,11 @@ import numpy as np
 
 from veilgrid.control.model import SiteModel
 from veilgrid.control.realtime import (
-    Offer,
+    DemandCurve,
     SiteState,
     clearing_position,
-    follow,
-    make_offer,
+    compute_demand_curve,
+    dispatch_cleared,
     self_consume,
 )
 from veilgrid.deploy.day_files import plan_files
@@ -44,8 +44,8 @@ from veilgrid.tables.diagnostics import format_names
 
 READING_AGE_MAX_S: Final = 15.0
 SUM_AGE_MAX_S: Final = 6.0
-SUMS: Final = "sums"
-_SCAN_S: Final = 0.9
+SUMS_FOLDER: Final = "sums"
+_PLAN_SCAN_INTERVAL_S: Final = 0.9
 _WARNING_DELAY_S: Final = 30.0
 """A site must have used a fallback for this long before it is reported."""
 _log = logging.getLogger("veilgrid.node")
@@ -63,7 +63,7 @@ class _Clearing(NamedTuple):
     """The result of a live sum, with the offers that went into it and when they were made."""
 
     made_s: float
-    offers: Mapping[str, Offer]
+    offers: Mapping[str, DemandCurve]
     position: float
     contributors: int
 
@@ -85,12 +85,12 @@ class Controller:
         self._days: dict[tuple[Path, int], PlannedDay] = {}
         self._scanned_s = -math.inf
         self._readings: dict[str, tuple[float, MeterReading]] = {}
-        self._offers: tuple[float, dict[str, Offer], Floats] = 0.0, {}, np.empty(0)
+        self._offers: tuple[float, dict[str, DemandCurve], Floats] = 0.0, {}, np.empty(0)
         self._clearing = _Clearing(0.0, {}, 0.0, 0)
         self._setpoints: dict[str, LiveSetpoint] = {}
         self._modes: dict[str, tuple[str, float]] = {}
 
-    def take_reading(self, label: str, payload: bytes) -> str:
+    def on_reading(self, label: str, payload: bytes) -> str:
         """Store a reading of the site with this MQTT topic label; return an error text, if any."""
         now_s, days = self._clock(), list(self._days.values())
         day = self._day_at(now_s) or (days[-1] if days else None)
@@ -100,7 +100,7 @@ class Controller:
             reading = parse_reading(payload)
         except ValueError as error:
             return str(error)
-        if problem := _find_mismatch(day.sites[bus].model, reading, day.unit_kw):
+        if problem := _find_mismatch(day.sites[bus].model, reading, day.base_kw):
             return problem
         self._readings[bus] = now_s, reading
         self.changed.set()
@@ -126,29 +126,29 @@ class Controller:
 
         return Summand(total_mw, on_sum, total_mw.shape)
 
-    def unsummed_plans(self) -> dict[str, int]:
+    def plans_without_sums(self) -> dict[str, int]:
         """Return the length of the summand of each current plan that has not been submitted."""
         return {
-            day.slug: (HISTORY_DAYS + 1) * len(day.sites[day.members[0]].model.load_p)
+            day.run_id: (HISTORY_DAYS + 1) * len(day.sites[day.members[0]].model.load_p)
             for day in self._days.values()
-            if day.members and not day.has_contributed and day.end_s > self._clock()
+            if day.members and not day.has_contributed_to_sums and day.end_s > self._clock()
         }
 
-    def take_day_summand(self, slug: str) -> Summand | None:
+    def take_day_summand(self, run_id: str) -> Summand | None:
         """Return the summand of a plan's day-ahead sums, but only once, even across restarts."""
-        day = next((day for day in self._days.values() if day.slug == slug), None)
-        if day is None or day.has_contributed or not day.members:
+        day = next((day for day in self._days.values() if day.run_id == run_id), None)
+        if day is None or day.has_contributed_to_sums or not day.members:
             return None
-        path, base_mva = self._sums_path(slug), day.unit_kw / 1e3
+        path, base_mva = self._sums_path(run_id), day.base_kw / 1e3
         path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
         write_file(path, b"null", mode=PRIVATE_FILE)
-        day.has_contributed = True
+        day.has_contributed_to_sums = True
 
         def on_sum(sums_mw: Floats, contributors: int) -> None:
             day.sums = sums = sums_mw / base_mva
             write_file(path, json.dumps(sums.tolist()).encode(), mode=PRIVATE_FILE)
             _log.info(
-                "%s: the day-ahead sums of %d site processes have arrived", slug, contributors
+                "%s: the day-ahead sums of %d site processes have arrived", run_id, contributors
             )
 
         total_mw = base_mva * np.sum([*map(day.contribution, day.members)], axis=0)
@@ -158,44 +158,46 @@ class Controller:
         """Return the current plans whose operating envelopes still lack this process's input."""
         days = self._days.values() if self._settings.deployment.risk else ()
         return tuple(
-            day.slug for day in days if not day.has_contributed_paths and day.end_s > self._clock()
+            day.run_id
+            for day in days
+            if not day.has_contributed_to_envelopes and day.end_s > self._clock()
         )
 
-    def take_envelope_summand(self, slug: str) -> Summand | None:
+    def take_envelope_summand(self, run_id: str) -> Summand | None:
         """Return the input to a plan's operating envelopes, but only once, even across restarts."""
-        day = next((day for day in self._days.values() if day.slug == slug), None)
-        if day is None or slug not in self.plans_without_envelopes():
+        day = next((day for day in self._days.values() if day.run_id == run_id), None)
+        if day is None or run_id not in self.plans_without_envelopes():
             return None
         risk = self._settings.deployment.risk
         save_envelopes(self._settings, day)
-        day.has_contributed_paths = True
+        day.has_contributed_to_envelopes = True
 
         def on_positions(positions: Floats, _contributors: int) -> None:
             day.envelopes = derive_envelopes(day, risk, positions)
             save_envelopes(self._settings, day)
-            _log.info("%s: the operating envelopes have arrived", slug)
+            _log.info("%s: the operating envelopes have arrived", run_id)
             unsafe_count = int((positions.min(axis=0) < 0.0).sum())
-            problem = f"{slug}: no envelope is safe in {unsafe_count} intervals"
+            problem = f"{run_id}: no envelope is safe in {unsafe_count} intervals"
             self._status.set_warning("network_limits", problem if unsafe_count else "")
 
-        count = round((day.end_s - day.start_s) / (3600 * day.hours))
+        count = round((day.end_s - day.start_s) / (3600 * day.interval_hours))
         return Summand(envelope_summand(day, risk), on_positions, (2, count))
 
     def step(self) -> None:
         """Load new plans, and compute the offer and the set-points of each site with readings."""
-        if abs(self._clock() - self._scanned_s) >= _SCAN_S:
+        if abs(self._clock() - self._scanned_s) >= _PLAN_SCAN_INTERVAL_S:
             self._load_plans()
             self._scanned_s = self._clock()
         readings, now_s = dict(self._readings), self._clock()
         day, modes = self._day_at(now_s), dict.fromkeys(readings, "plan")
-        offers, setpoints = dict[str, Offer](), dict[str, LiveSetpoint]()
+        offers, setpoints = dict[str, DemandCurve](), dict[str, LiveSetpoint]()
         for bus, (read_s, reading) in readings.items():
             if day is None or bus not in day.sites or now_s - read_s > READING_AGE_MAX_S:
                 continue
-            if _find_mismatch(day.sites[bus].model, reading, day.unit_kw):
+            if _find_mismatch(day.sites[bus].model, reading, day.base_kw):
                 continue  # A new day has other devices.
             until = datetime.fromtimestamp(int(min(read_s + READING_AGE_MAX_S, day.end_s)), UTC)
-            offers[bus], powers_kw, contributors = self._control(day, bus, reading, now_s)
+            offers[bus], powers_kw, contributors = self._control_site(day, bus, reading, now_s)
             modes[bus] = "live" if contributors else "self-consumption"
             # A generator that does not report its available power controls itself, because a
             # limit at its present output would never rise again.
@@ -207,45 +209,45 @@ class Controller:
                 )
                 mode = "local" if is_self_controlled else modes[bus]
                 setpoints[name] = LiveSetpoint(mode, round(power_kw, 4) + 0.0, until, contributors)
-        base_mva = 0.0 if day is None else day.unit_kw / 1e3
+        base_mva = 0.0 if day is None else day.base_kw / 1e3
         total_mw = base_mva * np.sum([offer.demands for offer in offers.values()], axis=0)
         self._offers, self._setpoints = (now_s, offers, total_mw), setpoints
-        self._report(day, modes, now_s)
+        self._report_modes(day, modes, now_s)
         self.history.save_if_due(now_s)
 
-    def _control(
+    def _control_site(
         self, day: PlannedDay, bus: str, reading: MeterReading, now_s: float
-    ) -> tuple[Offer, dict[str, float], int]:
+    ) -> tuple[DemandCurve, dict[str, float], int]:
         """Return a site's offer, its devices' feed-in in kW, and the live sum's group size."""
-        elapsed_intervals = (now_s - day.start_s) / (3600 * day.hours)
+        elapsed_intervals = (now_s - day.start_s) / (3600 * day.interval_hours)
         t, remaining = int(elapsed_intervals), max(1.0 - elapsed_intervals % 1.0, 1e-3)
         policy = day.policy(bus, self._day_at(day.end_s))
-        model = _with_reading(day.sites[bus].model, t, reading, day.unit_kw)
+        model = _with_reading(day.sites[bus].model, t, reading, day.base_kw)
         stored_kwh = [reading.devices[store.device].kwh for store in model.stores]
-        state = SiteState(np.array(stored_kwh, float) / day.unit_kw)
-        offer, clearing = make_offer(policy, model, t, state, remaining), self._clearing
+        state = SiteState(np.array(stored_kwh, float) / day.base_kw)
+        offer, clearing = compute_demand_curve(policy, model, t, state, remaining), self._clearing
         summed_offer = (
             clearing.offers.get(bus) if now_s - clearing.made_s <= SUM_AGE_MAX_S else None
         )
         if summed_offer is None:
             setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
         else:
-            setpoints = follow(
+            setpoints = dispatch_cleared(
                 policy,
                 model,
                 t,
                 state,
                 offer,
                 clearing.position,
-                summed=summed_offer,
+                summed_curve=summed_offer,
                 remaining=remaining,
             )
         powers_kw = {span.device: 0.0 for span in model.spans}
         for span, power in zip(model.spans, -model.demand_p[:, t] * setpoints, strict=True):
-            powers_kw[span.device] += float(power) * day.unit_kw
+            powers_kw[span.device] += float(power) * day.base_kw
         return offer, powers_kw, 0 if summed_offer is None else clearing.contributors
 
-    def _report(self, day: PlannedDay | None, modes: dict[str, str], now_s: float) -> None:
+    def _report_modes(self, day: PlannedDay | None, modes: dict[str, str], now_s: float) -> None:
         """Log changes of the control mode, and warn of the fallbacks that are in use."""
         for bus, mode in modes.items():
             if self._modes.get(bus, ("", 0.0))[0] != mode:
@@ -293,8 +295,8 @@ class Controller:
     def _day_at(self, time_s: float) -> PlannedDay | None:
         return next((day for day in self._days.values() if day.start_s <= time_s < day.end_s), None)
 
-    def _sums_path(self, slug: str) -> Path:
-        return self._settings.state_folder / SUMS / f"{slug}.json"
+    def _sums_path(self, run_id: str) -> Path:
+        return self._settings.state_folder / SUMS_FOLDER / f"{run_id}.json"
 
     def _load_plans(self) -> None:
         days: dict[tuple[Path, int], PlannedDay] = {}
@@ -304,21 +306,21 @@ class Controller:
             days |= {key: day} if day.sites else {}
         self._days = days
 
-    def _load_plan(self, plan: Path, data: Path) -> PlannedDay:
-        day = load_planned_day(self._settings, plan, data)
-        if (path := self._sums_path(day.slug)).exists():
+    def _load_plan(self, plan_path: Path, data_folder: Path) -> PlannedDay:
+        day = load_planned_day(self._settings, plan_path, data_folder)
+        if (path := self._sums_path(day.run_id)).exists():
             sums = json.loads(path.read_bytes())
-            day.has_contributed, day.sums = True, None if sums is None else np.array(sums)
+            day.has_contributed_to_sums, day.sums = True, None if sums is None else np.array(sums)
         return day
 
 
-def _find_mismatch(model: SiteModel, reading: MeterReading, unit_kw: float) -> str:
+def _find_mismatch(model: SiteModel, reading: MeterReading, base_kw: float) -> str:
     """Return why a reading does not describe the planned devices; empty if it does."""
     planned = {span.device for span in model.spans}
     if not planned <= reading.devices.keys():
         return f"must list all of the site's planned devices: {', '.join(sorted(planned))}"
     for store in model.stores:
-        stored_kwh, capacity_kwh = reading.devices[store.device].kwh, store.upper.max() * unit_kw
+        stored_kwh, capacity_kwh = reading.devices[store.device].kwh, store.upper.max() * base_kw
         if stored_kwh is None:
             return f"lacks kwh for {store.device}"
         if stored_kwh > 1.01 * capacity_kwh and not store.has_window:
@@ -328,20 +330,20 @@ def _find_mismatch(model: SiteModel, reading: MeterReading, unit_kw: float) -> s
     return ""
 
 
-def _with_reading(model: SiteModel, t: int, reading: MeterReading, unit_kw: float) -> SiteModel:
+def _with_reading(model: SiteModel, t: int, reading: MeterReading, base_kw: float) -> SiteModel:
     """Return the model with the measured load and available generation in one interval.
 
     A device that is not planned yet counts as part of the load.
     """
     load, lower, upper = model.load_p.copy(), model.lower.copy(), model.upper.copy()
     planned = {span.device for span in model.spans}
-    load[t] = (reading.grid_kw + sum(reading.devices[name].kw for name in planned)) / unit_kw
+    load[t] = (reading.grid_kw + sum(reading.devices[name].kw for name in planned)) / base_kw
     for group in model.renewable:
         device, total = reading.devices[model.spans[group].device], model.upper[group].sum()
         must_run = model.lower[group].sum() / total if total > 0.0 else 0.0
         if device.available_kw is None:
-            lower[group, t] = upper[group, t] = max(device.kw, 0.0) / unit_kw
+            lower[group, t] = upper[group, t] = max(device.kw, 0.0) / base_kw
         else:
-            upper[group, t] = device.available_kw / unit_kw
+            upper[group, t] = device.available_kw / base_kw
             lower[group, t] = must_run * upper[group, t]
     return replace(model, load_p=load, lower=lower, upper=upper)

@@ -8,30 +8,34 @@ from collections.abc import Collection, Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
-from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
-from veilgrid.deploy.daily.store import BULLETINS, announced_deployment, load_record
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.deploy.daily.store import DAILY_INPUTS_FOLDER, announced_deployment, load_record
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.runtime.transport import Peer
 
-_ROLES: Final = ("operator", "party", "site")
+_SERVICE_ROLES: Final = ("operator", "party", "site")
 
 
 class RecordedDay(NamedTuple):
     """The public inputs and the site processes of a day's last planning run."""
 
-    inputs: DayInputs
+    inputs: OperatorInputs
     sites: tuple[ProcessEntry, ...]
 
 
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
     """Return the buses of a site process that share energy; the operator also holds vacant ones."""
-    return [bus for bus in buses if not _is_hosted(node) or bus in deployment.hosted_members]
+    return [
+        bus
+        for bus in buses
+        if not _is_run_by_operator(node) or bus in deployment.operator_run_members
+    ]
 
 
-def _is_hosted(node: str) -> bool:
+def _is_run_by_operator(node: str) -> bool:
     """Return whether the operator runs a site process and holds its keys."""
     return node.removeprefix("site-").isdecimal()
 
@@ -53,12 +57,14 @@ class Directory:
         self.days: dict[date, RecordedDay] = {}
         self.entries: dict[str, ProcessEntry] = {}
         self._runs: dict[str, RecordedDay | None] = {}
-        self._left_out: dict[str, frozenset[str]] = {}
+        self._excluded: dict[str, frozenset[str]] = {}
         self.refresh()
 
     def refresh(self) -> None:
         """Read the daily inputs that have been stored since the last call."""
-        run_ids = sorted(path.name for path in (self.settings.state_folder / BULLETINS).glob("*"))
+        run_ids = sorted(
+            path.name for path in (self.settings.state_folder / DAILY_INPUTS_FOLDER).glob("*")
+        )
         self._runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
         self.days = {
             date.fromisoformat(run_id[:10]): run for run_id, run in self._runs.items() if run
@@ -68,27 +74,27 @@ class Directory:
         non_sites = [entry for entry in processes if entry.role != "site"]
         self.entries = {entry.node: entry for entry in (*processes, *sites, *non_sites)}
 
-    def _read(self, slug: str) -> RecordedDay | None:
+    def _read(self, run_id: str) -> RecordedDay | None:
         try:
-            if (daily_inputs := load_record(self.settings, slug, Bulletin)) is None:
+            if (daily_inputs := load_record(self.settings, run_id, DailyInputs)) is None:
                 return None
             processes = announced_deployment(self.settings, daily_inputs.inputs).process
         except SetupError:
             return None  # The planning run reports invalid daily inputs.
         sites = tuple(entry for entry in processes if entry.role == "site")
-        self._left_out[slug] = frozenset(daily_inputs.left_out)
+        self._excluded[run_id] = frozenset(daily_inputs.excluded)
         return RecordedDay(daily_inputs.inputs, sites)
 
-    def planned_sites(self, slug: str) -> dict[str, tuple[str, ...]]:
+    def planned_sites(self, run_id: str) -> dict[str, tuple[str, ...]]:
         """Return the buses of each site process in a planning run; empty if it is unknown."""
-        if (run := self._runs.get(slug)) is None:
+        if (run := self._runs.get(run_id)) is None:
             return {}
-        excluded = self._left_out[slug]
+        excluded = self._excluded[run_id]
         return {site.node: site.buses for site in run.sites if site.node not in excluded}
 
-    def planned_members(self, slug: str) -> set[str]:
+    def planned_members(self, run_id: str) -> set[str]:
         """Return those site processes of a planning run that share energy."""
-        deployment, sites = self.settings.deployment, self.planned_sites(slug)
+        deployment, sites = self.settings.deployment, self.planned_sites(run_id)
         return {node for node, buses in sites.items() if member_buses(deployment, node, buses)}
 
     def power_max_mw(self, node: str) -> float:
@@ -97,7 +103,7 @@ class Directory:
         buses = member_buses(deployment, node, entry.buses if entry else ())
         return max(len(buses), 1) * deployment.member_power_max_kw / 1e3
 
-    def key(self, node: str) -> bytes:
+    def verify_key(self, node: str) -> bytes:
         """Return a process's verification key; it is empty if the process is unknown."""
         return bytes.fromhex(self.entries[node].verify_key) if node in self.entries else b""
 
@@ -118,10 +124,10 @@ class Directory:
         do not hide a member with its own keys, and neither does a name that is no current site.
         """
         minimum = self.settings.deployment.min_group_size
-        if all(map(_is_hosted, sites)):
+        if all(map(_is_run_by_operator, sites)):
             return minimum
         current = self.current_sites()
-        return minimum + sum(_is_hosted(site) or site not in current for site in sites)
+        return minimum + sum(_is_run_by_operator(site) or site not in current for site in sites)
 
     def peers(self) -> list[Peer]:
         """Return this process's peers for the services; sites do not connect to each other."""
@@ -135,5 +141,7 @@ class Directory:
                 verify_key=bytes.fromhex(entry.verify_key),
             )
             for entry in self.entries.values()
-            if entry.node != me.node and entry.role in _ROLES and {entry.role, me.role} != {"site"}
+            if entry.node != me.node
+            and entry.role in _SERVICE_ROLES
+            and {entry.role, me.role} != {"site"}
         ]

@@ -14,24 +14,24 @@ from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history
-from veilgrid.forecast.outlook import (
+from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
+from veilgrid.forecast.rolling import extend_scenario, relax_unreachable
+from veilgrid.forecast.scenario_forecast import (
     LOAD_SERIES,
     SeriesKey,
     forecast_scenario,
     measured_series,
     with_series,
 )
-from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
-from veilgrid.forecast.rolling import extend, relax_unreachable
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import format_names
 
-HISTORY: Final = "history"
+HISTORY_FOLDER: Final = "history"
 """The scenario folder, inside a member's own, whose tables hold earlier days."""
 LOAD, REACTIVE = "load", "reactive"
-_COVERAGE: Final = 0.5
+_COVERAGE_MIN: Final = 0.5
 
 
 class BidForecast(NamedTuple):
@@ -50,7 +50,9 @@ def error_key(bus: str, part: str) -> str:
     return f"{bus}\x1f{part}"
 
 
-def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str]) -> BidForecast:
+def forecast_bid(
+    settings: Settings, scenario: Scenario, dated_tables: Collection[str]
+) -> BidForecast:
     """Forecast every series of the process's sites that has a day of readings in two weeks.
 
     The other series keep their values, and so do the ``dated_tables``, which the member has
@@ -67,12 +69,13 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     past_horizon = replace(
         horizon, start=horizon.local_time(-start).isoformat(), interval_count=start
     )
-    readings, typical = _readings(settings, past_horizon), measured_series(scenario)
+    readings, typical = _load_history(settings, past_horizon), measured_series(scenario)
     devices = {device.name for device in scenario.devices if device.bus in buses}
     candidates = [
         (table, name)
         for table, name in typical
-        if name in (buses if table in LOAD_SERIES else devices) and f"{table}.csv" not in dated
+        if name in (buses if table in LOAD_SERIES else devices)
+        and f"{table}.csv" not in dated_tables
     ]
     with_history = [
         key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= intervals_per_day
@@ -98,13 +101,18 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
         if key not in with_history
     }
     recorded = replace(
-        extend(scenario, start + count), horizon=replace(past_horizon, interval_count=start + count)
+        extend_scenario(scenario, start + count),
+        horizon=replace(past_horizon, interval_count=start + count),
     )
     forecast = forecast_scenario(
-        with_series(recorded, series), start, start + count, horizon=scenario, external=unchanged
+        with_series(recorded, series),
+        start,
+        start + count,
+        horizon_scenario=scenario,
+        external=unchanged,
     )
     reactive = {
-        ("load_q_mvar", bus): forecast.series["load_p_mw", bus].mean * _reactive_share(typical, bus)
+        ("load_q_mvar", bus): forecast.series["load_p_mw", bus].mean * _reactive_ratio(typical, bus)
         for table, bus in with_history
         if table == "load_p_mw" and ("load_q_mvar", bus) in set(candidates) - set(with_history)
     }
@@ -114,7 +122,7 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     errors: dict[str, Floats] = {}
     for bus in buses:
         row, is_derived = names.index(bus), ("load_q_mvar", bus) in reactive
-        derived = forecast.load_errors[row] * _reactive_share(typical, bus)
+        derived = forecast.load_errors[row] * _reactive_ratio(typical, bus)
         errors[bus], errors[error_key(bus, LOAD)] = (
             forecast.net_errors[row],
             forecast.load_errors[row],
@@ -123,25 +131,25 @@ def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str])
     return BidForecast(expected, errors, warnings)
 
 
-def _reactive_share(typical: dict[SeriesKey, Floats], bus: str) -> float:
+def _reactive_ratio(typical: dict[SeriesKey, Floats], bus: str) -> float:
     """Return the typical day's ratio of reactive to active load."""
     active = float(typical["load_p_mw", bus].sum())
     return float(typical["load_q_mvar", bus].sum()) / active if active > 0.0 else 0.0
 
 
-def _readings(settings: Settings, past: Horizon) -> dict[SeriesKey, Floats]:
+def _load_history(settings: Settings, past_horizon: Horizon) -> dict[SeriesKey, Floats]:
     """Return the recorded readings; those in the member's history folder take precedence."""
-    readings = MeterHistory(settings).means(past, _COVERAGE)
-    folder = settings.own_folder / HISTORY
+    readings = MeterHistory(settings).means(past_horizon, _COVERAGE_MIN)
+    folder = settings.owner_folder / HISTORY_FOLDER
     if not folder.is_dir():
         return readings
     history = open_history(folder).scenario
-    shift_s = past.local_time(0).timestamp() - history.horizon.local_time(0).timestamp()
-    shift, remainder = divmod(round(shift_s), 60 * past.interval_minutes)
-    if remainder or history.horizon.interval_minutes != past.interval_minutes:
-        advice = f"set interval_minutes = {past.interval_minutes} in its scenario.toml"
+    shift_s = past_horizon.local_time(0).timestamp() - history.horizon.local_time(0).timestamp()
+    shift, remainder = divmod(round(shift_s), 60 * past_horizon.interval_minutes)
+    if remainder or history.horizon.interval_minutes != past_horizon.interval_minutes:
+        advice = f"set interval_minutes = {past_horizon.interval_minutes} in its scenario.toml"
         raise InputError([Finding(str(folder), "has other intervals than the plan", advice)])
-    index = shift + np.arange(past.interval_count)
+    index = shift + np.arange(past_horizon.interval_count)
     index[(index < 0) | (index >= history.horizon.interval_count)] = -1
     for key, values in measured_series(history).items():
         if np.nan_to_num(values).any():  # A column that the folder lacks is read as zeros.

@@ -10,9 +10,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from veilgrid.billing.machines import Roster
-from veilgrid.control.policy import SHARE_HOURS
+from veilgrid.control.policy import CAPACITY_HOURS_MAX
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE
-from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Job, JobMessage, SumJob, job_id
@@ -31,15 +31,15 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.session.messages import Terms
+from veilgrid.mpc.session.messages import CommitteeTerms
 
 SUM_TIMEOUT_S: Final = 3.0
 """A live sum that takes longer is abandoned, and other parties compute the next one."""
 _TICK: Final = "tick"
 _TICK_NS: Final = 200_000_000
-_ABSENT_TICKS: Final = 50
+_OFFLINE_TICKS_MAX: Final = 50
 """Messages are queued for a peer during this many ticks offline, as for a certificate renewal."""
-_EARLY_MAX: Final = 256
+_EARLY_MESSAGES_MAX: Final = 256
 _CLOCK_SKEW_S: Final = 30.0
 _LENGTH_MAX: Final = 100_000
 
@@ -74,7 +74,7 @@ class JobHost:
         self.jobs: dict[bytes, tuple[Job, Machine]] = {}
         self._started_s, self._issued_s = clock(), dict[str, float]()
         self._tick_count, self._last_seen = 0, dict[NodeId, int]()
-        self._early: dict[NodeId, deque[JobMessage]] = {}
+        self._early_messages: dict[NodeId, deque[JobMessage]] = {}
 
     def on_tick(self) -> list[Effect]:
         """Run the periodic work; this is called five times a second."""
@@ -93,7 +93,7 @@ class JobHost:
         effects = self._dispatch(event)
         if effects:
             self._last_seen |= dict.fromkeys(self.connected(), self._tick_count)
-        oldest_tick = self._tick_count - _ABSENT_TICKS
+        oldest_tick = self._tick_count - _OFFLINE_TICKS_MAX
         return [
             effect
             for effect in effects
@@ -114,19 +114,21 @@ class JobHost:
             case Received(sender, JobMessage(key, message)) if key in self.jobs:
                 return self._step(key, Received(sender, message))
             case Received(sender, JobMessage() as early):  # Its job may be announced later.
-                self._early.setdefault(sender, deque(maxlen=_EARLY_MAX)).append(early)
+                self._early_messages.setdefault(sender, deque(maxlen=_EARLY_MESSAGES_MAX)).append(
+                    early
+                )
             case Received(sender, message):
                 return self.on_message(sender, message)
         return []
 
     def accepts(self, sender: NodeId, job: Job) -> bool:
         """Return whether a job is the operator's, is new, and keeps the agreed threshold."""
-        directory, last_s = self.directory, self._issued_s.get(kind_of(job), self._started_s)
+        directory, last_s = self.directory, self._issued_s.get(job_kind(job), self._started_s)
         if sender != directory.operator or not last_s < job.issued_s < self.clock() + _CLOCK_SKEW_S:
             return False
         if isinstance(job, BillJob):
             names = [member.name for member in job.terms.members]
-            keys = tuple(map(directory.key, directory.parties))
+            keys = tuple(map(directory.verify_key, directory.parties))
             return job.terms.party_keys == keys and sorted(names) == sorted(job.accounts)
         return (
             len(set(job.parties) & set(directory.parties)) == len(job.parties)
@@ -137,12 +139,12 @@ class JobHost:
 
     def start(self, job: Job, machine: Machine) -> list[Effect]:
         """Start the machine of a job, in place of the previous one of its kind."""
-        key, kind = job_id(job), kind_of(job)
+        key, kind = job_id(job), job_kind(job)
         self._issued_s[kind] = job.issued_s
-        self.jobs = {old: pair for old, pair in self.jobs.items() if kind_of(pair[0]) != kind}
+        self.jobs = {old: pair for old, pair in self.jobs.items() if job_kind(pair[0]) != kind}
         self.jobs[key] = job, machine
         effects = self._step(key, TimerFired(START))
-        for sender, queue in self._early.items():
+        for sender, queue in self._early_messages.items():
             for early in [message for message in queue if message.job == key]:
                 queue.remove(early)
                 effects += self._step(key, Received(sender, early.message))
@@ -164,9 +166,11 @@ class JobHost:
                     effects += self.on_outcome(job, outcome)
         return effects
 
-    def sum_terms(self, job: SumJob) -> Terms:
+    def sum_committee(self, job: SumJob) -> CommitteeTerms:
         """Return the session name, the parties and the degree for the computation of a sum."""
-        return Terms(b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree)
+        return CommitteeTerms(
+            b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree
+        )
 
     def input_bound(self, job: SumJob, site: str) -> int:
         """Return the largest magnitude of an element of a site's summand, in fixed point.
@@ -174,35 +178,39 @@ class JobHost:
         Day-ahead inputs may be larger than the net demand: the storage capacity counts both
         directions for some hours, and an envelope input includes the forecast error.
         """
-        bound_mw = self.directory.power_max_mw(site) * (2 * SHARE_HOURS if job.plan else 1)
+        bound_mw = self.directory.power_max_mw(site) * (2 * CAPACITY_HOURS_MAX if job.plan else 1)
         return min(round(bound_mw * INPUT_SCALE), INPUT_BOUND)
 
     def verify_keys(self) -> dict[NodeId, bytes]:
         """Return the verification keys of the operator and the parties."""
         directory = self.directory
-        return {node: directory.key(node) for node in (directory.operator, *directory.parties)}
+        return {
+            node: directory.verify_key(node) for node in (directory.operator, *directory.parties)
+        }
 
     def roster(self, job: BillJob) -> Roster:
         """Return the participants of a billing run."""
-        directory, timeout_s = self.directory, round(self.settings.deployment.patience_s)
+        directory, timeout_s = self.directory, round(self.settings.deployment.timeout_s)
         return Roster(
             run=job_id(job),
             operator=directory.operator,
-            operator_key=directory.key(directory.operator),
+            operator_key=directory.verify_key(directory.operator),
             parties=directory.parties,
-            box_keys=tuple(box_of(directory.key(party)) for party in directory.parties),
+            encryption_keys=tuple(
+                derive_encryption_key(directory.verify_key(party)) for party in directory.parties
+            ),
             member_nodes=tuple(
                 dict.fromkeys(NodeId(account.node) for account in job.accounts.values())
             ),
             member_keys={
-                name: directory.key(account.node) for name, account in job.accounts.items()
+                name: directory.verify_key(account.node) for name, account in job.accounts.items()
             },
-            intake_s=timeout_s,
+            input_timeout_s=timeout_s,
             timeout_s=timeout_s,
         )
 
 
-def kind_of(job: Job) -> str:
+def job_kind(job: Job) -> str:
     """Return ``bill``, ``envelope``, ``day`` or ``live``."""
     if isinstance(job, BillJob):
         return "bill"

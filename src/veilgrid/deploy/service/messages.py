@@ -9,7 +9,7 @@ import hashlib
 import msgspec
 
 from veilgrid.billing import machines
-from veilgrid.deploy.service.bill_messages import BillJob, Delivery
+from veilgrid.deploy.service.bill_messages import BillJob, StatementDelivery
 
 
 class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -80,7 +80,7 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     statements: dict[str, int] = {}
 
 
-Message = SumJob | BillJob | JobMessage | SumResult | SiteStatus | Delivery
+Message = SumJob | BillJob | JobMessage | SumResult | SiteStatus | StatementDelivery
 
 
 def job_id(job: Job) -> bytes:

@@ -17,10 +17,10 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.pki import write_private
 
-METERS: Final = "meters"
-GRID: Final = "grid_mw"
+METERS_FOLDER: Final = "meters"
+GRID_TABLE: Final = "grid_mw"
 """The table of a site's net demand. The other tables are named as in a scenario."""
-EXAMPLE: Final = '{"grid_kw": 1.2, "devices": {"battery-1": {"kw": -0.5, "kwh": 3.2}}}'
+EXAMPLE_READING: Final = '{"grid_kw": 1.2, "devices": {"battery-1": {"kw": -0.5, "kwh": 3.2}}}'
 _BIN_S: Final = 300
 HOLD_S: Final = 120.0
 """A reading is taken to hold until the next one, if that follows within this time."""
@@ -60,7 +60,9 @@ def parse_reading(payload: bytes) -> MeterReading:
     try:
         reading = msgspec.json.decode(payload, type=MeterReading)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ValueError(f"is not a meter reading ({error}); for example {EXAMPLE}") from None
+        raise ValueError(
+            f"is not a meter reading ({error}); for example {EXAMPLE_READING}"
+        ) from None
     devices = reading.devices.values()
     amounts = [value or 0.0 for device in devices for value in (device.kwh, device.available_kw)]
     if min(amounts, default=0.0) < 0.0:
@@ -77,7 +79,7 @@ class MeterHistory:
     """Mean powers in bins of five minutes, in one file for each UTC day in the state folder."""
 
     def __init__(self, settings: Settings) -> None:
-        self._folder = settings.state_folder / METERS
+        self._folder = settings.state_folder / METERS_FOLDER
         self._previous: dict[str, tuple[float, MeterReading]] = {}
         self._unsaved: _Bins = {}
         self._saved_bin = 0
@@ -92,7 +94,7 @@ class MeterHistory:
                 start = int(since_s // _BIN_S) * _BIN_S
                 seconds = min(now_s, start + _BIN_S) - since_s
                 for series, power_kw in _series_of(bus, previous):
-                    _add(self._unsaved, series, start, power_kw / 1e3 * seconds, seconds)
+                    _add_to_bin(self._unsaved, series, start, power_kw / 1e3 * seconds, seconds)
                 since_s += seconds
 
     def save_if_due(self, now_s: float) -> None:
@@ -110,8 +112,8 @@ class MeterHistory:
                 for start, amounts in bins.items():
                     path = self._path(start)
                     if path not in days:
-                        days[path] = _load(path)
-                    _add(days[path], series, start, *amounts)
+                        days[path] = _load_bins(path)
+                    _add_to_bin(days[path], series, start, *amounts)
             for path, content in days.items():
                 path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
                 write_private(path, json.dumps(content).encode())
@@ -128,7 +130,7 @@ class MeterHistory:
         for day_s in range(
             int(first_s // 86_400) * 86_400, int(first_s) + count * length_s, 86_400
         ):
-            for series, bins in _load(self._path(day_s)).items():
+            for series, bins in _load_bins(self._path(day_s)).items():
                 total = totals.setdefault(series, np.zeros((count, 2)))
                 for start, amounts in bins.items():
                     if 0 <= (interval := int((start - first_s) // length_s)) < count:
@@ -145,19 +147,19 @@ class MeterHistory:
 
 
 def _series_of(bus: str, reading: MeterReading) -> Iterator[tuple[str, float]]:
-    yield f"{GRID} {bus}", reading.grid_kw
+    yield f"{GRID_TABLE} {bus}", reading.grid_kw
     yield f"load_p_mw {bus}", reading.load_kw
     for name, device in reading.devices.items():
         available = max(device.kw, 0.0) if device.available_kw is None else device.available_kw
         yield f"available_mw {name}", available
 
 
-def _add(bins: _Bins, series: str, start: int, integral: float, seconds: float) -> None:
+def _add_to_bin(bins: _Bins, series: str, start: int, integral: float, seconds: float) -> None:
     before = bins.setdefault(series, {}).get(start, (0.0, 0.0))
     bins[series][start] = before[0] + integral, before[1] + seconds
 
 
-def _load(path: Path) -> _Bins:
+def _load_bins(path: Path) -> _Bins:
     try:
         return msgspec.json.decode(path.read_bytes(), type=_Bins)
     except FileNotFoundError:

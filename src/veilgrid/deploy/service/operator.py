@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from veilgrid.control.realtime import SUM_COUNT
+from veilgrid.control.realtime import CURVE_LENGTH
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.bill_runs import OperatorBilling
 from veilgrid.deploy.service.bills import Archive
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.jobs import SUM_TIMEOUT_S, JobHost, kind_of
+from veilgrid.deploy.service.jobs import SUM_TIMEOUT_S, JobHost, job_kind
 from veilgrid.deploy.service.messages import Job, SiteStatus, SumJob, job_id
 from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS, ServiceStatus
 from veilgrid.machine import Effect, NodeId, Send
@@ -41,10 +41,10 @@ class OperatorService(JobHost):
         super().__init__(directory, connected, clock, status)
         self._billing = OperatorBilling(self, archive)
         self._statuses: dict[NodeId, SiteStatus] = {}
-        self._live_s = -math.inf
+        self._last_live_sum_s = -math.inf
         self._rotation = self._live_failures = 0
         self._sums_of_rotation: deque[bytes] = deque(maxlen=16)
-        self._waiting_s: dict[tuple[str, int], float] = {}
+        self._waiting_since_s: dict[tuple[str, int], float] = {}
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Record the status of a site process."""
@@ -66,20 +66,20 @@ class OperatorService(JobHost):
         self._statuses = {node: site for node, site in self._statuses.items() if node in reachable}
         for key, (job, _) in list(self.jobs.items()):
             if isinstance(job, SumJob):
-                limit_s = 2 * self.settings.deployment.patience_s if job.plan else SUM_TIMEOUT_S
+                limit_s = 2 * self.settings.deployment.timeout_s if job.plan else SUM_TIMEOUT_S
                 if now_s - job.issued_s > limit_s:
                     del self.jobs[key]
                     self._record_outcome(job, "it has timed out")
-        running, effects = {kind_of(job) for job, _ in self.jobs.values()}, list[Effect]()
-        if "live" not in running and abs(now_s - self._live_s) >= _LIVE_PERIOD_S:
-            self._live_s = now_s
+        running, effects = {job_kind(job) for job, _ in self.jobs.values()}, list[Effect]()
+        if "live" not in running and abs(now_s - self._last_live_sum_s) >= _LIVE_PERIOD_S:
+            self._last_live_sum_s = now_s
             current = self.directory.current_sites()
             sites = [
                 node
                 for node, status in self._statuses.items()
                 if status.is_live and node in current
             ]
-            effects += self._start_sum("", SUM_COUNT, sites)
+            effects += self._start_sum("", CURVE_LENGTH, sites)
         if "day" not in running:
             effects += self._start_day_sum(now_s)
         if "envelope" not in running:
@@ -111,16 +111,16 @@ class OperatorService(JobHost):
         self.status.set_failure(LIVE_SUMS, problem if is_failing else "")
 
     def _start_sum(
-        self, plan: str, length: int, sites: list[NodeId], *, is_envelope: bool = False
+        self, run_id: str, length: int, sites: list[NodeId], *, is_envelope: bool = False
     ) -> list[Effect]:
         """Ask as few parties as the threshold needs; after each failure, ask other ones."""
         reachable = self.connected()
         parties = [party for party in self.directory.parties if party in reachable]
         count = 2 * self.directory.degree + 1
         has_enough_sites = len(sites) >= self.directory.group_size_min(sites)
-        if not plan and not has_enough_sites:
+        if not run_id and not has_enough_sites:
             self.status.set_failure(LIVE_SUMS, "")
-        elif not plan and len(parties) < count:
+        elif not run_id and len(parties) < count:
             self._live_failures += 1
             if self._live_failures >= _FAILURES_MAX:
                 problem = f"only {len(parties)} parties are connected, but {count} are needed"
@@ -130,7 +130,7 @@ class OperatorService(JobHost):
         chosen = [parties[(self._rotation + n) % len(parties)] for n in range(count)]
         job = SumJob(
             issued_s=self.clock(),
-            plan=plan,
+            plan=run_id,
             length=length,
             parties=tuple(chosen),
             sites=tuple(sorted(sites)),
@@ -139,11 +139,11 @@ class OperatorService(JobHost):
         self._sums_of_rotation.append(job_id(job))
         machine = RoundCoordinator(
             self.settings.node,
-            self.sum_terms(job),
+            self.sum_committee(job),
             signer=self.signer,
             verify_keys=self.verify_keys(),
             gateways=sites,
-            patience_ns=round(2e9 * max(self.settings.deployment.patience_s, 45.0)),
+            timeout_ns=round(2e9 * max(self.settings.deployment.timeout_s, 45.0)),
         )
         return [*(Send(node, job) for node in (*chosen, *sites)), *self.start(job, machine)]
 
@@ -155,12 +155,14 @@ class OperatorService(JobHost):
         pending_plans = {
             pair for status in self._statuses.values() for pair in status.plans.items()
         }
-        self._waiting_s = {pair: self._waiting_s.get(pair, now_s) for pair in pending_plans}
-        for (run_id, length), since_s in sorted(self._waiting_s.items()):
+        self._waiting_since_s = {
+            pair: self._waiting_since_s.get(pair, now_s) for pair in pending_plans
+        }
+        for (run_id, length), since_s in sorted(self._waiting_since_s.items()):
             sites = [
                 node for node, site in self._statuses.items() if site.plans.get(run_id) == length
             ]
-            is_due = now_s - since_s > self.settings.deployment.patience_s
+            is_due = now_s - since_s > self.settings.deployment.timeout_s
             is_due |= set() < self.directory.planned_members(run_id) <= set(sites)
             if run_id and is_due and (effects := self._start_sum(run_id, length, sites)):
                 for node in sites:

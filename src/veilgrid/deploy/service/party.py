@@ -5,22 +5,22 @@ from typing import Any, Final
 
 from veilgrid.billing.machines import PartyMachine
 from veilgrid.control.secure_envelopes import envelope_program
-from veilgrid.control.secure_sums import INPUT_SCALE, SumQuery, program_of
-from veilgrid.deploy.node.sealed_roles import box_key_of
+from veilgrid.control.secure_sums import INPUT_SCALE, SumQuery, build_program
+from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
-from veilgrid.deploy.service.periods import party_objection
+from veilgrid.deploy.service.periods import party_rejection_reason
 from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS
 from veilgrid.machine import Effect, Machine, NodeId, Send
-from veilgrid.mpc import Enrolled
+from veilgrid.mpc import EnrolledClient
 from veilgrid.mpc.session.member import CommitteeMember
 from veilgrid.mpc.session.messages import Outcome
 from veilgrid.secret import SystemRandomness
 from veilgrid.tables.diagnostics import format_names
 
-_LIVE_INTAKE_S: Final = 1.0
+_LIVE_INPUT_TIMEOUT_S: Final = 1.0
 _ROUND_TIMEOUT_S: Final = 10.0
 
 
@@ -32,7 +32,7 @@ class PartyService(JobHost):
         if not isinstance(message, Job) or not self.accepts(sender, message):
             return []
         if isinstance(message, BillJob):
-            problem = party_objection(self.directory, message)
+            problem = party_rejection_reason(self.directory, message)
             self.status.set_failure("billing", problem and f"the terms are rejected: {problem}")
             return [] if problem else self.start(message, self._bill_machine(message))
         if self.settings.node not in message.parties:
@@ -71,27 +71,30 @@ class PartyService(JobHost):
                 min_group_size=min_group_size,
                 input_bounds=bounds,
             )
-            program = partial(program_of, sum_query)
+            program = partial(build_program, sum_query)
         elif query := envelope_query(self.directory, job.plan, bounds):
             program = partial(envelope_program, query)
             lengths = {site: len(buses) * query.bus_length for site, buses in query.buses.items()}
         else:
             return None
-        input_timeout_s = deployment.patience_s if job.plan else _LIVE_INTAKE_S
+        input_timeout_s = deployment.timeout_s if job.plan else _LIVE_INPUT_TIMEOUT_S
         return CommitteeMember(
             self.settings.node,
-            self.sum_terms(job),
+            self.sum_committee(job),
             self.directory.operator,
             program,
-            clients={site: Enrolled(self.directory.key(site), lengths[site]) for site in job.sites},
-            box_key=box_key_of(self.signer),
+            clients={
+                site: EnrolledClient(self.directory.verify_key(site), lengths[site])
+                for site in job.sites
+            },
+            decryption_key=derive_decryption_key(self.signer),
             signer=self.signer,
             verify_keys=self.verify_keys(),
             randomness=SystemRandomness(),
             gateways=(),
             intake_ns=round(input_timeout_s * 1e9),
             # A party that has all inputs must wait longer than one that still expects some.
-            patience_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),
+            timeout_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),
         )
 
     def _bill_machine(self, job: BillJob) -> Machine:
@@ -99,7 +102,7 @@ class PartyService(JobHost):
             self.settings.node,
             job.terms,
             self.roster(job),
-            box_key=box_key_of(self.signer),
+            decryption_key=derive_decryption_key(self.signer),
             signer=self.signer,
             randomness=SystemRandomness(),
         )

@@ -14,22 +14,22 @@ from msgspec.structs import replace
 from veilgrid.billing.terms import POWER_MAX_KW, PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.billing.terms_input import currency_of, parse_amount
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
-from veilgrid.deploy.gate_closure import Turn
-from veilgrid.deploy.maintenance import BILLING_DAYS
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.maintenance import BILLING_RETENTION_DAYS
 from veilgrid.deploy.service.bill_messages import Account, BillJob
-from veilgrid.deploy.service.bill_tables import SHARES, agreed_shares
+from veilgrid.deploy.service.bill_tables import SHARES_FILE, read_member_shares
 from veilgrid.deploy.service.directory import Directory, RecordedDay, member_buses
 from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
-_REUSED: Final = "the operator is unreachable"
+_REUSE_WARNING: Final = "the operator is unreachable"
 """The start of the warning with which a process marks daily inputs that it has reused."""
-_BY_HAND: Final = "bill it with `veilgrid bill`"
+_MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
 
 
 class Period(NamedTuple):
@@ -79,12 +79,12 @@ def ended_periods(directory: Directory, now_s: float) -> list[Period]:
         return []
     deployment, first = directory.settings.deployment, min(directory.days)
     today = datetime.fromtimestamp(now_s, directory.days[first].inputs.horizon.zone).date()
-    days = Period(first, min(today, max(directory.days) + timedelta(BILLING_DAYS))).days()
+    days = Period(first, min(today, max(directory.days) + timedelta(BILLING_RETENTION_DAYS))).days()
     periods = {period_of(deployment, day) for day in days}
     return sorted(period for period in periods if period.end <= today)
 
 
-def agreed_rules(deployment: DeploymentFile) -> dict[str, Any]:
+def billing_rules(deployment: DeploymentFile) -> dict[str, Any]:
     """Return the fields of the billing terms that ``deployment.toml`` fixes.
 
     Raises
@@ -105,7 +105,9 @@ def agreed_rules(deployment: DeploymentFile) -> dict[str, Any]:
     }
 
 
-def make_job(directory: Directory, period: Period, notes: Notes | None = None) -> BillJob:
+def make_bill_job(
+    directory: Directory, period: Period, diagnostics: Diagnostics | None = None
+) -> BillJob:
     """Return the terms of a period, with the prices and members that were published each day.
 
     A day that the operator has missed gets those of an earlier day. ``diagnostics`` receives a
@@ -116,15 +118,15 @@ def make_job(directory: Directory, period: Period, notes: Notes | None = None) -
     InputError
         Prices are missing for more than a week, there is no member, or the shares are invalid.
     """
-    deployment, notes = directory.settings.deployment, notes or Notes()
+    deployment, diagnostics = directory.settings.deployment, diagnostics or Diagnostics()
     where = f"billing period from {period.label}"
     days = [
-        directory.days.get(day) or _substitute_day(directory, day, notes)
+        directory.days.get(day) or _substitute_day(directory, day, diagnostics)
         for day in period.days()
         if min(directory.days, default=date.max) <= day <= max(directory.days, default=date.min)
     ]
     if not days:
-        raise InputError([Finding(where, "has no published prices", _BY_HAND)])
+        raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
     first, last = days[0].inputs.horizon, days[-1].inputs.horizon
     horizon = Horizon(
         start=first.start,
@@ -142,7 +144,7 @@ def make_job(directory: Directory, period: Period, notes: Notes | None = None) -
     if np.isnan(prices).any():
         when = horizon.local_time(int(np.isnan(prices[0]).argmax()))
         problem = f"has no published prices for {when:%Y-%m-%d %H:%M}"
-        raise InputError([Finding(where, problem, _BY_HAND)])
+        raise InputError([Finding(where, problem, _MANUAL_BILLING_ADVICE)])
     if not spans:
         raise InputError([Finding(where, "has no members", "see hosted_members")])
     owner_counts = Counter(account.bus for account in spans)
@@ -152,25 +154,27 @@ def make_job(directory: Directory, period: Period, notes: Notes | None = None) -
         else f"{account.bus} ({account.node})": account
         for account in spans
     }
-    shares = agreed_shares(directory.settings, accounts, notes)
+    shares = read_member_shares(directory.settings, accounts, diagnostics)
     terms = BillingTerms(
         horizon=horizon,
         members=tuple(Member(name, shares[name], *spans[accounts[name]]) for name in accounts),
         buy=tuple(prices[0].tolist()),
         sell=tuple(prices[1].tolist()),
-        party_keys=tuple(map(directory.key, directory.parties)),
-        **agreed_rules(deployment),
+        party_keys=tuple(map(directory.verify_key, directory.parties)),
+        **billing_rules(deployment),
     )
     return BillJob(issued_s=0.0, terms=terms, accounts=accounts)
 
 
-def _substitute_day(directory: Directory, day: date, notes: Notes) -> RecordedDay:
+def _substitute_day(directory: Directory, day: date, diagnostics: Diagnostics) -> RecordedDay:
     """Return the last published day before a missed one, moved to its date."""
     earlier = max(published for published in directory.days if published < day)
     if (day - earlier).days > MISSED_DAYS_MAX:
         problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
         raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
-    notes.remark(str(day), f"has no published prices, so the prices and members of {earlier} apply")
+    diagnostics.add_warning(
+        str(day), f"has no published prices, so the prices and members of {earlier} apply"
+    )
     inputs, sites = directory.days[earlier]
     horizon = horizon_on(inputs.horizon, str(day), directory.settings.deployment.zone)
     intervals = source_intervals(inputs.horizon, horizon)
@@ -178,48 +182,50 @@ def _substitute_day(directory: Directory, day: date, notes: Notes) -> RecordedDa
     return RecordedDay(replace(inputs, horizon=horizon, buy=buy, sell=sell), sites)
 
 
-def objection(directory: Directory, job: BillJob, now_s: float) -> str:
+def site_rejection_reason(directory: Directory, job: BillJob, now_s: float) -> str:
     """Return why a site process must not submit readings under some terms; empty if it may.
 
     An operator that could choose the period, the prices or the members freely could make a total
     equal to a single reading.
     """
     terms, settings = job.terms, directory.settings
-    if problem := _form_objection(directory, job):
+    if problem := _check_well_formed(directory, job):
         return problem
     if period_of_terms(settings.deployment, terms) not in ended_periods(directory, now_s):
         return "the period has not ended, or lies before this process's first daily inputs"
-    rules = agreed_rules(settings.deployment)
+    rules = billing_rules(settings.deployment)
     if changed := [name for name, value in rules.items() if getattr(terms, name) != value]:
         return f"{changed[0]} differs from deployment.toml"
     entries = [settings.me, *(site for day in directory.days.values() for site in day.sites)]
     buses = {bus for entry in entries if entry.node == settings.node for bus in entry.buses}
     if any(a.node == settings.node and a.bus not in buses for a in job.accounts.values()):
         return "they give this process a bus that it has never had"
-    if problem := _bulletin_objection(directory, settings.deployment, job):
+    if problem := _check_against_daily_inputs(directory, settings.deployment, job):
         return problem
-    shares = agreed_shares(settings, job.accounts, Notes())
+    shares = read_member_shares(settings, job.accounts, Diagnostics())
     if any(member.share != shares[member.name] for member in terms.members):
-        return f"the shares differ from this host's {SHARES}, or are not equal if it has none"
+        return f"the shares differ from this host's {SHARES_FILE}, or are not equal if it has none"
     return ""
 
 
-def party_objection(directory: Directory, job: BillJob) -> str:
+def party_rejection_reason(directory: Directory, job: BillJob) -> str:
     """Return why a party must not compute a bill under some terms; empty if it may.
 
     A party checks what was published, which protects the members that have missed a day's inputs.
     Fees, shares and the key ``hosted_members`` may have changed since the period, so it leaves
     those to the members.
     """
-    deployment = replace(directory.settings.deployment, hosted_members=())
+    deployment = replace(directory.settings.deployment, operator_run_members=())
     operator_run_buses = [
         a.bus for a in job.accounts.values() if not member_buses(deployment, a.node, [a.bus])
     ]
-    deployment = replace(deployment, hosted_members=tuple(operator_run_buses))
-    return _form_objection(directory, job) or _bulletin_objection(directory, deployment, job)
+    deployment = replace(deployment, operator_run_members=tuple(operator_run_buses))
+    return _check_well_formed(directory, job) or _check_against_daily_inputs(
+        directory, deployment, job
+    )
 
 
-def _form_objection(directory: Directory, job: BillJob) -> str:
+def _check_well_formed(directory: Directory, job: BillJob) -> str:
     """Check the properties that all terms have, even if no day of their period is stored."""
     terms, horizon = job.terms, job.terms.horizon
     has_all_prices = len(terms.buy) == len(terms.sell) == horizon.interval_count
@@ -236,7 +242,7 @@ def _form_objection(directory: Directory, job: BillJob) -> str:
         return "they do not cover whole days of one period"
     if terms.power_max_kw != POWER_MAX_KW:
         return f"their bound on readings is not {POWER_MAX_KW:g} kW"
-    if terms.party_keys != tuple(map(directory.key, directory.parties)):
+    if terms.party_keys != tuple(map(directory.verify_key, directory.parties)):
         return "they name other parties"
     if sorted(member.name for member in terms.members) != sorted(job.accounts):
         return "their members and accounts differ"
@@ -251,7 +257,9 @@ def _form_objection(directory: Directory, job: BillJob) -> str:
     return ""
 
 
-def _bulletin_objection(directory: Directory, deployment: DeploymentFile, job: BillJob) -> str:
+def _check_against_daily_inputs(
+    directory: Directory, deployment: DeploymentFile, job: BillJob
+) -> str:
     """Compare the time axis, the prices and the members with the stored daily inputs."""
     terms, horizon = job.terms, job.terms.horizon
     published = {
@@ -285,14 +293,14 @@ def _bulletin_objection(directory: Directory, deployment: DeploymentFile, job: B
 
 def _is_final(deployment: DeploymentFile, day: date, recorded: RecordedDay) -> bool:
     """Return whether a day's inputs are the operator's, and no re-plan can have replaced them."""
-    last_run = Turn(0.0, str(day), max(deployment.replans, default=""))
-    is_reused = any(warning.startswith(_REUSED) for warning in recorded.inputs.warnings)
-    return not is_reused and recorded.inputs.turn >= last_run.slug
+    last_run = PlanningRun(0.0, str(day), max(deployment.replans, default=""))
+    is_reused = any(warning.startswith(_REUSE_WARNING) for warning in recorded.inputs.warnings)
+    return not is_reused and recorded.inputs.run_id >= last_run.run_id
 
 
-def interval_at(horizon: Horizon, part: Horizon) -> int:
+def interval_at(horizon: Horizon, other: Horizon) -> int:
     """Return the interval of a horizon in which another one starts."""
-    seconds = part.local_time(0).timestamp() - horizon.local_time(0).timestamp()
+    seconds = other.local_time(0).timestamp() - horizon.local_time(0).timestamp()
     return round(seconds) // (60 * horizon.interval_minutes)
 
 

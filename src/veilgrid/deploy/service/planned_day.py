@@ -9,7 +9,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.control.envelope import Envelope
-from veilgrid.control.model import SiteModel, site_model
+from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.policy import (
     EnergyCost,
     Policy,
@@ -18,7 +18,7 @@ from veilgrid.control.policy import (
     make_policy,
     site_terms,
 )
-from veilgrid.deploy.daily.bulletin import Bulletin
+from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.day_files import read_forecast_errors
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
@@ -44,7 +44,7 @@ class PlannedSite:
         The forecast errors of the net demand, the active load and the reactive load.
     terms
         The prices, and the limits of the connection.
-    held
+    fallback_limits
         The limits that apply without an operating envelope.
     """
 
@@ -54,7 +54,7 @@ class PlannedSite:
     load_errors: Floats
     reactive_errors: Floats
     terms: SiteTerms
-    held: Envelope
+    fallback_limits: Envelope
     has_forecast: bool
 
 
@@ -66,7 +66,7 @@ class PlannedDay:
 
     Attributes
     ----------
-    unit_kw
+    base_kw
         The base power.
     buses
         The bus of each site, by its label in MQTT topics.
@@ -76,71 +76,71 @@ class PlannedDay:
         The operating envelope of each bus, per-unit, once it is known.
     """
 
-    slug: str
+    run_id: str
     start_s: float
     end_s: float
-    hours: float
-    unit_kw: float
+    interval_hours: float
+    base_kw: float
     buses: dict[str, str]
     members: list[str]
     sites: dict[str, PlannedSite] = field(default_factory=dict)
     sums: Floats | None = None
-    has_contributed: bool = False
+    has_contributed_to_sums: bool = False
     envelopes: dict[str, Envelope] = field(default_factory=dict)
-    has_contributed_paths: bool = False
+    has_contributed_to_envelopes: bool = False
     _policies: dict[tuple[str, bool, bool, str], Policy] = field(default_factory=dict)
 
     def contribution(self, bus: str) -> Floats:
         """Return a site's summand of the day-ahead sums, per-unit."""
         site = self.sites[bus]
-        return day_ahead_contribution(site.model, site.plan, site.errors, self.hours)
+        return day_ahead_contribution(site.model, site.plan, site.errors, self.interval_hours)
 
-    def policy(self, bus: str, following: "PlannedDay | None") -> Policy:
+    def policy(self, bus: str, next_day: "PlannedDay | None") -> Policy:
         """Return a site's policy, in which stored energy keeps its value beyond midnight.
 
         That value comes from the following day once its sums are known. Until then, the following
         day is taken to repeat this one.
         """
-        if following is None or following.sums is None or bus not in following.sites:
-            following = self
-        costs = following._policy(bus, "", {}).opening_costs
-        return self._policy(bus, following.slug, costs)
+        if next_day is None or next_day.sums is None or bus not in next_day.sites:
+            next_day = self
+        costs = next_day._policy(bus, "", {}).initial_energy_costs
+        return self._policy(bus, next_day.run_id, costs)
 
-    def _policy(self, bus: str, following: str, final_costs: Mapping[str, EnergyCost]) -> Policy:
+    def _policy(self, bus: str, next_run_id: str, final_costs: Mapping[str, EnergyCost]) -> Policy:
         site, sums, envelope = self.sites[bus], self.sums, self.envelopes.get(bus)
-        key = bus, sums is None, envelope is None, following
+        key = bus, sums is None, envelope is None, next_run_id
         if key not in self._policies:
             total = self.contribution(bus) if sums is None else sums
-            terms = site.terms.within(*(envelope or site.held))
+            terms = site.terms.with_limits(*(envelope or site.fallback_limits))
             self._policies[key] = make_policy(
-                site.model, site.plan, site.errors, total, terms, self.hours, final_costs
+                site.model, site.plan, site.errors, total, terms, self.interval_hours, final_costs
             )
         return self._policies[key]
 
 
-def load_planned_day(settings: Settings, plan: Path, data: Path) -> PlannedDay:
+def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> PlannedDay:
     """Read a stored plan and the folder with the data from which it was made."""
-    scenario, entries = open_scenario(data), json.loads(plan.read_bytes())
+    scenario, entries = open_scenario(data_folder), json.loads(plan_path.read_bytes())
     horizon, base_mva, model_day = scenario.horizon, scenario.network.base_mva, scenario.day()
     names = [str(site.name) for site in model_day.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
     buses = [entry["site"] for entry in entries]
     day = PlannedDay(
-        slug=plan.stem,
+        run_id=plan_path.stem,
         start_s=horizon.local_time(0).timestamp(),
         end_s=horizon.local_time(horizon.interval_count).timestamp(),
-        hours=horizon.hours,
-        unit_kw=1e3 * base_mva,
+        interval_hours=horizon.hours,
+        base_kw=1e3 * base_mva,
         buses={labels[bus]: bus for bus in buses},
         members=member_buses(settings.deployment, settings.me.node, buses),
     )
-    errors, terms = read_forecast_errors(data), site_terms(scenario, model_day)
+    errors, terms = read_forecast_errors(data_folder), site_terms(scenario, model_day)
     zero_errors = np.zeros((HISTORY_DAYS, horizon.interval_count))
-    daily_inputs = load_record(settings, plan.stem, Bulletin)
+    daily_inputs = load_record(settings, plan_path.stem, DailyInputs)
     limit_mw = np.inf if daily_inputs is None else np.array(daily_inputs.inputs.limit_mw)
     for bus, entry in zip(buses, entries, strict=True):
         index = names.index(bus)
-        model = site_model(model_day.sites[index], scenario.devices, base_mva)
+        model = build_site_model(model_day.sites[index], scenario.devices, base_mva)
         setpoints = model.by_group(np.array(entry["kept"]["x"]))
         price = np.array(entry.get("price", scenario.buy)) * horizon.hours * base_mva
         day.sites[bus] = PlannedSite(
@@ -150,12 +150,14 @@ def load_planned_day(settings: Settings, plan: Path, data: Path) -> PlannedDay:
             load_errors=errors.get(error_key(bus, LOAD), errors.get(bus, zero_errors)),
             reactive_errors=errors.get(error_key(bus, REACTIVE), zero_errors),
             terms=terms[index],
-            held=_limit_to_plan(terms[index], model.net_demand(setpoints)[0], price, limit_mw),
+            fallback_limits=_limit_to_plan(
+                terms[index], model.net_demand(setpoints)[0], price, limit_mw
+            ),
             has_forecast=bus in errors,
         )
-    if (limits_kw := read_envelopes(settings.state_folder, day.slug)) is not None:
-        day.has_contributed_paths = True
-        day.envelopes = {bus: Envelope(*(pair / day.unit_kw)) for bus, pair in limits_kw.items()}
+    if (limits_kw := read_envelopes(settings.state_folder, day.run_id)) is not None:
+        day.has_contributed_to_envelopes = True
+        day.envelopes = {bus: Envelope(*(pair / day.base_kw)) for bus, pair in limits_kw.items()}
     return day
 
 

@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.day_files import reports_folder
-from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent
+from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.service.bills import BILLS, Archive, Render
+from veilgrid.deploy.service.bills import BILLS_FOLDER, Archive, BillRenderer
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.service.operator import OperatorService
 from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.periods import agreed_rules
+from veilgrid.deploy.service.periods import billing_rules
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import SiteService
 from veilgrid.deploy.service.status import ServiceStatus
@@ -29,7 +29,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.machine import NodeId
 from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.link import Run
+from veilgrid.runtime.link import RunIdentity
 from veilgrid.runtime.node import NodeProcess, until_fatal
 
 _POLL_S: Final = 1.0
@@ -41,7 +41,7 @@ _log = logging.getLogger("veilgrid.node")
 
 @contextlib.contextmanager
 def running_services(
-    settings: Settings, plans: Path, render: Render, publish: Callable[..., object] = dict
+    settings: Settings, plans: Path, render: BillRenderer, publish: Callable[..., object] = dict
 ) -> Iterator[None]:
     """Run the MQTT device link, the controller and the MPC jobs, as far as they are configured.
 
@@ -56,18 +56,18 @@ def running_services(
     stopped, tasks = threading.Event(), dict[str, Callable[[], object]]()
     role, controller, status = settings.me.role, None, ServiceStatus(publish)
     if settings.deployment.service_offset and role in ("operator", "party", "site"):
-        agreed_rules(settings.deployment)
+        billing_rules(settings.deployment)
         if role == "site":
             controller = Controller(settings, time.time, status)
-            tasks[_CONTROL] = partial(_control, settings, controller, status, stopped)
-        archive = Archive(plans / BILLS, render)
+            tasks[_CONTROL] = partial(_run_controller, settings, controller, status, stopped)
+        archive = Archive(plans / BILLS_FOLDER, render)
         tasks[_LINKS] = lambda: asyncio.run(
-            until_fatal(_serve(settings, archive, controller, status, stopped))
+            until_fatal(_run_jobs(settings, archive, controller, status, stopped))
         )
     if role == "site" and (broker := settings.broker) is not None:
 
         def serve_devices() -> None:
-            agreed_plans, folder = AgreedPlans(settings, ()), reports_folder(settings)
+            agreed_plans, folder = StoredPlans(settings, ()), reports_folder(settings)
             agent = DeviceAgent(agreed_plans, folder, _log.info, agreed_plans.signals, controller)
             report = partial(status.set_failure, _DEVICES)
             DeviceLink(broker, agent, settings.me.node, report).run(stopped.is_set)
@@ -75,7 +75,7 @@ def running_services(
         tasks[_DEVICES] = serve_devices
     threads = [
         threading.Thread(
-            target=_keep_running, args=(name, task, status, stopped), name=name, daemon=True
+            target=_run_with_restarts, args=(name, task, status, stopped), name=name, daemon=True
         )
         for name, task in tasks.items()
     ]
@@ -92,7 +92,7 @@ def running_services(
                 controller.history.save()
 
 
-def _keep_running(
+def _run_with_restarts(
     name: str, task: Callable[[], object], status: ServiceStatus, stopped: threading.Event
 ) -> None:
     """Start a task again whenever it fails, so that no service takes planning down with it."""
@@ -105,7 +105,7 @@ def _keep_running(
             stopped.wait(_RETRY_S)
 
 
-def _control(
+def _run_controller(
     settings: Settings, controller: Controller, status: ServiceStatus, stopped: threading.Event
 ) -> None:
     file = SetpointFile(settings)
@@ -117,7 +117,7 @@ def _control(
         status.set_failure(_CONTROL, "")
 
 
-async def _serve(
+async def _run_jobs(
     settings: Settings,
     archive: Archive,
     controller: Controller | None,
@@ -140,7 +140,7 @@ async def _serve(
         host = OperatorService(directory, connected, time.time, archive, status)
     else:
         host = PartyService(directory, connected, time.time, status)
-    digest = hashlib.sha256(b"services" + directory.key(directory.operator)).digest()[:16]
+    digest = hashlib.sha256(b"services" + directory.verify_key(directory.operator)).digest()[:16]
     process = NodeProcess(
         settings.node,
         codec=Codec(Message),
@@ -148,7 +148,7 @@ async def _serve(
         signer=settings.signer(),
         build=lambda _: host,
         on_decide=lambda _: None,
-        run=Run("live sums and billing", digest),
+        run=RunIdentity("live sums and billing", digest),
     )
     certificate = settings.credentials.certificate
     certificate_pem, known_peers, task = certificate.read_bytes(), None, None

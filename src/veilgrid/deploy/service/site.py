@@ -16,35 +16,35 @@ from msgspec.structs import replace
 
 from veilgrid.billing.machines import member_machine
 from veilgrid.control.secure_sums import encode_input
-from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
-from veilgrid.deploy.service.bill_messages import BillJob, Delivery
+from veilgrid.deploy.service.bill_messages import BillJob, StatementDelivery
 from veilgrid.deploy.service.bills import (
     Archive,
     PeriodRecord,
     PeriodRecords,
     check_delivery,
-    is_complete,
-    own_readings,
+    has_complete_readings,
+    load_local_readings,
     readings_version,
 )
 from veilgrid.deploy.service.controller import Controller, Summand
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus, SumJob, SumResult, job_id
-from veilgrid.deploy.service.periods import ended_periods, objection, period_of_terms
+from veilgrid.deploy.service.periods import ended_periods, period_of_terms, site_rejection_reason
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import Submission
 from veilgrid.mpc.inputs.client import submit
 from veilgrid.mpc.session.coordinator import Gateway
-from veilgrid.mpc.session.messages import Call
+from veilgrid.mpc.session.messages import RoundCall
 from veilgrid.secret import SystemRandomness
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
-_STATUS_S: Final = 1.0
-_SCAN_S: Final = 5.0
+_STATUS_INTERVAL_S: Final = 1.0
+_SCAN_INTERVAL_S: Final = 5.0
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -64,39 +64,40 @@ class SiteService(JobHost):
         self._archive, self._controller = archive, controller
         self._records = PeriodRecords(self.settings)
         self._pending: dict[bytes, tuple[Summand, dict[NodeId, SumResult]]] = {}
-        self._versions: dict[str, float] = {}
-        self._status_s = self._scan_s = -math.inf
-        self._complete: tuple[str, ...] = ()
-        self._reported = SiteStatus()
+        self._reading_versions: dict[str, float] = {}
+        self._last_status_s = self._last_scan_s = -math.inf
+        self._complete_periods: tuple[str, ...] = ()
+        self._last_status = SiteStatus()
         self._live_sum = self._missed_sum = b""
 
     def on_tick(self) -> list[Effect]:
         """Report to the operator which jobs this process is ready for."""
         now_s = self.clock()
-        if abs(now_s - self._scan_s) >= _SCAN_S:
-            self._scan_s = now_s
+        if abs(now_s - self._last_scan_s) >= _SCAN_INTERVAL_S:
+            self._last_scan_s = now_s
             periods = ended_periods(self.directory, now_s)
-            self._versions = {
+            self._reading_versions = {
                 period.label: readings_version(self.settings, period) for period in periods
             }
-            self._complete = tuple(
-                period.label for period in periods if is_complete(self.settings, period)
+            self._complete_periods = tuple(
+                period.label for period in periods if has_complete_readings(self.settings, period)
             )
         records = self._records.by_label
         status = SiteStatus(
             is_live=self._controller.live_summand() is not None,
             missed_sum=self._missed_sum,
-            plans=self._controller.unsummed_plans(),
+            plans=self._controller.plans_without_sums(),
             envelopes=self._controller.plans_without_envelopes(),
-            readings=self._versions,
-            complete=self._complete,
+            readings=self._reading_versions,
+            complete=self._complete_periods,
             statements={
-                label: records[label].stored if label in records else 0 for label in self._versions
+                label: records[label].stored_revisions if label in records else 0
+                for label in self._reading_versions
             },
         )
-        if status == self._reported and abs(now_s - self._status_s) < _STATUS_S:
+        if status == self._last_status and abs(now_s - self._last_status_s) < _STATUS_INTERVAL_S:
             return []
-        self._reported, self._status_s = status, now_s
+        self._last_status, self._last_status_s = status, now_s
         return [Send(self.directory.operator, status)]
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
@@ -104,7 +105,7 @@ class SiteService(JobHost):
         try:
             if isinstance(message, SumResult):
                 self._on_result(sender, message)
-            elif isinstance(message, Delivery) and sender == self.directory.operator:
+            elif isinstance(message, StatementDelivery) and sender == self.directory.operator:
                 self._on_delivery(message)
             elif isinstance(message, SumJob) and self.accepts(sender, message):
                 return self._on_sum(message)
@@ -116,7 +117,7 @@ class SiteService(JobHost):
         return []
 
     def _on_sum(self, job: SumJob) -> list[Effect]:
-        controller, committee = self._controller, self.sum_terms(job)
+        controller, committee = self._controller, self.sum_committee(job)
         if self.settings.node not in job.sites:
             return []
         if job.is_envelope:
@@ -133,14 +134,19 @@ class SiteService(JobHost):
         # A clipped input would make envelopes unsafe, so it is left to the parties to reject it.
         inputs = [encoded if job.is_envelope else encoded.clip(-bound, bound)]
 
-        def submissions(call: Call, session: bytes) -> list[Submission]:
+        def submissions(call: RoundCall, session: bytes) -> list[Submission]:
             """Submit in the first round only: sums over two groups could reveal the input."""
             if not inputs:
                 return []
-            keys = [box_of(self.directory.key(party)) for party in committee.names(call.members)]
+            keys = [
+                derive_encryption_key(self.directory.verify_key(party))
+                for party in committee.names(call.members)
+            ]
             secrets: dict[str, Any] = {"signer": self.signer, "randomness": SystemRandomness()}
             node, values = self.settings.node, inputs.pop()
-            return [submit(session, node, values, degree=call.degree, box_keys=keys, **secrets)]
+            return [
+                submit(session, node, values, degree=call.degree, encryption_keys=keys, **secrets)
+            ]
 
         gateway = Gateway(committee, self.directory.operator, submissions, self.verify_keys())
         effects = self.start(job, gateway)
@@ -180,7 +186,7 @@ class SiteService(JobHost):
         """
         label = period_of_terms(self.settings.deployment, job.terms).label
         record, undated_job = self._records.by_label.get(label), replace(job, issued_s=0.0)
-        problem = objection(self.directory, job, self.clock()) if record is None else ""
+        problem = site_rejection_reason(self.directory, job, self.clock()) if record is None else ""
         if record is not None and record.job != undated_job:
             problem = "they differ from those of the first run"
         if problem:
@@ -200,9 +206,9 @@ class SiteService(JobHost):
                 "bills can reveal single readings"
             )
         self._controller.history.save()
-        notes = Notes()
-        readings = own_readings(self.directory, job, notes)
-        for finding in notes.findings:
+        diagnostics = Diagnostics()
+        readings = load_local_readings(self.directory, job, diagnostics)
+        for finding in diagnostics.errors:
             _log.error("readings are left out of the bill: %s", finding)
         round_numbers = itertools.count(1)
 
@@ -227,14 +233,14 @@ class SiteService(JobHost):
         )
         return self.start(job, machine)
 
-    def _on_delivery(self, delivery: Delivery) -> None:
+    def _on_delivery(self, delivery: StatementDelivery) -> None:
         """Store the next revision of the statements if the parties have signed their totals."""
         terms, (label, record) = delivery.job.terms, self._accept_terms(delivery.job)
-        if delivery.revision != record.stored:
+        if delivery.revision != record.stored_revisions:
             return
         warnings = check_delivery(self.directory, self._archive, delivery)
         folder = self._archive.store(delivery, warnings)
         self.status.set_warning(f"statement_{label}", "; ".join(map(str, warnings)))
-        self._records.save(label, replace(record, stored=record.stored + 1))
+        self._records.save(label, replace(record, stored_revisions=record.stored_revisions + 1))
         self.status.set_failure("billing", "")
         _log.info("the statement of %s is in %s", terms.period(), folder)

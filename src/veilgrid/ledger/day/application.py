@@ -26,33 +26,33 @@ from veilgrid.ledger.day.operations import (
     NAME_LENGTH_MAX,
     REVEAL_LENGTH,
     SITE_COUNT_MAX,
-    Absent,
     Admit,
     Announce,
     Approve,
-    Assigned,
+    BeaconFinal,
     Bid,
     CloseBids,
     CloseDay,
-    Counted,
+    CommitBeacon,
     Done,
     Equivocation,
-    Fixed,
-    Late,
     OpenDay,
     ProposeIteration,
     ProposeSettlement,
-    Refused,
+    QuorumReached,
+    Rejected,
+    ReportAbsent,
+    ReportLate,
     Result,
     RevealBeacon,
-    SealBeacon,
-    Settled,
     Solve,
     Verdict,
+    VoteCounted,
+    WorkersAssigned,
+    beacon_commitment_of,
     decode_operation,
     is_digest,
-    seal_of,
-    subject_of,
+    proposal_digest_of,
 )
 from veilgrid.ledger.day.state import (
     LedgerDay,
@@ -60,18 +60,18 @@ from veilgrid.ledger.day.state import (
     LedgerTask,
     Performance,
     Roles,
-    cast,
-    excluded,
-    forget,
+    add_vote,
+    discard_votes,
+    exclude_site,
     update_performance,
     with_day,
     with_task,
 )
-from veilgrid.ledger.pbft.messages import Notary, digest_of, encode
+from veilgrid.ledger.pbft.messages import SigningContext, digest_of, encode
 from veilgrid.ledger.pbft.service import Context
 
-_DAYS_MAX: Final = 8
-_ROUNDS_MAX: Final = 4
+_OPEN_DAYS_MAX: Final = 8
+_ASSIGNMENTS_PER_WORKER_MAX: Final = 4
 """The number of times that a task may go through all workers while every one of them is late."""
 _ELAPSED_MAX_MS: Final = 1 << 31
 
@@ -81,12 +81,12 @@ replace = msgspec.structs.replace
 _encode_state = msgspec.msgpack.Encoder(order="deterministic").encode
 _decode_state = msgspec.msgpack.Decoder(LedgerState).decode
 _DONE: Final = Done()
-Step = tuple[LedgerState, Result]
+Transition = tuple[LedgerState, Result]
 
 
-def reject(state: LedgerState, reason: str) -> Step:
+def reject(state: LedgerState, reason: str) -> Transition:
     """Return the unchanged state and a rejection with its reason."""
-    return state, Refused(reason)
+    return state, Rejected(reason)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,12 +97,12 @@ class DayApplication:
     ----------
     roles
         The participants' roles, identical on every replica.
-    notary, keys
+    signing, keys
         Used to verify equivocation evidence against the replicas' keys.
     """
 
     roles: Roles
-    notary: Notary
+    signing: SigningContext
     keys: Mapping[str, bytes] = field(default_factory=dict)
 
     def genesis(self) -> LedgerState:
@@ -123,20 +123,20 @@ class DayApplication:
         """Return the next state and the encoded result; this never raises [ledger 9.1]."""
         decoded = decode_operation(operation)
         if decoded is None:
-            return state, encode(Refused("not an operation"))
-        next_state, result = _STEPS[type(decoded)](self, state, context, decoded)
+            return state, encode(Rejected("not an operation"))
+        next_state, result = _HANDLERS[type(decoded)](self, state, context, decoded)
         return next_state, encode(result)
 
     # -- days and bids ---------------------------------------------------------------------------
 
-    def _open(self, state: LedgerState, context: Context, operation: OpenDay) -> Step:
+    def _open_day(self, state: LedgerState, context: Context, operation: OpenDay) -> Transition:
         sites = operation.sites
         names = [operation.day, *sites]
         if context.client != self.roles.operator:
             return reject(state, "only the operator opens a day")
         if operation.day in state.days or operation.day in state.closed:
             return reject(state, "this day was opened before")
-        if len(state.days) >= _DAYS_MAX:
+        if len(state.days) >= _OPEN_DAYS_MAX:
             return reject(state, "too many days are open")
         if not 0 < len(set(sites)) == len(sites) <= SITE_COUNT_MAX:
             return reject(state, "sites must be named once each")
@@ -144,14 +144,16 @@ class DayApplication:
             return reject(state, "a name is empty or too long")
         if not 0 <= operation.redundancy <= len(self.roles.workers):
             return reject(state, "more redundancy than workers")
-        if not set(operation.rigid) <= set(sites):
+        if not set(operation.inflexible) <= set(sites):
             return reject(state, "a site without choice is no site of the day")
         day = LedgerDay(
-            tuple(sorted(sites)), operation.redundancy, rigid=tuple(sorted(operation.rigid))
+            tuple(sorted(sites)),
+            operation.redundancy,
+            inflexible=tuple(sorted(operation.inflexible)),
         )
         return replace(state, days={**state.days, operation.day: day}), _DONE
 
-    def _bid(self, state: LedgerState, context: Context, operation: Bid) -> Step:
+    def _bid(self, state: LedgerState, context: Context, operation: Bid) -> Transition:
         day = state.days.get(operation.day)
         if day is None or context.client not in day.sites:
             return reject(state, "not a site of an open day")
@@ -166,13 +168,13 @@ class DayApplication:
         bids = {**day.bids, context.client: operation.digest}
         return with_day(state, operation.day, replace(day, bids=bids)), _DONE
 
-    def _close_bids(self, state: LedgerState, context: Context, operation: CloseBids) -> Step:
+    def _close_bids(self, state: LedgerState, context: Context, operation: CloseBids) -> Transition:
         day = state.days.get(operation.day)
         if context.client != self.roles.operator or day is None or not day.is_bidding:
             return reject(state, "only the operator ends bidding, once")
         if not day.bids:
             return reject(state, "nobody has bid")
-        without_bid = {site: "no bid" for site in day.present if site not in day.bids}
+        without_bid = {site: "no bid" for site in day.active_sites if site not in day.bids}
         day = replace(day, is_bidding=False, excluded={**day.excluded, **without_bid})
         return with_day(state, operation.day, day), _DONE
 
@@ -189,14 +191,14 @@ class DayApplication:
         workers = self.roles.workers
         return {*day.banned, *(worker for worker in workers if not self._is_admitted(day, worker))}
 
-    def _admit(self, state: LedgerState, context: Context, operation: Admit) -> Step:
-        day, participant = state.days.get(operation.day), operation.who
+    def _admit(self, state: LedgerState, context: Context, operation: Admit) -> Transition:
+        day, participant = state.days.get(operation.day), operation.participant
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
         if not self.roles.is_attested:
             return reject(state, "this ledger asks for no evidence")
         if participant == context.client or participant not in (
-            *day.present,
+            *day.active_sites,
             *self.roles.workers,
             *self.roles.validators,
         ):
@@ -219,10 +221,12 @@ class DayApplication:
         day = replace(day, admissions={**day.admissions, participant: updated})
         if updated.verdict is admission.verdict:
             agreeing = [b for b in updated.ballots.values() if b is operation.is_accepted]
-            return with_day(state, operation.day, day), Counted(len(agreeing), self.roles.quorum)
+            return with_day(state, operation.day, day), VoteCounted(
+                len(agreeing), self.roles.quorum
+            )
         if updated.verdict is False:
             state, day = self._disqualify(state, day, participant)
-        result = Settled("admission", participant, updated.verdict is True)
+        result = QuorumReached("admission", participant, updated.verdict is True)
         return with_day(state, operation.day, day), result
 
     def _disqualify(
@@ -230,56 +234,78 @@ class DayApplication:
     ) -> tuple[LedgerState, LedgerDay]:
         """Exclude the site, ban the worker or disqualify the validator whose evidence failed."""
         if participant in self.roles.validators:
-            state = replace(state, convicted={**state.convicted, participant: "evidence refused"})
-        elif participant in day.present:
+            state = replace(
+                state, disqualified={**state.disqualified, participant: "evidence refused"}
+            )
+        elif participant in day.active_sites:
             bids = {site: digest for site, digest in day.bids.items() if site != participant}
-            day = excluded(replace(day, bids=bids), participant, "evidence refused")
+            day = exclude_site(replace(day, bids=bids), participant, "evidence refused")
         return state, day
 
     # -- the beacon [ledger 9.3] -----------------------------------------------------------------
 
-    def _seal(self, state: LedgerState, context: Context, operation: SealBeacon) -> Step:
+    def _commit_beacon(
+        self, state: LedgerState, context: Context, operation: CommitBeacon
+    ) -> Transition:
         day = state.days.get(operation.day)
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
-        if context.client in day.seals or day.reveals or not is_digest(operation.seal):
+        if (
+            context.client in day.beacon_commitments
+            or day.beacon_values
+            or not is_digest(operation.commitment)
+        ):
             return reject(state, "a seal comes once, before any value is revealed")
-        seals = {**day.seals, context.client: operation.seal}
-        return with_day(state, operation.day, replace(day, seals=seals)), _DONE
+        seals = {**day.beacon_commitments, context.client: operation.commitment}
+        return with_day(state, operation.day, replace(day, beacon_commitments=seals)), _DONE
 
-    def _reveal(self, state: LedgerState, context: Context, operation: RevealBeacon) -> Step:
+    def _reveal_beacon(
+        self, state: LedgerState, context: Context, operation: RevealBeacon
+    ) -> Transition:
         day = state.days.get(operation.day)
-        if day is None or context.client not in day.seals:
+        if day is None or context.client not in day.beacon_commitments:
             return reject(state, "nothing was sealed")
-        if len(day.seals) < self.roles.quorum or day.is_bidding:
+        if len(day.beacon_commitments) < self.roles.quorum or day.is_bidding:
             return reject(state, "values are revealed after bidding, when a quorum has sealed")
-        if day.beacon or context.client in (*day.reveals, *day.missing):
+        if day.beacon or context.client in (*day.beacon_values, *day.beacon_skipped):
             return reject(state, "this value was revealed or given up before")
-        expected = seal_of(operation.value, context.client, operation.day)
-        if len(operation.value) != REVEAL_LENGTH or expected != day.seals[context.client]:
+        expected = beacon_commitment_of(operation.value, context.client, operation.day)
+        if (
+            len(operation.value) != REVEAL_LENGTH
+            or expected != day.beacon_commitments[context.client]
+        ):
             return reject(state, "this is not what was sealed")
-        day = replace(day, reveals={**day.reveals, context.client: operation.value})
-        return self._fix(state, context, operation.day, day)
+        day = replace(day, beacon_values={**day.beacon_values, context.client: operation.value})
+        return self._finalise_beacon(state, context, operation.day, day)
 
-    def _fix(self, state: LedgerState, context: Context, name: str, day: LedgerDay) -> Step:
+    def _finalise_beacon(
+        self, state: LedgerState, context: Context, day_name: str, day: LedgerDay
+    ) -> Transition:
         """Compute the beacon when every committed value is revealed or skipped."""
-        if set(day.seals) - set(day.reveals) - set(day.missing) or not day.reveals:
-            return with_day(state, name, day), _DONE
-        values = tuple(sorted(day.reveals.items()))
-        beacon = digest_of("beacon", encode((name, context.head, values)))
-        return with_day(state, name, replace(day, beacon=beacon)), Fixed(beacon)
+        if (
+            set(day.beacon_commitments) - set(day.beacon_values) - set(day.beacon_skipped)
+            or not day.beacon_values
+        ):
+            return with_day(state, day_name, day), _DONE
+        values = tuple(sorted(day.beacon_values.items()))
+        beacon = digest_of("beacon", encode((day_name, context.batch_chain_digest, values)))
+        return with_day(state, day_name, replace(day, beacon=beacon)), BeaconFinal(beacon)
 
     # -- tasks -----------------------------------------------------------------------------------
 
-    def _announce(self, state: LedgerState, context: Context, operation: Announce) -> Step:
+    def _announce(self, state: LedgerState, context: Context, operation: Announce) -> Transition:
         day, site = state.days.get(operation.day), context.client
-        if day is None or site not in day.present or day.is_bidding:
+        if day is None or site not in day.active_sites or day.is_bidding:
             return reject(state, "not a present site of a day that has its bids")
         if not day.beacon or not day.redundancy:
             return reject(state, "this day has no beacon or no tasks")
-        if operation.iteration != day.iteration or site in day.tasks or day.last is not None:
+        if (
+            operation.iteration != day.iteration
+            or site in day.tasks
+            or day.final_iteration is not None
+        ):
             return reject(state, "not the present iteration, or announced before")
-        if site in day.rigid:
+        if site in day.inflexible:
             return reject(state, "a site without choice has no tasks")
         if not is_digest(operation.digest):
             return reject(state, "not a digest")
@@ -287,18 +313,24 @@ class DayApplication:
         task = self._assign_workers(state, operation.day, day, site, task, day.redundancy)
         tasks = {**day.tasks, site: task}
         state = with_day(state, operation.day, replace(day, tasks=tasks))
-        return state, Assigned(site, task.workers)
+        return state, WorkersAssigned(site, task.workers)
 
     def _assign_workers(
-        self, state: LedgerState, name: str, day: LedgerDay, site: str, task: LedgerTask, count: int
+        self,
+        state: LedgerState,
+        day_name: str,
+        day: LedgerDay,
+        site: str,
+        task: LedgerTask,
+        count: int,
     ) -> LedgerTask:
         """Sample more workers by weight, independently of the problem's digest [ledger 9.4]."""
-        unavailable = {*task.workers, *task.dropped, *self._ineligible_workers(day)}
+        unavailable = {*task.workers, *task.replaced_workers, *self._ineligible_workers(day)}
         candidates = [worker for worker in sorted(self.roles.workers) if worker not in unavailable]
         workers = list(task.workers)
         for sample_index in range(min(count, len(candidates))):
             weights = [state.performance[worker].weight for worker in candidates]
-            seed = (day.beacon, name, day.iteration, site, task.attempt, sample_index)
+            seed = (day.beacon, day_name, day.iteration, site, task.attempt, sample_index)
             ticket = int.from_bytes(digest_of("draw", encode(seed)), "big") % sum(weights)
             chosen = 0
             while ticket >= weights[chosen]:
@@ -307,7 +339,9 @@ class DayApplication:
             workers.append(candidates.pop(chosen))
         return replace(task, workers=tuple(workers), attempt=task.attempt + 1)
 
-    def _solve(self, state: LedgerState, context: Context, operation: Solve) -> Step:
+    def _record_solution(
+        self, state: LedgerState, context: Context, operation: Solve
+    ) -> Transition:
         day = state.days.get(operation.day)
         task = day.tasks.get(operation.site) if day else None
         worker = context.client
@@ -320,8 +354,10 @@ class DayApplication:
         task = replace(task, solutions={**task.solutions, worker: operation.solution})
         return with_task(state, operation.day, day, operation.site, task), _DONE
 
-    def _verdict(self, state: LedgerState, context: Context, operation: Verdict) -> Step:
-        day, task, reason = self._voting(state, context, operation)
+    def _count_verdict(
+        self, state: LedgerState, context: Context, operation: Verdict
+    ) -> Transition:
+        day, task, reason = self._task_for_vote(state, context, operation)
         if day is None or task is None:
             return reject(state, reason)
         if task.solutions.get(operation.worker) != operation.solution:
@@ -332,26 +368,28 @@ class DayApplication:
             return reject(state, "a time out of range")
         key = f"verdict {operation.site} {operation.worker}"
         ballot = encode((operation.is_accepted, operation.elapsed_ms))
-        day, votes = cast(day, key, context.client, ballot)
+        day, votes = add_vote(day, key, context.client, ballot)
         ballots = [msgspec.msgpack.decode(vote) for vote in votes.values()]
         agreeing = [elapsed for accepted, elapsed in ballots if accepted == operation.is_accepted]
         if len(agreeing) < self.roles.quorum:
             state = with_day(state, operation.day, day)
-            return state, Counted(len(agreeing), self.roles.quorum)
-        day = forget(day, key)
+            return state, VoteCounted(len(agreeing), self.roles.quorum)
+        day = discard_votes(day, key)
         if not operation.is_accepted:
             return self._replace_worker(state, operation, day, task, "wrong")
         task = replace(task, accepted=(*task.accepted, operation.worker))
         state = update_performance(
             state,
             operation.worker,
-            lambda performance: performance.accepted(sorted(agreeing)[len(agreeing) // 2]),
+            lambda performance: performance.after_accepted(sorted(agreeing)[len(agreeing) // 2]),
         )
         state = with_task(state, operation.day, day, operation.site, task)
-        return state, Settled("solution", operation.worker, is_accepted=True)
+        return state, QuorumReached("solution", operation.worker, is_accepted=True)
 
-    def _late(self, state: LedgerState, context: Context, operation: Late) -> Step:
-        day, task, reason = self._voting(state, context, operation)
+    def _report_late(
+        self, state: LedgerState, context: Context, operation: ReportLate
+    ) -> Transition:
+        day, task, reason = self._task_for_vote(state, context, operation)
         if day is None or task is None:
             return reject(state, reason)
         if operation.worker in task.accepted:
@@ -359,15 +397,17 @@ class DayApplication:
         if operation.attempt != task.attempt:
             return reject(state, "about an earlier draw")
         key = f"late {operation.site} {operation.worker}"
-        day, votes = cast(day, key, context.client, b"")
+        day, votes = add_vote(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
-            return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
+            return with_day(state, operation.day, day), VoteCounted(len(votes), self.roles.quorum)
         verdicts = f"verdict {operation.site} {operation.worker}"
-        day = forget(forget(day, key), verdicts)  # These votes concern the replaced worker.
+        day = discard_votes(
+            discard_votes(day, key), verdicts
+        )  # These votes concern the replaced worker.
         return self._replace_worker(state, operation, day, task, "late")
 
-    def _voting(
-        self, state: LedgerState, context: Context, operation: Verdict | Late
+    def _task_for_vote(
+        self, state: LedgerState, context: Context, operation: Verdict | ReportLate
     ) -> tuple[LedgerDay | None, LedgerTask | None, str]:
         day = state.days.get(operation.day)
         if not self._may_vote(state, context.client):
@@ -382,33 +422,33 @@ class DayApplication:
     def _replace_worker(
         self,
         state: LedgerState,
-        operation: Verdict | Late,
+        operation: Verdict | ReportLate,
         day: LedgerDay,
         task: LedgerTask,
         reason: str,
-    ) -> Step:
+    ) -> Transition:
         """Reassign a task to another worker. A worker with a wrong solution is banned."""
         worker = operation.worker
         task = replace(
             task,
             workers=tuple(other for other in task.workers if other != worker),
-            dropped=self._workers_to_skip(day, task, worker, reason),
+            replaced_workers=self._workers_to_skip(day, task, worker, reason),
             solutions={w: s for w, s in task.solutions.items() if w != worker},
         )
         if reason == "wrong":
-            state = update_performance(state, worker, Performance.wrong)
+            state = update_performance(state, worker, Performance.after_wrong)
             day = replace(day, banned=tuple(sorted({*day.banned, worker})))
         else:
-            state = update_performance(state, worker, Performance.late)
+            state = update_performance(state, worker, Performance.after_late)
         task = self._assign_workers(state, operation.day, day, operation.site, task, 1)
         state = with_task(state, operation.day, day, operation.site, task)
-        return state, Settled(reason, worker, is_accepted=False, workers=task.workers)
+        return state, QuorumReached(reason, worker, is_accepted=False, workers=task.workers)
 
     def _workers_to_skip(
         self, day: LedgerDay, task: LedgerTask, worker: str, reason: str
     ) -> tuple[str, ...]:
         """Return the workers to skip. If all were late, only the last one is skipped."""
-        dropped = (*task.dropped, worker)
+        dropped = (*task.replaced_workers, worker)
         eligible = (
             {*self.roles.workers}
             - self._ineligible_workers(day)
@@ -416,71 +456,75 @@ class DayApplication:
         )
         if eligible - {*dropped, *task.workers}:
             return dropped
-        if task.attempt >= _ROUNDS_MAX * len(self.roles.workers):
+        if task.attempt >= _ASSIGNMENTS_PER_WORKER_MAX * len(self.roles.workers):
             return dropped
         return (worker,) if eligible != {worker} else ()
 
     # -- absence, iterations, settlement ---------------------------------------------------------
 
-    def _absent(self, state: LedgerState, context: Context, operation: Absent) -> Step:
-        day, participant = state.days.get(operation.day), operation.who
+    def _report_absent(
+        self, state: LedgerState, context: Context, operation: ReportAbsent
+    ) -> Transition:
+        day, participant = state.days.get(operation.day), operation.participant
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
         withholds_beacon = (
-            participant in day.seals
+            participant in day.beacon_commitments
             and not day.beacon
-            and participant not in (*day.reveals, *day.missing)
+            and participant not in (*day.beacon_values, *day.beacon_skipped)
         )
-        if not withholds_beacon and participant not in day.present:
+        if not withholds_beacon and participant not in day.active_sites:
             return reject(state, "neither a present site nor an unrevealed seal")
         if not withholds_beacon and (day.is_bidding or day.settlement is not None):
             return reject(state, "sites are missed between bidding and settlement")
         key = f"absent {participant}"
-        day, votes = cast(day, key, context.client, b"")
+        day, votes = add_vote(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
-            return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
-        day = forget(day, key)
+            return with_day(state, operation.day, day), VoteCounted(len(votes), self.roles.quorum)
+        day = discard_votes(day, key)
         if withholds_beacon:
-            day = replace(day, missing=tuple(sorted({*day.missing, participant})))
-            state, result = self._fix(state, context, operation.day, day)
-            if isinstance(result, Fixed):
+            day = replace(day, beacon_skipped=tuple(sorted({*day.beacon_skipped, participant})))
+            state, result = self._finalise_beacon(state, context, operation.day, day)
+            if isinstance(result, BeaconFinal):
                 return state, result
-            return state, Settled("seal", participant, is_accepted=False)
-        day = excluded(day, participant, "absent")
-        return with_day(state, operation.day, day), Settled("site", participant, is_accepted=False)
+            return state, QuorumReached("seal", participant, is_accepted=False)
+        day = exclude_site(day, participant, "absent")
+        return with_day(state, operation.day, day), QuorumReached(
+            "site", participant, is_accepted=False
+        )
 
     def _propose_iteration(
         self, state: LedgerState, context: Context, operation: ProposeIteration
-    ) -> Step:
+    ) -> Transition:
         day = state.days.get(operation.day)
         if day is None or context.client != self.roles.operator or day.is_bidding:
             return reject(state, "only the operator proposes, for a day that has its bids")
-        if operation.iteration != day.iteration or day.last is not None:
+        if operation.iteration != day.iteration or day.final_iteration is not None:
             return reject(state, "not the present iteration")
         residuals = (operation.primal_residual, operation.dual_residual)
         if not is_digest(operation.digest) or not all(0 <= r <= MONEY_MAX for r in residuals):
             return reject(state, "a digest or a residual out of range")
         if day.redundancy and any(
             len(day.tasks[site].accepted) < day.redundancy if site in day.tasks else True
-            for site in day.present
-            if site not in day.rigid
+            for site in day.active_sites
+            if site not in day.inflexible
         ):
             return reject(state, "a present site has no accepted solution yet")
         if operation == day.proposal:
             return state, _DONE  # The operator has restarted; the earlier ballots still count.
-        day = replace(forget(day, "proposal"), proposal=operation)
+        day = replace(discard_votes(day, "proposal"), proposal=operation)
         return with_day(state, operation.day, day), _DONE
 
     def _propose_settlement(
         self, state: LedgerState, context: Context, operation: ProposeSettlement
-    ) -> Step:
+    ) -> Transition:
         day = state.days.get(operation.day)
-        if day is None or context.client != self.roles.operator or day.last is None:
+        if day is None or context.client != self.roles.operator or day.final_iteration is None:
             return reject(state, "only the operator settles, after the last iteration")
         if day.settlement is not None:
             return reject(state, "this day was settled before")
         names = [name for name, _ in operation.payments]
-        if len(set(names)) != len(names) or not set(names) >= set(day.present):
+        if len(set(names)) != len(names) or not set(names) >= set(day.active_sites):
             return reject(state, "every present site is paid exactly once")
         if not set(names) <= {*day.sites, self.roles.operator}:
             return reject(state, "only sites and the operator are paid")
@@ -490,79 +534,83 @@ class DayApplication:
             return reject(state, "payments do not sum to zero")
         if operation == day.proposal:
             return state, _DONE  # The operator has restarted; the earlier ballots still count.
-        day = replace(forget(day, "proposal"), proposal=operation)
+        day = replace(discard_votes(day, "proposal"), proposal=operation)
         return with_day(state, operation.day, day), _DONE
 
-    def _approve(self, state: LedgerState, context: Context, operation: Approve) -> Step:
+    def _approve(self, state: LedgerState, context: Context, operation: Approve) -> Transition:
         day = state.days.get(operation.day)
         if day is None or not self._may_vote(state, context.client):
             return reject(state, "not a validator of an open day")
         proposal = day.proposal
-        if proposal is None or subject_of(proposal) != operation.subject:
+        if proposal is None or proposal_digest_of(proposal) != operation.proposal_digest:
             return reject(state, "this is not proposed now")
-        day, votes = cast(day, "proposal", context.client, bytes([operation.is_accepted]))
+        day, votes = add_vote(day, "proposal", context.client, bytes([operation.is_accepted]))
         count = sum(vote == bytes([operation.is_accepted]) for vote in votes.values())
         if count < self.roles.quorum:
-            return with_day(state, operation.day, day), Counted(count, self.roles.quorum)
-        day = replace(forget(day, "proposal"), proposal=None)
+            return with_day(state, operation.day, day), VoteCounted(count, self.roles.quorum)
+        day = replace(discard_votes(day, "proposal"), proposal=None)
         kind = "iteration" if isinstance(proposal, ProposeIteration) else "settlement"
         if operation.is_accepted and isinstance(proposal, ProposeIteration):
             last = proposal if proposal.is_last else None
-            day = replace(day, iteration=day.iteration + 1, tasks={}, votes={}, last=last)
+            day = replace(
+                day, iteration=day.iteration + 1, tasks={}, votes={}, final_iteration=last
+            )
         elif operation.is_accepted and isinstance(proposal, ProposeSettlement):
             day = replace(day, settlement=proposal)
-        result = Settled(kind, operation.subject.hex(), operation.is_accepted)
+        result = QuorumReached(kind, operation.proposal_digest.hex(), operation.is_accepted)
         return with_day(state, operation.day, day), result
 
-    def _close(self, state: LedgerState, context: Context, operation: CloseDay) -> Step:
+    def _close_day(self, state: LedgerState, context: Context, operation: CloseDay) -> Transition:
         day = state.days.get(operation.day)
         if context.client != self.roles.operator or day is None or day.settlement is None:
             return reject(state, "only the operator closes a day, when it is settled")
         days = {name: other for name, other in state.days.items() if name != operation.day}
-        closed = {**state.closed, operation.day: subject_of(day.settlement)}
+        closed = {**state.closed, operation.day: proposal_digest_of(day.settlement)}
         return replace(state, days=days, closed=closed), _DONE
 
     # -- evidence --------------------------------------------------------------------------------
 
-    def _evidence(self, state: LedgerState, _context: Context, operation: Equivocation) -> Step:
+    def _convict_equivocator(
+        self, state: LedgerState, _context: Context, operation: Equivocation
+    ) -> Transition:
         """Disqualify a validator that has signed conflicting votes."""
         accusation = operation.accusation
-        if accusation.culprit in state.convicted:
+        if accusation.culprit in state.disqualified:
             return reject(state, "convicted before")
         key = self.keys.get(accusation.culprit)
         first, second = accusation.digests
         kinds = ("pre-prepare", "prepare", "commit")
         is_conflict = accusation.kind in kinds and first != second
         if not is_conflict or not all(
-            self.notary.check(
+            self.signing.check(
                 key, accusation.kind, signature, accusation.view, accusation.sequence, digest
             )
             for digest, signature in zip(accusation.digests, accusation.signatures, strict=True)
         ):
             return reject(state, "this proves nothing")
-        convicted = {**state.convicted, accusation.culprit: accusation.kind}
-        state = replace(state, convicted=convicted)
-        return state, Settled("evidence", accusation.culprit, is_accepted=True)
+        convicted = {**state.disqualified, accusation.culprit: accusation.kind}
+        state = replace(state, disqualified=convicted)
+        return state, QuorumReached("evidence", accusation.culprit, is_accepted=True)
 
     def _may_vote(self, state: LedgerState, participant: str) -> bool:
-        return participant in self.roles.validators and participant not in state.convicted
+        return participant in self.roles.validators and participant not in state.disqualified
 
 
-_STEPS: Final[dict[type, Callable[..., Step]]] = {
-    OpenDay: DayApplication._open,
+_HANDLERS: Final[dict[type, Callable[..., Transition]]] = {
+    OpenDay: DayApplication._open_day,
     Bid: DayApplication._bid,
     CloseBids: DayApplication._close_bids,
-    SealBeacon: DayApplication._seal,
-    RevealBeacon: DayApplication._reveal,
+    CommitBeacon: DayApplication._commit_beacon,
+    RevealBeacon: DayApplication._reveal_beacon,
     Announce: DayApplication._announce,
-    Solve: DayApplication._solve,
-    Verdict: DayApplication._verdict,
-    Late: DayApplication._late,
-    Absent: DayApplication._absent,
+    Solve: DayApplication._record_solution,
+    Verdict: DayApplication._count_verdict,
+    ReportLate: DayApplication._report_late,
+    ReportAbsent: DayApplication._report_absent,
     ProposeIteration: DayApplication._propose_iteration,
     ProposeSettlement: DayApplication._propose_settlement,
     Approve: DayApplication._approve,
-    Equivocation: DayApplication._evidence,
+    Equivocation: DayApplication._convict_equivocator,
     Admit: DayApplication._admit,
-    CloseDay: DayApplication._close,
+    CloseDay: DayApplication._close_day,
 }

@@ -9,20 +9,20 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from veilgrid.ledger.day.admission import REASON_LENGTH_MAX, Admission
-from veilgrid.ledger.day.client import AGAIN, LedgerAgreement
-from veilgrid.ledger.day.messages import Challenge, Shown
+from veilgrid.ledger.day.client import RETRY_TIMER, LedgerMembership
+from veilgrid.ledger.day.messages import Challenge, EvidenceResponse
 from veilgrid.ledger.day.operations import Admit
 from veilgrid.machine import START, Effect, Event, NodeId, Received, Send, TimerFired
 
 EVIDENCE_LENGTH_MAX: Final = 2 << 20
 NONCE_LENGTH_MAX: Final = 64
 
-Quote = Callable[[bytes, bytes], bytes]
+QuoteFunction = Callable[[bytes, bytes], bytes]
 """A function that turns a public key and a nonce into the attestation evidence of this host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Judgement:
+class EvidenceDecision:
     """A verifier's decision on one piece of evidence.
 
     Attributes
@@ -38,23 +38,23 @@ class Judgement:
     reason: str = ""
 
 
-class Assessor(Protocol):
+class EvidenceVerifier(Protocol):
     """A verifier of evidence with its own clock, policy and nonces [attestation 8]."""
 
-    def ask(self, participant: str, public_key: bytes) -> bytes | None:
+    def challenge(self, participant: str, public_key: bytes) -> bytes | None:
         """Return the nonce for a challenge, or None while the admission is still valid."""
         ...
 
-    def judge(self, participant: str, nonce: bytes, evidence: bytes) -> Judgement | None:
+    def appraise(self, participant: str, nonce: bytes, evidence: bytes) -> EvidenceDecision | None:
         """Verify a response, or return None if it does not belong to the latest challenge."""
         ...
 
-    def lapsed(self, participant: str) -> Judgement | None:
+    def check_expiry(self, participant: str) -> EvidenceDecision | None:
         """Return a rejection if an admission has ended and no new evidence has arrived."""
         ...
 
 
-class Attested:
+class AttestingParticipant:
     """Wrap a participant so that it answers the validators' attestation challenges.
 
     Parameters
@@ -65,8 +65,10 @@ class Attested:
         The function that produces evidence.
     """
 
-    def __init__(self, machine: Any, me: NodeId, agreement: LedgerAgreement, quote: Quote) -> None:
-        self._machine, self._me, self._agreement, self._quote = machine, me, agreement, quote
+    def __init__(
+        self, machine: Any, me: NodeId, membership: LedgerMembership, quote: QuoteFunction
+    ) -> None:
+        self._machine, self._me, self._membership, self._quote = machine, me, membership, quote
 
     def __getattr__(self, name: str) -> Any:
         """Expose the attributes of the wrapped machine to checkers and reports."""
@@ -83,16 +85,19 @@ class Attested:
         return effects
 
     def _present_evidence(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
-        participant, membership = challenge.who, self._agreement
-        if sender not in membership.validators or home_of(membership, participant) != self._me:
+        participant, membership = challenge.participant, self._membership
+        if (
+            sender not in membership.validators
+            or attesting_process_of(membership, participant) != self._me
+        ):
             return []
         if not 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX:
             return []
         evidence = self._quote(membership.keys[self._me], challenge.nonce)
-        return [Send(sender, Shown(participant, challenge.nonce, evidence))]
+        return [Send(sender, EvidenceResponse(participant, challenge.nonce, evidence))]
 
 
-class AttestingValidator(Attested):
+class AttestingValidator(AttestingParticipant):
     """Wrap a validator so that it challenges all participants and votes [attestation 8.1].
 
     Parameters
@@ -102,32 +107,37 @@ class AttestingValidator(Attested):
     """
 
     def __init__(
-        self, machine: Any, me: NodeId, agreement: LedgerAgreement, quote: Quote, assessor: Assessor
+        self,
+        machine: Any,
+        me: NodeId,
+        membership: LedgerMembership,
+        quote: QuoteFunction,
+        verifier: EvidenceVerifier,
     ) -> None:
-        super().__init__(machine, me, agreement, quote)
-        self._assessor = assessor
+        super().__init__(machine, me, membership, quote)
+        self._verifier = verifier
         self._votes: dict[str, bool] = {}
         self._has_challenged = False
 
     def handle(self, event: Event) -> list[Effect]:
         """Send challenges when the day opens and on retransmission, and verify the responses."""
         match event:
-            case Received(sender, Shown() as response):
-                return self._on_shown(sender, response)
+            case Received(sender, EvidenceResponse() as response):
+                return self._on_response(sender, response)
         effects = super().handle(event)
-        is_due = isinstance(event, TimerFired) and event.name in (START, AGAIN)
+        is_due = isinstance(event, TimerFired) and event.name in (START, RETRY_TIMER)
         if self.view.is_open and (is_due or not self._has_challenged):
             self._has_challenged = True
             effects += self._send_challenges()
         return effects
 
     def _admissions(self) -> dict[str, Admission]:
-        day = self.replica.service.state.days.get(self._agreement.day)
+        day = self.replica.service.state.days.get(self._membership.day)
         return dict(day.admissions) if day is not None else {}
 
     def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
-        membership, admissions = self._agreement, self._admissions()
+        membership, admissions = self._membership, self._admissions()
         subjects = (*membership.clients, *membership.workers, *membership.validators)
         for participant in [
             subject
@@ -139,47 +149,49 @@ class AttestingValidator(Attested):
                 continue
             if self._votes.get(participant, admission.ballots.get(self._me)) is False:
                 continue
-            process = membership.home(participant)
-            nonce = self._assessor.ask(participant, membership.keys[process])
-            expiry = self._assessor.lapsed(participant)
+            process = membership.process_of(participant)
+            nonce = self._verifier.challenge(participant, membership.keys[process])
+            expiry = self._verifier.check_expiry(participant)
             if expiry is not None:
                 effects += self._cast_vote(participant, expiry)
             elif nonce is not None:
                 effects.append(Send(process, Challenge(participant, nonce)))
         return effects
 
-    def _on_shown(self, sender: NodeId, response: Shown) -> list[Effect]:
-        participant, membership = response.who, self._agreement
+    def _on_response(self, sender: NodeId, response: EvidenceResponse) -> list[Effect]:
+        participant, membership = response.participant, self._membership
         if (
-            home_of(membership, participant) != sender
+            attesting_process_of(membership, participant) != sender
             or len(response.evidence) > EVIDENCE_LENGTH_MAX
         ):
             return []
-        decision = self._assessor.judge(participant, response.nonce, response.evidence)
+        decision = self._verifier.appraise(participant, response.nonce, response.evidence)
         return [] if decision is None else self._cast_vote(participant, decision)
 
-    def _cast_vote(self, participant: str, judgement: Judgement) -> list[Effect]:
+    def _cast_vote(self, participant: str, decision: EvidenceDecision) -> list[Effect]:
         """Submit a vote, unless the same vote is already recorded or in flight."""
         recorded_vote = self._admissions().get(participant, Admission()).ballots.get(self._me)
         previous_vote = self._votes.get(participant, recorded_vote)
-        if previous_vote is False or previous_vote is judgement.is_accepted:
+        if previous_vote is False or previous_vote is decision.is_accepted:
             return []
-        self._votes[participant] = judgement.is_accepted
+        self._votes[participant] = decision.is_accepted
         ballot = Admit(
-            self._agreement.day,
+            self._membership.day,
             participant,
-            judgement.evidence,
-            judgement.is_accepted,
-            judgement.reason[:REASON_LENGTH_MAX],
+            decision.evidence,
+            decision.is_accepted,
+            decision.reason[:REASON_LENGTH_MAX],
         )
         effects: list[Effect] = self.clients.submit(self._me, ballot)
         return effects
 
 
-def home_of(agreement: LedgerAgreement, participant: str) -> NodeId | None:
+def attesting_process_of(membership: LedgerMembership, participant: str) -> NodeId | None:
     """Return the process that attests for ``participant``, or None if it is not attested."""
-    if participant in agreement.clients:
-        return agreement.home(participant)
+    if participant in membership.clients:
+        return membership.process_of(participant)
     return (
-        NodeId(participant) if participant in (*agreement.workers, *agreement.validators) else None
+        NodeId(participant)
+        if participant in (*membership.workers, *membership.validators)
+        else None
     )

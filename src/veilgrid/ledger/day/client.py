@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.ledger.day.messages import Bulletin, ClientRecord, FetchRecords
+from veilgrid.ledger.day.messages import ClientRecord, FetchRecords, RecordAnnouncement
 from veilgrid.ledger.day.operations import Operation
 from veilgrid.ledger.day.view import DayView, Follower
 from veilgrid.ledger.pbft.client import TIMER, Client
@@ -26,21 +26,21 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 SECOND_NS: Final = 1_000_000_000
-AGAIN: Final = "again"
+RETRY_TIMER: Final = "again"
 """The name of the timer on which each participant requests missing data again."""
-_GATHERED: Final = "operations"
+_BATCH_TIMER: Final = "operations"
 _OPERATIONS_MAX: Final = 200
 
 
-class Patience(msgspec.Struct, frozen=True):
+class Timeouts(msgspec.Struct, frozen=True):
     """Timeouts of a day, in nanoseconds.
 
     Attributes
     ----------
-    again_ns
+    retry_ns
         The interval at which missing data is requested again.
     site_ns, worker_ns
         How long validators wait for a site to announce its problem and for a worker to solve it.
@@ -53,7 +53,7 @@ class Patience(msgspec.Struct, frozen=True):
         How long clients wait for more operations, and the primary for more requests [ledger 3.5].
     """
 
-    again_ns: int = 2 * SECOND_NS
+    retry_ns: int = msgspec.field(default=2 * SECOND_NS, name="again_ns")
     site_ns: int = 30 * SECOND_NS
     worker_ns: int = 8 * SECOND_NS
     bids_ns: int = 60 * SECOND_NS
@@ -63,7 +63,7 @@ class Patience(msgspec.Struct, frozen=True):
     batch_ns: int = 0
 
 
-class LedgerAgreement(msgspec.Struct, frozen=True):
+class LedgerMembership(msgspec.Struct, frozen=True):
     """The membership of a day, identical for all participants.
 
     Attributes
@@ -72,13 +72,13 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
         All sites, in bus order.
     flexible
         The indices of the sites that have flexible devices.
-    groups
+    process_by_bus
         The process that runs the controller of the site at each bus.
     keys
         The public signing key of each process.
     is_attested
         Whether sites and workers need accepted attestation evidence to take part.
-    has_engine
+    uses_cometbft
         Whether CometBFT orders the requests instead of the built-in replicas [ledger 11.4].
     """
 
@@ -88,17 +88,17 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
     workers: tuple[str, ...]
     buses: tuple[str, ...]
     flexible: tuple[int, ...]
-    groups: dict[str, str]
+    process_by_bus: dict[str, str] = msgspec.field(name="groups")
     keys: dict[str, bytes]
-    patience: Patience = Patience()
+    timeouts: Timeouts = msgspec.field(default=Timeouts(), name="patience")
     is_attested: bool = False
-    has_engine: bool = False
+    uses_cometbft: bool = msgspec.field(default=False, name="has_engine")
 
     @property
     def genesis(self) -> Configuration:
         """The ledger's first configuration: validators, with all other participants as clients."""
         others = [self.operator, *self.workers]
-        sites = [Member(client_of(bus), self.keys[self.groups[bus]]) for bus in self.buses]
+        sites = [Member(client_of(bus), self.keys[self.process_by_bus[bus]]) for bus in self.buses]
         return Configuration(
             0,
             tuple(Member(name, self.keys[name]) for name in self.validators),
@@ -108,11 +108,13 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
     @property
     def followers(self) -> tuple[str, ...]:
         """Processes that follow the ledger without a replica."""
-        return (self.operator, *self.workers, *dict.fromkeys(self.groups.values()))
+        return (self.operator, *self.workers, *dict.fromkeys(self.process_by_bus.values()))
 
-    def home(self, client: str) -> NodeId:
+    def process_of(self, client: str) -> NodeId:
         """Return the process that holds a ledger client."""
-        return NodeId(self.groups[bus_of(client)] if client.startswith(_SITE) else client)
+        return NodeId(
+            self.process_by_bus[bus_of(client)] if client.startswith(_SITE_PREFIX) else client
+        )
 
     @property
     def clients(self) -> tuple[str, ...]:
@@ -120,22 +122,22 @@ class LedgerAgreement(msgspec.Struct, frozen=True):
         return tuple(client_of(bus) for bus in self.buses)
 
     @property
-    def members(self) -> tuple[str, ...]:
+    def flexible_sites(self) -> tuple[str, ...]:
         """The ledger names of the flexible sites, in bus order."""
         return tuple(client_of(self.buses[index]) for index in self.flexible)
 
 
-_SITE: Final = "site:"
+_SITE_PREFIX: Final = "site:"
 
 
 def client_of(bus: str) -> str:
     """Return a site's name on the ledger."""
-    return _SITE + bus
+    return _SITE_PREFIX + bus
 
 
 def bus_of(client: str) -> str:
     """Return the bus of a site's name on the ledger."""
-    return client.removeprefix(_SITE)
+    return client.removeprefix(_SITE_PREFIX)
 
 
 class Clients:
@@ -143,15 +145,15 @@ class Clients:
 
     def __init__(
         self,
-        agreement: LedgerAgreement,
+        membership: LedgerMembership,
         names: Iterable[str],
-        signer: Signs,
+        signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
-        genesis, timeouts = agreement.genesis, agreement.patience
+        genesis, timeouts = membership.genesis, membership.timeouts
         self._clients: dict[str, Client] = {}
-        self._waiting: dict[str, list[bytes]] = {}
-        self._delay_ns, self._is_gathering = timeouts.batch_ns, False
+        self._queued: dict[str, list[bytes]] = {}
+        self._delay_ns, self._is_batching = timeouts.batch_ns, False
         for name in names:
             client_records = [
                 r.record for r in records if isinstance(r, ClientRecord) and r.client == name
@@ -161,10 +163,10 @@ class Clients:
                 genesis,
                 signer,
                 client_records,
-                patience_ns=timeouts.client_ns,
-                asks_all=agreement.has_engine,
+                timeout_ns=timeouts.client_ns,
+                broadcasts=membership.uses_cometbft,
             )
-            self._waiting[name] = []
+            self._queued[name] = []
 
     def start(self) -> list[Effect]:
         """Resend the requests that were unanswered before a restart."""
@@ -176,22 +178,22 @@ class Clients:
 
     def submit(self, name: str, *operations: Operation) -> list[Effect]:
         """Queue an operation of one client, to be sent with its other pending operations."""
-        self._waiting[name] += [encode(operation) for operation in operations]
+        self._queued[name] += [encode(operation) for operation in operations]
         if not self._delay_ns:
             return self._flush(name)
-        was_batching, self._is_gathering = self._is_gathering, True
-        return [] if was_batching else [SetTimer(_GATHERED, self._delay_ns)]
+        was_batching, self._is_batching = self._is_batching, True
+        return [] if was_batching else [SetTimer(_BATCH_TIMER, self._delay_ns)]
 
     def checkpoint(self, name: str) -> list[Effect]:
         """Request a certified checkpoint of the records so far."""
-        self._waiting[name].append(CHECKPOINT_OPERATION)
+        self._queued[name].append(CHECKPOINT_OPERATION)
         return self._flush(name)
 
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
         """Handle an event that concerns the clients; return None for any other."""
         match event:
-            case TimerFired(name) if name == _GATHERED:
-                self._is_gathering = False
+            case TimerFired(name) if name == _BATCH_TIMER:
+                self._is_batching = False
                 return [effect for client in self._clients for effect in self._flush(client)]
             case TimerFired(name) if name.startswith(TIMER + " "):
                 client_name = name.removeprefix(TIMER + " ")
@@ -202,16 +204,16 @@ class Clients:
                 )
             case Received(_, Reply(client=client_name)) if client_name in self._clients:
                 effects = self._adapt_effects(client_name, self._clients[client_name].handle(event))
-                return effects if self._is_gathering else [*effects, *self._flush(client_name)]
+                return effects if self._is_batching else [*effects, *self._flush(client_name)]
             case Received(_, Reply()):
                 return []
         return None
 
     def _flush(self, name: str) -> list[Effect]:
-        client, queued = self._clients[name], self._waiting[name]
-        if not queued or client.open_count:
+        client, queued = self._clients[name], self._queued[name]
+        if not queued or client.pending_count:
             return []
-        batch, self._waiting[name] = queued[:_OPERATIONS_MAX], queued[_OPERATIONS_MAX:]
+        batch, self._queued[name] = queued[:_OPERATIONS_MAX], queued[_OPERATIONS_MAX:]
         return self._adapt_effects(name, client.submit(tuple(batch)))
 
     def _adapt_effects(self, name: str, effects: list[Effect]) -> list[Effect]:
@@ -235,34 +237,34 @@ class LedgerClient:
     def __init__(
         self,
         me: NodeId,
-        agreement: LedgerAgreement,
+        membership: LedgerMembership,
         names: Iterable[str],
-        signer: Signs,
+        signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
-        self.me, self.agreement = me, agreement
-        self.clients = Clients(agreement, names, signer, records)
-        self.view = DayView(agreement.day)
-        self._follower = Follower(agreement.validators)
+        self.me, self.membership = me, membership
+        self.clients = Clients(membership, names, signer, records)
+        self.view = DayView(membership.day)
+        self._follower = Follower(membership.validators)
 
     def start(self) -> list[Effect]:
         """Start, or resume after a restart."""
-        return [*self.clients.start(), *self.again()]
+        return [*self.clients.start(), *self.request_records()]
 
-    def again(self) -> list[Effect]:
+    def request_records(self) -> list[Effect]:
         """Request records that may be missing, and set the timer for the next request."""
         request = FetchRecords(self._follower.position)
         return [
-            *(Send(NodeId(name), request) for name in self.agreement.validators),
-            SetTimer(AGAIN, self.agreement.patience.again_ns),
+            *(Send(NodeId(name), request) for name in self.membership.validators),
+            SetTimer(RETRY_TIMER, self.membership.timeouts.retry_ns),
         ]
 
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
         """Handle an event that concerns clients or records; return None for any other."""
         match event:
-            case Received(sender, Bulletin() as announcement):
-                for record in self._follower.take(sender, announcement):
-                    self.view.fold(record)
+            case Received(sender, RecordAnnouncement() as announcement):
+                for record in self._follower.receive(sender, announcement):
+                    self.view.apply(record)
                 return []
         return self.clients.handle(event)
 

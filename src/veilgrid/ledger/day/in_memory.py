@@ -17,24 +17,24 @@ from veilgrid.ledger.day.application import DayApplication
 from veilgrid.ledger.day.client import client_of
 from veilgrid.ledger.day.operations import (
     REVEAL_LENGTH,
-    Absent,
     Approve,
     Bid,
     CloseBids,
     CloseDay,
+    CommitBeacon,
     OpenDay,
     Operation,
     ProposeIteration,
     ProposeSettlement,
-    Refused,
+    QuorumReached,
+    Rejected,
+    ReportAbsent,
     Result,
     RevealBeacon,
-    SealBeacon,
-    Settled,
+    beacon_commitment_of,
     decode_result,
-    residual_of,
-    seal_of,
-    subject_of,
+    proposal_digest_of,
+    quantise_residual,
 )
 from veilgrid.ledger.day.state import Roles
 from veilgrid.ledger.pbft.client import Client, Submit
@@ -44,7 +44,7 @@ from veilgrid.ledger.pbft.messages import (
     Configuration,
     Executed,
     Member,
-    Notary,
+    SigningContext,
     encode,
     keys_of,
 )
@@ -52,13 +52,13 @@ from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION
 from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.machine import Effect, Event, Machine, NodeId
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signer, Signs
+from veilgrid.signature import Signer, SupportsSigning
 
 OPERATOR: Final = "operator"
 
-ONE_AT_A_TIME: Final = ReplicaSettings(pipeline=1)
+SINGLE_BATCH_SETTINGS: Final = ReplicaSettings(pipeline=1)
 """With one batch in flight, all waiting requests share the next, which saves signatures."""
 
 
@@ -96,22 +96,24 @@ class InMemoryLedger:
         self,
         day: str,
         bids: Mapping[str, bytes],
-        rigid: Sequence[str],
-        workers: Mapping[str, Signs],
+        inflexible: Sequence[str],
+        workers: Mapping[str, SupportsSigning],
         validators: Sequence[str],
         randomness: Randomness,
     ) -> None:
         self.day, self.step = day, 1
         self._validators = tuple(validators)
         clients = [OPERATOR, *(client_of(site) for site in bids)]
-        generated = {n: Signer(Secret(randomness.octets(32))) for n in (*validators, *clients)}
+        generated = {
+            n: Signer(Secret(randomness.random_bytes(32))) for n in (*validators, *clients)
+        }
         signers = {**generated, **workers}
 
         def members(names: Sequence[str]) -> tuple[Member, ...]:
             return tuple(Member(name, signers[name].verify_key) for name in names)
 
         genesis = Configuration(0, members(validators), members([*clients, *workers]))
-        notary, keys = Notary(genesis.digest()), keys_of(genesis.replicas)
+        notary, keys = SigningContext(genesis.digest()), keys_of(genesis.replicas)
         self._roles = Roles(OPERATOR, self._validators, tuple(workers))
 
         def machine(me: NodeId) -> Machine:
@@ -119,13 +121,13 @@ class InMemoryLedger:
             if me not in validators:
                 return client
             application = DayApplication(self._roles, notary, keys)
-            replica = Replica(me, genesis, signers[me], application, settings=ONE_AT_A_TIME)
+            replica = Replica(me, genesis, signers[me], application, settings=SINGLE_BATCH_SETTINGS)
             return _VotingReplica(replica, client)
 
-        self._memory = InMemory({me: machine(me) for me in map(NodeId, signers)})
-        self._memory.run()
+        self._runtime = InMemoryRunner({me: machine(me) for me in map(NodeId, signers)})
+        self._runtime.run()
         self._archive = Archive(genesis)
-        self._open(bids, rigid, 1 if workers else 0, randomness)
+        self._open_day(bids, inflexible, 1 if workers else 0, randomness)
 
     @property
     def quorum(self) -> int:
@@ -137,15 +139,24 @@ class InMemoryLedger:
         """A quorum of validators: the others' votes would come too late to count."""
         return self._validators[: self.quorum]
 
-    def _open(
-        self, bids: Mapping[str, bytes], rigid: Sequence[str], redundancy: int, draw: Randomness
+    def _open_day(
+        self,
+        bids: Mapping[str, bytes],
+        inflexible: Sequence[str],
+        redundancy: int,
+        randomness: Randomness,
     ) -> None:
         sites = tuple(client_of(site) for site in bids)
-        inflexible_clients = tuple(client_of(site) for site in rigid)
-        day, values = self.day, {name: draw.octets(REVEAL_LENGTH) for name in self._validators}
+        inflexible_clients = tuple(client_of(site) for site in inflexible)
+        day, values = (
+            self.day,
+            {name: randomness.random_bytes(REVEAL_LENGTH) for name in self._validators},
+        )
         self.write({OPERATOR: [OpenDay(day, sites, redundancy, inflexible_clients)]})
         self.write({client_of(site): [Bid(day, digest)] for site, digest in bids.items()})
-        self.write({n: [SealBeacon(day, seal_of(v, n, day))] for n, v in values.items()})
+        self.write(
+            {n: [CommitBeacon(day, beacon_commitment_of(v, n, day))] for n, v in values.items()}
+        )
         self.write({OPERATOR: [CloseBids(day)]})
         self.write({n: [RevealBeacon(day, v)] for n, v in values.items()})
 
@@ -172,7 +183,7 @@ class InMemoryLedger:
         }
         for name, outputs in results.items():
             for result in outputs:
-                if isinstance(result, Refused):
+                if isinstance(result, Rejected):
                     raise RunAborted(f"the ledger rejected an operation of {name}: {result.reason}")
         return results
 
@@ -183,10 +194,10 @@ class InMemoryLedger:
         for name, batch in operations.items():
             for first in range(0, len(batch), OPERATION_COUNT_MAX):
                 part = tuple(batch[first : first + OPERATION_COUNT_MAX])
-                self._memory.tell(NodeId(name), Submit(part))
-        self._memory.run()
+                self._runtime.post(NodeId(name), Submit(part))
+        self._runtime.run()
         results: dict[str, list[bytes]] = {name: [] for name in operations}
-        for name, outcomes in self._memory.outcomes.items():
+        for name, outcomes in self._runtime.outcomes.items():
             for outcome in outcomes:
                 if isinstance(outcome, Executed):
                     results[name] += outcome.results
@@ -199,14 +210,14 @@ class InMemoryLedger:
 
     def exclude(self, site: str) -> None:
         """Record that a site is absent, so that the others continue without it."""
-        self.write({name: [Absent(self.day, client_of(site))] for name in self.voters})
+        self.write({name: [ReportAbsent(self.day, client_of(site))] for name in self.voters})
 
-    def close_step(
+    def record_step(
         self, digest: bytes, primal: float, dual: float, *, is_last: bool, is_accepted: bool = True
     ) -> bool:
         """Record the result of a step, and return whether the validators accepted it."""
         proposal = ProposeIteration(
-            self.day, self.step, digest, residual_of(primal), residual_of(dual), is_last
+            self.day, self.step, digest, quantise_residual(primal), quantise_residual(dual), is_last
         )
         is_approved = self._vote_on(proposal, is_accepted=is_accepted)
         self.step += int(is_approved)
@@ -216,18 +227,18 @@ class InMemoryLedger:
         self, proposal: ProposeIteration | ProposeSettlement, *, is_accepted: bool
     ) -> bool:
         self.write({OPERATOR: [proposal]})
-        vote = Approve(self.day, subject_of(proposal), is_accepted)
+        vote = Approve(self.day, proposal_digest_of(proposal), is_accepted)
         results = self.write({name: [vote] for name in self.voters})
         decisions = [
             operation
             for outputs in results.values()
             for operation in outputs
-            if isinstance(operation, Settled)
+            if isinstance(operation, QuorumReached)
         ]
         invariant(len(decisions) == 1, "a quorum decides a proposal once")
         return decisions[0].is_accepted
 
-    def settle(self, payments: Mapping[str, int]) -> None:
+    def record_settlement(self, payments: Mapping[str, int]) -> None:
         """Record each site's payment in millionths of a currency unit.
 
         The operator takes the balance.

@@ -3,10 +3,10 @@
 import msgspec
 
 from veilgrid.ledger.pbft.messages import MESSAGES as LEDGER_MESSAGES
-from veilgrid.ledger.pbft.wal_records import Answered, Asked
+from veilgrid.ledger.pbft.wal_records import RequestSent, ResultReceived
 
 
-class Bulletin(msgspec.Struct, frozen=True, tag=True):
+class RecordAnnouncement(msgspec.Struct, frozen=True, tag="Bulletin"):
     """Executed records from a given position on, as reported by one validator."""
 
     first: int
@@ -22,19 +22,19 @@ class FetchRecords(msgspec.Struct, frozen=True, tag=True):
 class Challenge(msgspec.Struct, frozen=True, tag=True):
     """A validator's request for attestation evidence, with its nonce."""
 
-    who: str
+    participant: str = msgspec.field(name="who")
     nonce: bytes
 
 
-class Shown(msgspec.Struct, frozen=True, tag=True):
+class EvidenceResponse(msgspec.Struct, frozen=True, tag="Shown"):
     """A participant's attestation evidence, bound to its process's key and a validator's nonce."""
 
-    who: str
+    participant: str = msgspec.field(name="who")
     nonce: bytes
     evidence: bytes
 
 
-MESSAGES = LEDGER_MESSAGES | Bulletin | FetchRecords | Challenge | Shown
+MESSAGES = LEDGER_MESSAGES | RecordAnnouncement | FetchRecords | Challenge | EvidenceResponse
 """The message types that every day on a ledger uses."""
 
 
@@ -42,4 +42,4 @@ class ClientRecord(msgspec.Struct, frozen=True, tag="Seated"):
     """A journal record of one of the process's ledger clients."""
 
     client: str
-    record: Asked | Answered
+    record: RequestSent | ResultReceived

@@ -28,14 +28,14 @@ class OpenDay(msgspec.Struct, frozen=True, tag=True):
     ----------
     redundancy
         How many workers solve each task; 0 for a day without tasks.
-    rigid
+    inflexible
         Sites without flexibility, which bid and are paid but have no tasks.
     """
 
     day: str
     sites: tuple[str, ...]
     redundancy: int = 1
-    rigid: tuple[str, ...] = ()
+    inflexible: tuple[str, ...] = msgspec.field(default=(), name="rigid")
 
 
 class Bid(msgspec.Struct, frozen=True, tag=True):
@@ -51,11 +51,11 @@ class CloseBids(msgspec.Struct, frozen=True, tag=True):
     day: str
 
 
-class SealBeacon(msgspec.Struct, frozen=True, tag=True):
+class CommitBeacon(msgspec.Struct, frozen=True, tag="SealBeacon"):
     """A validator commits to a random value."""
 
     day: str
-    seal: bytes
+    commitment: bytes = msgspec.field(name="seal")
 
 
 class RevealBeacon(msgspec.Struct, frozen=True, tag=True):
@@ -95,7 +95,7 @@ class Verdict(msgspec.Struct, frozen=True, tag=True):
     elapsed_ms: int = 0
 
 
-class Late(msgspec.Struct, frozen=True, tag=True):
+class ReportLate(msgspec.Struct, frozen=True, tag="Late"):
     """A validator reports a missing solution; ``attempt`` counts the task's assignments."""
 
     day: str
@@ -105,11 +105,11 @@ class Late(msgspec.Struct, frozen=True, tag=True):
     attempt: int = 1
 
 
-class Absent(msgspec.Struct, frozen=True, tag=True):
+class ReportAbsent(msgspec.Struct, frozen=True, tag="Absent"):
     """A validator reports a silent site, or another validator's missing beacon value."""
 
     day: str
-    who: str
+    participant: str = msgspec.field(name="who")
 
 
 class ProposeIteration(msgspec.Struct, frozen=True, tag=True):
@@ -134,7 +134,7 @@ class Approve(msgspec.Struct, frozen=True, tag=True):
     """A validator votes for or against the proposal with this digest."""
 
     day: str
-    subject: bytes
+    proposal_digest: bytes = msgspec.field(name="subject")
     is_accepted: bool
 
 
@@ -149,7 +149,7 @@ class Admit(msgspec.Struct, frozen=True, tag=True):
 
     Attributes
     ----------
-    who
+    participant
         A site, a worker or another validator.
     evidence
         The digest of the evidence, or empty if none was presented.
@@ -158,7 +158,7 @@ class Admit(msgspec.Struct, frozen=True, tag=True):
     """
 
     day: str
-    who: str
+    participant: str = msgspec.field(name="who")
     evidence: bytes
     is_accepted: bool
     reason: str = ""
@@ -174,13 +174,13 @@ Operation = (
     OpenDay
     | Bid
     | CloseBids
-    | SealBeacon
+    | CommitBeacon
     | RevealBeacon
     | Announce
     | Solve
     | Verdict
-    | Late
-    | Absent
+    | ReportLate
+    | ReportAbsent
     | ProposeIteration
     | ProposeSettlement
     | Approve
@@ -197,32 +197,32 @@ class Done(msgspec.Struct, frozen=True, tag=True):
     """The operation was recorded."""
 
 
-class Refused(msgspec.Struct, frozen=True, tag=True):
+class Rejected(msgspec.Struct, frozen=True, tag="Refused"):
     """The operation was rejected for the given reason and changed nothing."""
 
     reason: str
 
 
-class Counted(msgspec.Struct, frozen=True, tag=True):
+class VoteCounted(msgspec.Struct, frozen=True, tag="Counted"):
     """A vote was counted; the result gives the progress towards the quorum."""
 
     count: int
     needed: int
 
 
-class Assigned(msgspec.Struct, frozen=True, tag=True):
+class WorkersAssigned(msgspec.Struct, frozen=True, tag="Assigned"):
     """The workers assigned to a task, or none if no eligible worker is left."""
 
     site: str
     workers: tuple[str, ...]
 
 
-class Settled(msgspec.Struct, frozen=True, tag=True):
+class QuorumReached(msgspec.Struct, frozen=True, tag="Settled"):
     """A vote completed a quorum.
 
     Attributes
     ----------
-    what
+    topic
         The topic of the vote: ``admission``, ``solution``, ``wrong`` or ``late`` (a worker),
         ``site`` (an absent site), ``seal`` (a withheld beacon value), ``iteration``, ``settlement``
         or ``evidence`` (of equivocation).
@@ -232,19 +232,19 @@ class Settled(msgspec.Struct, frozen=True, tag=True):
         The task's workers after a replacement.
     """
 
-    what: str
+    topic: str = msgspec.field(name="what")
     subject: str
     is_accepted: bool
     workers: tuple[str, ...] = ()
 
 
-class Fixed(msgspec.Struct, frozen=True, tag=True):
+class BeaconFinal(msgspec.Struct, frozen=True, tag="Fixed"):
     """The day's random beacon has been determined."""
 
     beacon: bytes
 
 
-Result = Done | Refused | Counted | Assigned | Settled | Fixed
+Result = Done | Rejected | VoteCounted | WorkersAssigned | QuorumReached | BeaconFinal
 
 _operations = msgspec.msgpack.Decoder(Operation)
 _results = msgspec.msgpack.Decoder(Result)
@@ -265,12 +265,12 @@ def decode_result(data: bytes) -> Result:
     return result
 
 
-def seal_of(value: bytes, validator: str, day: str) -> bytes:
+def beacon_commitment_of(value: bytes, validator: str, day: str) -> bytes:
     """Return the commitment to a random value."""
     return digest_of("seal", encode((day, validator, value)))
 
 
-def subject_of(proposal: ProposeIteration | ProposeSettlement) -> bytes:
+def proposal_digest_of(proposal: ProposeIteration | ProposeSettlement) -> bytes:
     """Return the digest by which validators approve a proposal."""
     return digest_of("proposal", encode(proposal))
 
@@ -280,6 +280,6 @@ def is_digest(data: bytes) -> bool:
     return len(data) == DIGEST_LENGTH
 
 
-def residual_of(value: float) -> int:
+def quantise_residual(value: float) -> int:
     """Return a residual in units of 1e-9 per unit, as records store it."""
     return int(min(max(value, 0.0) * 1e9, float(MONEY_MAX)))

@@ -12,20 +12,25 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.ledger.day.application import DayApplication
-from veilgrid.ledger.day.client import AGAIN, Clients, LedgerAgreement, bus_of
+from veilgrid.ledger.day.client import RETRY_TIMER, Clients, LedgerMembership, bus_of
 from veilgrid.ledger.day.messages import ClientRecord, FetchRecords
-from veilgrid.ledger.day.operations import Absent, RevealBeacon, SealBeacon, seal_of
+from veilgrid.ledger.day.operations import (
+    CommitBeacon,
+    ReportAbsent,
+    RevealBeacon,
+    beacon_commitment_of,
+)
 from veilgrid.ledger.day.state import Roles
-from veilgrid.ledger.day.view import DayView, bulletins
+from veilgrid.ledger.day.view import DayView, split_into_announcements
 from veilgrid.ledger.pbft.executor import Executor
 from veilgrid.ledger.pbft.messages import (
-    CaughtUp,
+    BatchExecuted,
     Commit,
-    Confirmed,
-    Notary,
     Prepare,
     PrePrepare,
     Request,
+    SigningContext,
+    SnapshotInstalled,
     keys_of,
 )
 from veilgrid.ledger.pbft.replica import Replica
@@ -42,27 +47,27 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-_record = msgspec.msgpack.Decoder(Record).decode
-_VOTES: Final = (PrePrepare, Prepare, Commit)
+_decode_record = msgspec.msgpack.Decoder(Record).decode
+_ORDERING_MESSAGES: Final = (PrePrepare, Prepare, Commit)
 
 
 def build_view(day: str, records: Sequence[bytes]) -> DayView:
     """Build the view of a day from its records."""
     view = DayView(day)
     for data in records:
-        view.fold(_record(data))
+        view.apply(_decode_record(data))
     return view
 
 
-def application_of(agreement: LedgerAgreement) -> DayApplication:
+def application_of(membership: LedgerMembership) -> DayApplication:
     """Return the application that the validators of a day replicate."""
-    genesis = agreement.genesis
+    genesis = membership.genesis
     roles = Roles(
-        agreement.operator, agreement.validators, agreement.workers, agreement.is_attested
+        membership.operator, membership.validators, membership.workers, membership.is_attested
     )
-    return DayApplication(roles, Notary(genesis.digest()), keys_of(genesis.replicas))
+    return DayApplication(roles, SigningContext(genesis.digest()), keys_of(genesis.replicas))
 
 
 class DayReplica:
@@ -70,23 +75,23 @@ class DayReplica:
 
     Parameters
     ----------
-    tells_all
+    reports_outcomes
         Whether the replica's outcomes are passed on as effects, for checkers and exports.
     """
 
     def __init__(
         self,
         me: NodeId,
-        agreement: LedgerAgreement,
-        signer: Signs,
+        membership: LedgerMembership,
+        signer: SupportsSigning,
         records: Sequence[Any] = (),
         *,
-        tells_all: bool = True,
+        reports_outcomes: bool = True,
     ) -> None:
-        self.me, self.agreement, self.tells_all = me, agreement, tells_all
-        genesis, timeouts = agreement.genesis, agreement.patience
+        self.me, self.membership, self.reports_outcomes = me, membership, reports_outcomes
+        genesis, timeouts = membership.genesis, membership.timeouts
         replica_records = [record for record in records if not isinstance(record, ClientRecord)]
-        arguments = me, genesis, signer, application_of(agreement), replica_records
+        arguments = me, genesis, signer, application_of(membership), replica_records
         settings = ReplicaSettings(
             batch_delay_ns=timeouts.batch_ns,
             view_timeout_ns=timeouts.view_ns,
@@ -94,44 +99,45 @@ class DayReplica:
         )
         self.replica: Replica | Executor = (
             Executor(*arguments, timeouts.status_ns)
-            if agreement.has_engine
+            if membership.uses_cometbft
             else Replica(*arguments, settings)
         )
-        self.clients = Clients(agreement, [me], signer, records)
-        self.view = DayView(agreement.day)
+        self.clients = Clients(membership, [me], signer, records)
+        self.view = DayView(membership.day)
         self._position = 0
-        self._done: set[tuple[Any, ...]] = set()
-        value = signer.sign("ledger/1/beacon-value", agreement.day.encode())
-        self._value = hashlib.sha256(value).digest()
+        self._performed: set[tuple[Any, ...]] = set()
+        value = signer.sign("ledger/1/beacon-value", membership.day.encode())
+        self._beacon_value = hashlib.sha256(value).digest()
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        if isinstance(event, Received) and isinstance(event.message, _VOTES):
+        if isinstance(event, Received) and isinstance(event.message, _ORDERING_MESSAGES):
             effects = self._step_replica(event)
             if self._position == len(self.replica.service.records):
                 return (
                     effects  # Most events are of this kind, and change nothing that needs action.
                 )
         else:
-            effects = self._take(event)
-        effects += self._follow()
-        return [*effects, *self._act()]
+            effects = self._on_event(event)
+        effects += self._publish_records()
+        return [*effects, *self._take_due_actions()]
 
-    def _take(self, event: Event) -> list[Effect]:
-        retry_timer = SetTimer(AGAIN, self.agreement.patience.again_ns)
+    def _on_event(self, event: Event) -> list[Effect]:
+        retry_timer = SetTimer(RETRY_TIMER, self.membership.timeouts.retry_ns)
         match event:
             case TimerFired(name) if name == START:
                 return [*self._step_replica(event), *self.clients.start(), retry_timer]
-            case TimerFired(name) if name == AGAIN:
-                return [*self._fetch(), retry_timer]
+            case TimerFired(name) if name == RETRY_TIMER:
+                return [*self._fetch_missing(), retry_timer]
             case TimerFired("beacon"):
-                return self._miss_reveals()
-            case Received(sender, FetchRecords(first)) if sender in self.agreement.followers:
+                return self._report_missing_reveals()
+            case Received(sender, FetchRecords(first)) if sender in self.membership.followers:
                 records = self.replica.service.records
                 return [
-                    Send(sender, announcement) for announcement in bulletins(records, max(0, first))
+                    Send(sender, announcement)
+                    for announcement in split_into_announcements(records, max(0, first))
                 ]
-            case Received(sender, Request(client=client) as request) if sender == self._home(
+            case Received(sender, Request(client=client) as request) if sender == self._process_of(
                 client
             ):
                 return self._step_replica(Received(NodeId(client), request))
@@ -140,13 +146,13 @@ class DayReplica:
                 return self._step_replica(event) if client_effects is None else client_effects
         return []
 
-    def _fetch(self) -> list[Effect]:
+    def _fetch_missing(self) -> list[Effect]:
         """Request missing data. The base class needs none."""
         return []
 
-    def _home(self, client: str) -> str:
-        is_site = client.startswith("site:") and bus_of(client) in self.agreement.groups
-        return str(self.agreement.home(client)) if is_site else client
+    def _process_of(self, client: str) -> str:
+        is_site = client.startswith("site:") and bus_of(client) in self.membership.process_by_bus
+        return str(self.membership.process_of(client)) if is_site else client
 
     def _step_replica(self, event: Event) -> list[Effect]:
         """Step the replica; replies to sites go to the processes that hold them."""
@@ -154,14 +160,14 @@ class DayReplica:
         for effect in self.replica.handle(event):
             match effect:
                 case Send(to, message) if to.startswith("site:"):
-                    adapted.append(Send(self.agreement.home(to), message))
-                case Decide(Confirmed() | CaughtUp()) if not self.tells_all:
+                    adapted.append(Send(self.membership.process_of(to), message))
+                case Decide(BatchExecuted() | SnapshotInstalled()) if not self.reports_outcomes:
                     pass
                 case _:
                     adapted.append(effect)
         return adapted
 
-    def _follow(self) -> list[Effect]:
+    def _publish_records(self) -> list[Effect]:
         """Apply newly executed records to the view and send them to followers."""
         records = self.replica.service.records
         first = self._position
@@ -169,48 +175,60 @@ class DayReplica:
             return []
         for data in records[first:]:
             step = self.view.iteration
-            self.view.fold(_record(data))
-            self._on_folded(step)
+            self.view.apply(_decode_record(data))
+            self._on_record_applied(step)
         self._position = len(records)
         return [
             Send(NodeId(name), announcement)
-            for announcement in bulletins(records, first, 1)
-            for name in self.agreement.followers
+            for announcement in split_into_announcements(records, first, 1)
+            for name in self.membership.followers
         ]
 
-    def _on_folded(self, before: int) -> None:
+    def _on_record_applied(self, step: int) -> None:
         """React to one applied record, given the step in which it was recorded."""
 
-    def _once(self, *key: Any) -> bool:
+    def _is_first_time(self, *key: Any) -> bool:
         """Return True on the first call with a key, and False afterwards."""
-        if key in self._done:
+        if key in self._performed:
             return False
-        self._done.add(key)
+        self._performed.add(key)
         return True
 
-    def _act(self) -> list[Effect]:
+    def _take_due_actions(self) -> list[Effect]:
         """Perform the actions that the current view of the day calls for."""
-        return self._beacon() if self.view.is_open else []
+        return self._advance_beacon() if self.view.is_open else []
 
-    def _beacon(self) -> list[Effect]:
-        view, day, effects = self.view, self.agreement.day, list[Effect]()
-        if not view.beacon and self.me not in view.seals and self._once("once", "seal"):
-            commitment = seal_of(self._value, self.me, day)
-            effects += self.clients.submit(self.me, SealBeacon(day, commitment))
+    def _advance_beacon(self) -> list[Effect]:
+        view, day, effects = self.view, self.membership.day, list[Effect]()
+        if (
+            not view.beacon
+            and self.me not in view.beacon_committed
+            and self._is_first_time("once", "seal")
+        ):
+            commitment = beacon_commitment_of(self._beacon_value, self.me, day)
+            effects += self.clients.submit(self.me, CommitBeacon(day, commitment))
         quorum = self.replica.configuration.quorum
-        is_due = not view.is_bidding and len(view.seals) >= quorum and not view.beacon
-        if is_due and self._once("once", "missing"):
-            effects.append(SetTimer("beacon", self.agreement.patience.site_ns))
-        if is_due and self.me in view.seals - view.reveals and self._once("once", "reveal"):
-            effects += self.clients.submit(self.me, RevealBeacon(day, self._value))
+        is_due = not view.is_bidding and len(view.beacon_committed) >= quorum and not view.beacon
+        if is_due and self._is_first_time("once", "missing"):
+            effects.append(SetTimer("beacon", self.membership.timeouts.site_ns))
+        if (
+            is_due
+            and self.me in view.beacon_committed - view.beacon_revealed
+            and self._is_first_time("once", "reveal")
+        ):
+            effects += self.clients.submit(self.me, RevealBeacon(day, self._beacon_value))
         return effects
 
-    def _miss_reveals(self) -> list[Effect]:
+    def _report_missing_reveals(self) -> list[Effect]:
         """Report the validators that did not reveal their beacon value in time."""
-        view, day = self.view, self.agreement.day
-        silent = sorted(view.seals - view.reveals - view.given_up) if not view.beacon else []
+        view, day = self.view, self.membership.day
+        silent = (
+            sorted(view.beacon_committed - view.beacon_revealed - view.beacon_skipped)
+            if not view.beacon
+            else []
+        )
         return (
-            self.clients.submit(self.me, *(Absent(day, validator) for validator in silent))
+            self.clients.submit(self.me, *(ReportAbsent(day, validator) for validator in silent))
             if silent
             else []
         )

@@ -25,16 +25,16 @@ class Performance(msgspec.Struct, frozen=True, array_like=True):
         """The sampling weight, which favours reliable and fast workers and is never zero."""
         return 1 + self.score // (10 + min(self.elapsed_ms, 100_000))
 
-    def accepted(self, elapsed_ms: int) -> "Performance":
+    def after_accepted(self, elapsed_ms: int) -> "Performance":
         """Return the performance after an accepted solution."""
         score = self.score + (SCORE_MAX - self.score) // 8
         return Performance(score, (7 * self.elapsed_ms + elapsed_ms) // 8)
 
-    def late(self) -> "Performance":
+    def after_late(self) -> "Performance":
         """Return the performance after a missing solution."""
         return Performance(self.score // 2, self.elapsed_ms)
 
-    def wrong(self) -> "Performance":
+    def after_wrong(self) -> "Performance":
         """Return the performance after a rejected solution."""
         return Performance(0, self.elapsed_ms)
 
@@ -46,7 +46,7 @@ class LedgerTask(msgspec.Struct, frozen=True):
     ----------
     problem
         The digest of the problem.
-    dropped
+    replaced_workers
         The workers that were taken off the task and are not sampled again.
     attempt
         The number of worker assignments so far.
@@ -56,7 +56,7 @@ class LedgerTask(msgspec.Struct, frozen=True):
 
     problem: bytes
     workers: tuple[str, ...]
-    dropped: tuple[str, ...] = ()
+    replaced_workers: tuple[str, ...] = msgspec.field(default=(), name="dropped")
     attempt: int = 0
     solutions: dict[str, bytes] = {}
     accepted: tuple[str, ...] = ()
@@ -69,14 +69,14 @@ class LedgerDay(msgspec.Struct, frozen=True):
     ----------
     redundancy
         The number of workers that solve each task.
-    seals, reveals, missing
+    beacon_commitments, beacon_values, beacon_skipped
         The validators' commitments to their parts of the random beacon, the revealed values, and
         the validators that were skipped because they did not reveal in time.
-    last
+    final_iteration
         The approved final iteration, once there is one.
     votes
         The undecided votes, by topic and validator.
-    rigid
+    inflexible
         The sites without flexibility, which have no tasks.
     """
 
@@ -85,22 +85,22 @@ class LedgerDay(msgspec.Struct, frozen=True):
     is_bidding: bool = True
     bids: dict[str, bytes] = {}
     excluded: dict[str, str] = {}
-    seals: dict[str, bytes] = {}
-    reveals: dict[str, bytes] = {}
-    missing: tuple[str, ...] = ()
+    beacon_commitments: dict[str, bytes] = msgspec.field(default_factory=dict, name="seals")
+    beacon_values: dict[str, bytes] = msgspec.field(default_factory=dict, name="reveals")
+    beacon_skipped: tuple[str, ...] = msgspec.field(default=(), name="missing")
     beacon: bytes = b""
     iteration: int = 1
     tasks: dict[str, LedgerTask] = {}
     banned: tuple[str, ...] = ()
     proposal: ProposeIteration | ProposeSettlement | None = None
-    last: ProposeIteration | None = None
+    final_iteration: ProposeIteration | None = msgspec.field(default=None, name="last")
     settlement: ProposeSettlement | None = None
     votes: dict[str, dict[str, bytes]] = {}
-    rigid: tuple[str, ...] = ()
+    inflexible: tuple[str, ...] = msgspec.field(default=(), name="rigid")
     admissions: dict[str, Admission] = {}
 
     @property
-    def present(self) -> tuple[str, ...]:
+    def active_sites(self) -> tuple[str, ...]:
         """The sites that take part."""
         return tuple(site for site in self.sites if site not in self.excluded)
 
@@ -111,7 +111,7 @@ class LedgerState(msgspec.Struct, frozen=True):
     days: dict[str, LedgerDay] = {}
     closed: dict[str, bytes] = {}
     performance: dict[str, Performance] = {}
-    convicted: dict[str, str] = {}
+    disqualified: dict[str, str] = msgspec.field(default_factory=dict, name="convicted")
 
 
 class Roles(msgspec.Struct, frozen=True):
@@ -148,7 +148,7 @@ def update_performance(
     return replace(state, performance={**state.performance, worker: change(performance)})
 
 
-def cast(
+def add_vote(
     day: LedgerDay, key: str, validator: str, ballot: bytes
 ) -> tuple[LedgerDay, Mapping[str, bytes]]:
     """Count a vote. Only a validator's first vote counts."""
@@ -157,12 +157,12 @@ def cast(
     return replace(day, votes={**day.votes, key: votes}), votes
 
 
-def forget(day: LedgerDay, key: str) -> LedgerDay:
+def discard_votes(day: LedgerDay, key: str) -> LedgerDay:
     """Discard the votes that were counted under ``key``."""
     return replace(day, votes={name: votes for name, votes in day.votes.items() if name != key})
 
 
-def excluded(day: LedgerDay, site: str, reason: str) -> LedgerDay:
+def exclude_site(day: LedgerDay, site: str, reason: str) -> LedgerDay:
     """Exclude a site and discard the results that were computed with it."""
     tasks = {name: task for name, task in day.tasks.items() if name != site}
     exclusions = {**day.excluded, site: reason}

@@ -10,41 +10,41 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.ledger.day.messages import Bulletin
+from veilgrid.ledger.day.messages import RecordAnnouncement
 from veilgrid.ledger.day.operations import (
-    Absent,
     Admit,
     Announce,
     Approve,
-    Assigned,
+    BeaconFinal,
     Bid,
     CloseBids,
     CloseDay,
+    CommitBeacon,
     Done,
-    Fixed,
-    Late,
     OpenDay,
     ProposeIteration,
     ProposeSettlement,
-    Refused,
+    QuorumReached,
+    Rejected,
+    ReportAbsent,
+    ReportLate,
     Result,
     RevealBeacon,
-    SealBeacon,
-    Settled,
     Solve,
     Verdict,
+    WorkersAssigned,
     decode_operation,
     decode_result,
-    subject_of,
+    proposal_digest_of,
 )
 from veilgrid.ledger.pbft.service import Record
 
-AHEAD_MAX: Final = 20_000
+BUFFERED_RECORDS_MAX: Final = 20_000
 """The limit of records that are buffered beyond the first one without agreement."""
-PART_MAX: Final = 512
+ANNOUNCEMENT_RECORDS_MAX: Final = 512
 """The limit of records in one announcement."""
 
-_record = msgspec.msgpack.Decoder(Record).decode
+_decode_record = msgspec.msgpack.Decoder(Record).decode
 
 
 class Follower:
@@ -54,39 +54,43 @@ class Follower:
         self._validators = frozenset(validators)
         self._needed = (len(self._validators) - 1) // 3 + 1
         self.position = 0
-        self._said: dict[int, dict[str, bytes]] = {}
+        self._reports: dict[int, dict[str, bytes]] = {}
 
-    def take(self, sender: str, bulletin: Bulletin) -> list[Record]:
+    def receive(self, sender: str, announcement: RecordAnnouncement) -> list[Record]:
         """Count one validator's announcement and return the newly accepted records, in order."""
-        if sender not in self._validators or len(bulletin.records) > PART_MAX:
+        if sender not in self._validators or len(announcement.records) > ANNOUNCEMENT_RECORDS_MAX:
             return []
-        for position, data in enumerate(bulletin.records, bulletin.first):
-            if self.position <= position < self.position + AHEAD_MAX:
-                self._said.setdefault(position, {})[sender] = data
+        for position, data in enumerate(announcement.records, announcement.first):
+            if self.position <= position < self.position + BUFFERED_RECORDS_MAX:
+                self._reports.setdefault(position, {})[sender] = data
         accepted: list[Record] = []
         while (agreed := self._agreed_record(self.position)) is not None:
-            del self._said[self.position]
+            del self._reports[self.position]
             self.position += 1
             try:
-                accepted.append(_record(agreed))
+                accepted.append(_decode_record(agreed))
             except (msgspec.DecodeError, UnicodeDecodeError):
                 continue
         return accepted
 
     def _agreed_record(self, position: int) -> bytes | None:
-        reports = list(self._said.get(position, {}).values())
+        reports = list(self._reports.get(position, {}).values())
         for data in reports:
             if reports.count(data) >= self._needed:
                 return data
         return None
 
 
-def bulletins(records: Sequence[bytes], first: int, parts_max: int = 8) -> list[Bulletin]:
+def split_into_announcements(
+    records: Sequence[bytes], first: int, count_max: int = 8
+) -> list[RecordAnnouncement]:
     """Split the records from a position on into announcements."""
-    stop = min(len(records), first + parts_max * PART_MAX)
+    stop = min(len(records), first + count_max * ANNOUNCEMENT_RECORDS_MAX)
     return [
-        Bulletin(start, tuple(records[start : min(start + PART_MAX, stop)]))
-        for start in range(first, stop, PART_MAX)
+        RecordAnnouncement(
+            start, tuple(records[start : min(start + ANNOUNCEMENT_RECORDS_MAX, stop)])
+        )
+        for start in range(first, stop, ANNOUNCEMENT_RECORDS_MAX)
     ]
 
 
@@ -97,13 +101,13 @@ class TaskView:
     problem: bytes
     workers: tuple[str, ...]
     solutions: dict[str, bytes] = field(default_factory=dict)
-    accepted: str = ""
+    accepted_worker: str = ""
     attempt: int = 1
 
     @property
     def solution(self) -> bytes:
         """The digest of the accepted solution; empty until there is one."""
-        return self.solutions.get(self.accepted, b"")
+        return self.solutions.get(self.accepted_worker, b"")
 
 
 @dataclass(slots=True)
@@ -114,12 +118,12 @@ class DayView:
     ----------
     iteration
         The current step, counted from 1.
-    dropped
+    replaced_workers
         The replaced workers in order, each with the reason.
-    admitted, refused
+    admitted, rejected
         The participants whose attestation evidence was accepted, and those rejected with the
         reason.
-    past
+    past_tasks
         Tasks of the last steps, by step.
     """
 
@@ -130,38 +134,38 @@ class DayView:
     sites: tuple[str, ...] = ()
     bids: dict[str, bytes] = field(default_factory=dict)
     excluded: dict[str, str] = field(default_factory=dict)
-    seals: set[str] = field(default_factory=set)
-    reveals: set[str] = field(default_factory=set)
-    given_up: set[str] = field(default_factory=set)
+    beacon_committed: set[str] = field(default_factory=set)
+    beacon_revealed: set[str] = field(default_factory=set)
+    beacon_skipped: set[str] = field(default_factory=set)
     beacon: bytes = b""
     iteration: int = 1
     tasks: dict[str, TaskView] = field(default_factory=dict)
     proposal: ProposeIteration | ProposeSettlement | None = None
-    last: ProposeIteration | None = None
+    final_iteration: ProposeIteration | None = None
     settlement: ProposeSettlement | None = None
-    refusals: int = 0
-    dropped: list[tuple[str, str]] = field(default_factory=list)
-    past: dict[int, dict[str, TaskView]] = field(default_factory=dict)
+    rejected_proposal_count: int = 0
+    replaced_workers: list[tuple[str, str]] = field(default_factory=list)
+    past_tasks: dict[int, dict[str, TaskView]] = field(default_factory=dict)
     admitted: set[str] = field(default_factory=set)
-    refused: dict[str, str] = field(default_factory=dict)
+    rejected: dict[str, str] = field(default_factory=dict)
 
     @property
-    def present(self) -> tuple[str, ...]:
+    def active_sites(self) -> tuple[str, ...]:
         """Sites that are not excluded."""
         return tuple(site for site in self.sites if site not in self.excluded)
 
     def solution(self, step: int, site: str) -> bytes:
         """Return the digest of a recent step's accepted solution; empty if there is none."""
-        tasks = self.tasks if step == self.iteration else self.past.get(step, {})
+        tasks = self.tasks if step == self.iteration else self.past_tasks.get(step, {})
         return tasks[site].solution if site in tasks else b""
 
-    def fold(self, record: Record) -> None:
+    def apply(self, record: Record) -> None:
         """Apply one record; rejected operations change nothing."""
         operation = decode_operation(record.operation)
         if operation is None or getattr(operation, "day", None) != self.day:
             return
         result = decode_result(record.result)
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             return
         match operation:
             case OpenDay(sites=sites):
@@ -170,70 +174,73 @@ class DayView:
                 self.bids[record.client] = digest
             case CloseBids():
                 self.is_bidding = False
-                without_bid = [site for site in self.present if site not in self.bids]
+                without_bid = [site for site in self.active_sites if site not in self.bids]
                 self.excluded |= dict.fromkeys(without_bid, "no bid")
-            case SealBeacon():
-                self.seals.add(record.client)
+            case CommitBeacon():
+                self.beacon_committed.add(record.client)
             case RevealBeacon():
-                self.reveals.add(record.client)
+                self.beacon_revealed.add(record.client)
                 self._on_beacon(result)
             case CloseDay():
                 self.is_closed = True
             case _:
-                self._fold_step(record.client, operation, result)
+                self._apply_step_operation(record.client, operation, result)
 
     def _on_beacon(self, result: Result) -> None:
-        if isinstance(result, Fixed):
+        if isinstance(result, BeaconFinal):
             self.beacon = result.beacon
 
-    def _fold_step(self, client: str, operation: object, result: Result) -> None:
+    def _apply_step_operation(self, client: str, operation: object, result: Result) -> None:
         match operation, result:
-            case Announce(digest=digest), Assigned(workers=workers):
+            case Announce(digest=digest), WorkersAssigned(workers=workers):
                 self.tasks[client] = TaskView(digest, workers)
             case Solve(site=site, solution=solution), Done():
                 self.tasks[site].solutions[client] = solution
-            case ((Verdict(site=site) | Late(site=site)), Settled("solution", worker)):
-                self.tasks[site].accepted = worker
-            case ((Verdict(site=site) | Late(site=site)), Settled(reason, worker, _, workers)):
+            case ((Verdict(site=site) | ReportLate(site=site)), QuorumReached("solution", worker)):
+                self.tasks[site].accepted_worker = worker
+            case (
+                (Verdict(site=site) | ReportLate(site=site)),
+                QuorumReached(reason, worker, _, workers),
+            ):
                 task = self.tasks[site]
                 task.workers = workers
                 task.attempt += 1
                 task.solutions.pop(worker, None)
-                self.dropped.append((worker, reason))
-            case Absent(who=participant), Settled("site"):
+                self.replaced_workers.append((worker, reason))
+            case ReportAbsent(participant=participant), QuorumReached("site"):
                 self._exclude(participant, "absent")
-            case Admit(who=participant), Settled("admission", _, True):
+            case Admit(participant=participant), QuorumReached("admission", _, True):
                 self.admitted.add(participant)
-            case Admit(who=participant, reason=reason), Settled("admission"):
+            case Admit(participant=participant, reason=reason), QuorumReached("admission"):
                 self.admitted.discard(participant)
-                self.refused[participant] = reason
+                self.rejected[participant] = reason
                 if participant in self.sites:
                     self.bids.pop(participant, None)
                     self._exclude(participant, "evidence refused")
-            case Absent(who=participant), (Settled() | Fixed()):
-                self.given_up.add(participant)
+            case ReportAbsent(participant=participant), (QuorumReached() | BeaconFinal()):
+                self.beacon_skipped.add(participant)
                 self._on_beacon(result)
             case (ProposeIteration() | ProposeSettlement()) as proposal, Done():
                 self.proposal = proposal
-            case Approve(), Settled():
+            case Approve(), QuorumReached():
                 self._on_approval(result)
 
-    def _exclude(self, site: str, why: str) -> None:
-        self.excluded[site] = why
+    def _exclude(self, site: str, reason: str) -> None:
+        self.excluded[site] = reason
         self.tasks.pop(site, None)
         self.proposal = None
 
-    def _on_approval(self, result: Settled) -> None:
+    def _on_approval(self, result: QuorumReached) -> None:
         proposal, self.proposal = self.proposal, None
-        if proposal is None or subject_of(proposal).hex() != result.subject:
+        if proposal is None or proposal_digest_of(proposal).hex() != result.subject:
             return
         if not result.is_accepted:
-            self.refusals += 1
+            self.rejected_proposal_count += 1
         elif isinstance(proposal, ProposeIteration):
-            self.past = {s: t for s, t in self.past.items() if s >= self.iteration - 1}
-            self.past[self.iteration] = self.tasks
+            self.past_tasks = {s: t for s, t in self.past_tasks.items() if s >= self.iteration - 1}
+            self.past_tasks[self.iteration] = self.tasks
             self.iteration += 1
             self.tasks = {}
-            self.last = proposal if proposal.is_last else None
+            self.final_iteration = proposal if proposal.is_last else None
         else:
             self.settlement = proposal

@@ -7,71 +7,81 @@ Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 
 from veilgrid.ledger.pbft._state import ReplicaState
 from veilgrid.ledger.pbft.checkpoint import checkpoint_accusation
-from veilgrid.ledger.pbft.messages import Anchored, Checkpoint, Diverged, Lineage, QuorumCertificate
-from veilgrid.ledger.pbft.wal_records import Stable, Vouched
+from veilgrid.ledger.pbft.messages import (
+    Checkpoint,
+    CheckpointCertified,
+    Diverged,
+    Lineage,
+    QuorumCertificate,
+)
+from veilgrid.ledger.pbft.wal_records import CheckpointSigned, CheckpointStable
 from veilgrid.machine import Decide, Effect, Persist
 
 
 class Checkpointing(ReplicaState):
     """The part of a replica that stabilises checkpoints and applies configuration changes."""
 
-    def _vouch(self, sequence: int) -> list[Effect]:
+    def _sign_checkpoint(self, sequence: int) -> list[Effect]:
         """Sign the checkpoint at ``sequence``."""
-        summary = self.service.summary(self.moments[sequence])
-        signature = self._notary.sign(self._signer, "checkpoint", summary)
+        summary = self.service.summary(self.state_versions[sequence])
+        signature = self._signing.sign(self._signer, "checkpoint", summary)
         vote = Checkpoint(summary, self.me, signature)
         if not self.is_member:
             return []
         certificate = self.checkpoints.add(vote, self.configuration.quorum)
-        effects = [Persist(Vouched(vote)), *self._broadcast(vote)]
-        return [*effects, *(self._anchor(certificate) if certificate else [])]
+        effects = [Persist(CheckpointSigned(vote)), *self._broadcast(vote)]
+        return [*effects, *(self._apply_certificate(certificate) if certificate else [])]
 
     def _on_checkpoint(self, vote: Checkpoint) -> list[Effect]:
         if vote.summary.sequence <= self.window.low or vote.replica == self.me:
             return []
-        previous = self.checkpoints.held(vote)
+        previous = self.checkpoints.stored_vote(vote)
         if previous is not None and previous.summary == vote.summary:
             return []
         key = self._keys.get(vote.replica)
-        if not self._notary.check(key, "checkpoint", vote.signature, vote.summary):
+        if not self._signing.check(key, "checkpoint", vote.signature, vote.summary):
             return []
         if previous is not None:
             return self._accuse(checkpoint_accusation(previous, vote, self.views.view))
         certificate = self.checkpoints.add(vote, self.configuration.quorum)
-        return self._anchor(certificate) if certificate else []
+        return self._apply_certificate(certificate) if certificate else []
 
-    def _anchor(self, certificate: QuorumCertificate) -> list[Effect]:
+    def _apply_certificate(self, certificate: QuorumCertificate) -> list[Effect]:
         """Apply a verified certificate: advance the watermark or fetch state [ledger 5.2]."""
         sequence = certificate.summary.sequence
         if sequence <= self.window.low:
             return []
         if sequence > self.service.sequence:
-            self.transfer.aim(Lineage(self.steps, certificate))
+            self.transfer.set_target(Lineage(self.reconfigurations, certificate))
             return []
-        version = self.moments.get(sequence)
+        version = self.state_versions.get(sequence)
         if version is None or self.service.summary(version) != certificate.summary:
             self.is_halted = True
             return [Decide(Diverged(sequence))]
-        self._settle(certificate)
+        self._make_stable(certificate)
         effects: list[Effect] = [
-            Persist(Stable(certificate)),
-            Decide(Anchored(Lineage(self.steps, certificate))),
+            Persist(CheckpointStable(certificate)),
+            Decide(CheckpointCertified(Lineage(self.reconfigurations, certificate))),
         ]
-        return [*effects, *self._resume()]
+        return [*effects, *self._process_pending()]
 
-    def _settle(self, certificate: QuorumCertificate) -> None:
+    def _make_stable(self, certificate: QuorumCertificate) -> None:
         """Move the low watermark; begin the next configuration if this is its boundary."""
         sequence = certificate.summary.sequence
         self.stable = certificate
         self.window.advance(sequence)
-        self._written &= self.window.journalled()
-        self.checkpoints.forget(sequence)
-        self.moments = {s: version for s, version in self.moments.items() if s >= sequence}
+        self._journalled_batches &= self.window.journalled_digests()
+        self.checkpoints.discard_up_to(sequence)
+        self.state_versions = {
+            s: version for s, version in self.state_versions.items() if s >= sequence
+        }
         if self.transfer.sequence <= sequence:
             self.transfer.target = None
-        next_configuration = self.moments[sequence].core.configuration
+        next_configuration = self.state_versions[sequence].metadata.configuration
         if next_configuration.number > self.configuration.number:
-            self.steps = (*self.steps, (certificate, next_configuration))
+            self.reconfigurations = (*self.reconfigurations, (certificate, next_configuration))
             self._configure(next_configuration)
-            self._next, self._assigned = sequence + 1, {}
-            self._pool = {k: r for k, r in self._pool.items() if k[0] in self._client_keys}
+            self._next_sequence, self._last_proposed = sequence + 1, {}
+            self._pending_requests = {
+                k: r for k, r in self._pending_requests.items() if k[0] in self._client_keys
+            }

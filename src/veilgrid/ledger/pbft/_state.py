@@ -13,23 +13,23 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from veilgrid.errors import invariant
-from veilgrid.ledger.pbft.checkpoint import Checkpoints, Transfer
+from veilgrid.ledger.pbft.checkpoint import CheckpointVotes, SnapshotDownload
 from veilgrid.ledger.pbft.messages import (
     Accusation,
     Configuration,
     Lineage,
-    Notary,
     QuorumCertificate,
     Request,
+    SigningContext,
     Verify,
     keys_of,
 )
-from veilgrid.ledger.pbft.service import Application, Moment, Service
+from veilgrid.ledger.pbft.service import Application, Service, StateVersion
 from veilgrid.ledger.pbft.settings import ReplicaSettings
-from veilgrid.ledger.pbft.view_change_rules import Rules, Views
+from veilgrid.ledger.pbft.view_change_rules import ViewChangeRules, ViewState
 from veilgrid.ledger.pbft.window import Window
 from veilgrid.machine import Decide, Effect, NodeId, Send
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 
 class ReplicaState(ABC):
@@ -39,49 +39,51 @@ class ReplicaState(ABC):
         self,
         me: NodeId,
         genesis: Configuration,
-        signer: Signs,
+        signer: SupportsSigning,
         application: Application,
         settings: ReplicaSettings | None,
         verify: Verify,
     ) -> None:
-        invariant(genesis.is_sound(), "the first configuration is valid")
+        invariant(genesis.is_valid(), "the first configuration is valid")
         self.me = me
         self.genesis = genesis
         self.settings = settings or ReplicaSettings()
         self._signer = signer
-        self._notary = Notary(genesis.digest(), verify)
+        self._signing = SigningContext(genesis.digest(), verify)
         self.service = Service(
-            application, genesis, self.settings.interval, self.settings.window_length
+            application, genesis, self.settings.checkpoint_interval, self.settings.window_length
         )
         self.window = Window(self.settings.window_length)
-        self.checkpoints = Checkpoints()
-        self.transfer = Transfer()
-        self.moments: dict[int, Moment] = {}
+        self.checkpoints = CheckpointVotes()
+        self.transfer = SnapshotDownload()
+        self.state_versions: dict[int, StateVersion] = {}
         self.stable: QuorumCertificate | None = None
-        self.steps: tuple[tuple[QuorumCertificate, Configuration], ...] = ()
+        self.reconfigurations: tuple[tuple[QuorumCertificate, Configuration], ...] = ()
         self.is_halted = False
         self._configure(genesis)
-        self._pool: dict[tuple[str, int], Request] = {}
-        self._assigned: dict[str, int] = {}
-        self._next = 1
-        self._is_gathering = False
-        self._watched: tuple[str, int] | None = None
-        self._is_armed = False
-        self._written: set[bytes] = set()
+        self._pending_requests: dict[tuple[str, int], Request] = {}
+        self._last_proposed: dict[str, int] = {}
+        self._next_sequence = 1
+        self._is_batching = False
+        self._timed_request: tuple[str, int] | None = None
+        self._is_view_timer_set = False
+        self._journalled_batches: set[bytes] = set()
         self._accused: set[tuple[str, str, int, int]] = set()
-        self._served: tuple[int, bytes] = (-1, b"")
+        self._cached_snapshot: tuple[int, bytes] = (-1, b"")
 
     def _configure(self, configuration: Configuration) -> None:
         """Switch to a configuration, with its views and validation rules."""
         self.configuration = configuration
-        self.views = Views(configuration.first_view)
-        boundary = self.steps[-1][0] if self.steps else None
-        self.rules = Rules(self._notary, configuration, boundary, self.settings.window_length)
+        self.views = ViewState(configuration.first_view)
+        boundary = self.reconfigurations[-1][0] if self.reconfigurations else None
+        self.rules = ViewChangeRules(
+            self._signing, configuration, boundary, self.settings.window_length
+        )
         self._keys = keys_of(configuration.replicas)
         self._client_keys = {**keys_of(configuration.clients), **self._keys}
-        self._others = [NodeId(name) for name in self._keys if name != self.me]
-        self.checkpoints = Checkpoints()
-        self._is_armed, self._watched = False, None
+        self._peers = [NodeId(name) for name in self._keys if name != self.me]
+        self.checkpoints = CheckpointVotes()
+        self._is_view_timer_set, self._timed_request = False, None
 
     @property
     def is_member(self) -> bool:
@@ -96,20 +98,20 @@ class ReplicaState(ABC):
     @property
     def lineage(self) -> Lineage | None:
         """The proof that the newest stable checkpoint follows from the first configuration."""
-        return Lineage(self.steps, self.stable) if self.stable else None
+        return Lineage(self.reconfigurations, self.stable) if self.stable else None
 
     @property
     def _is_active(self) -> bool:
         return self.is_member and not self.views.is_changing and not self.is_halted
 
     @property
-    def _high(self) -> int:
+    def _high_watermark(self) -> int:
         high = self.window.low + self.window.length
-        change = self.service.change
+        change = self.service.reconfiguration
         return min(high, change.boundary) if change else high
 
     def _broadcast(self, message: Any) -> list[Effect]:
-        return [Send(node, message) for node in self._others]
+        return [Send(node, message) for node in self._peers]
 
     def _accuse(self, accusation: Accusation | None) -> list[Effect]:
         """Report a proof of equivocation to the host process, once."""
@@ -124,9 +126,9 @@ class ReplicaState(ABC):
     # -- hooks that the higher layers implement --------------------------------------------------
 
     @abstractmethod
-    def _resume(self) -> list[Effect]:
+    def _process_pending(self) -> list[Effect]:
         """Propose batches if the window has room, and time the pending requests."""
 
     @abstractmethod
-    def _watch(self) -> list[Effect]:
+    def _update_view_timer(self) -> list[Effect]:
         """Keep the view timer running while a request is pending [ledger 4.1]."""

@@ -8,20 +8,20 @@ from typing import Final
 
 from veilgrid.errors import invariant
 from veilgrid.ledger.pbft._view_change_protocol import ViewChangeProtocol
-from veilgrid.ledger.pbft.checkpoint import part_of
+from veilgrid.ledger.pbft.checkpoint import snapshot_part
 from veilgrid.ledger.pbft.messages import (
-    NOTHING,
-    NOTHING_DIGEST,
-    Anchored,
-    CaughtUp,
+    EMPTY_BATCH,
+    EMPTY_BATCH_DIGEST,
+    CheckpointCertified,
     FetchState,
     Lineage,
     PrePrepare,
+    SnapshotInstalled,
     StatePart,
     Status,
-    lineage_end,
+    verify_lineage,
 )
-from veilgrid.ledger.pbft.wal_records import Installed
+from veilgrid.ledger.pbft.wal_records import SnapshotStored
 from veilgrid.ledger.pbft.window import vote_statement
 from veilgrid.machine import Decide, Effect, NodeId, Persist, Send, SetTimer
 
@@ -33,14 +33,14 @@ class StateTransfer(ViewChangeProtocol):
 
     def _on_start(self) -> list[Effect]:
         effects: list[Effect] = []
-        for sequence in sorted(self.moments):
-            voted = {vote.summary.sequence for vote in self.checkpoints.of(self.me)}
+        for sequence in sorted(self.state_versions):
+            voted = {vote.summary.sequence for vote in self.checkpoints.votes_of(self.me)}
             if sequence > self.window.low and sequence not in voted:
-                effects += self._vouch(sequence)
+                effects += self._sign_checkpoint(sequence)
         for sequence in sorted(self.window.slots):
             if sequence in self.window.slots:
                 effects += self._advance(self.window.slots[sequence])
-        return [*effects, *self._on_tick(), *self._gather(), *self._watch()]
+        return [*effects, *self._on_tick(), *self._try_new_view(), *self._update_view_timer()]
 
     def _on_tick(self) -> list[Effect]:
         views, window = self.views, self.window
@@ -48,10 +48,10 @@ class StateTransfer(ViewChangeProtocol):
         effects = self._broadcast(status)
         if self.transfer.sequence > self.service.sequence:
             request = self.transfer.tick()
-            peer = self._others[self.transfer.peer % len(self._others)]
+            peer = self._peers[self.transfer.peer % len(self._peers)]
             effects += [Send(peer, request)]
         slot = window.slots.get(self.service.sequence + 1)
-        if slot is not None and slot.proof is not None:
+        if slot is not None and slot.commit_certificate is not None:
             effects += self._execute()
         return [*effects, SetTimer("status", self.settings.status_ns)]
 
@@ -69,7 +69,7 @@ class StateTransfer(ViewChangeProtocol):
             effects.append(Send(sender, views.new_view))
         effects += [
             Send(sender, vote)
-            for vote in self.checkpoints.of(self.me)
+            for vote in self.checkpoints.votes_of(self.me)
             if vote.summary.sequence > status.stable
         ]
         effects += self._resend(sender, status.executed)
@@ -81,14 +81,14 @@ class StateTransfer(ViewChangeProtocol):
             slot = self.window.slots.get(sequence)
             if slot is None:
                 continue
-            if slot.proof is not None:
-                effects.append(Send(to, slot.proof))
+            if slot.commit_certificate is not None:
+                effects.append(Send(to, slot.commit_certificate))
                 continue
             proposal = slot.proposal
             if proposal is not None and self.primary == self.me:
                 batch = self.window.batches.get(proposal.digest)
-                if proposal.digest == NOTHING_DIGEST:
-                    batch = NOTHING
+                if proposal.digest == EMPTY_BATCH_DIGEST:
+                    batch = EMPTY_BATCH
                 if proposal.view == self.views.view and batch is not None:
                     with_batch = PrePrepare(*vote_statement(proposal), proposal.signature, batch)
                     effects.append(Send(to, with_batch))
@@ -100,30 +100,30 @@ class StateTransfer(ViewChangeProtocol):
         sequence = lineage.stable.summary.sequence
         if sequence <= self.window.low or sequence <= self.transfer.sequence:
             return []
-        if len(lineage.steps) < len(self.steps):
+        if len(lineage.reconfigurations) < len(self.reconfigurations):
             return []
-        if lineage_end(self._notary, self.genesis, lineage) is None:
+        if verify_lineage(self._signing, self.genesis, lineage) is None:
             return []
         if sequence <= self.service.sequence:
-            return self._anchor(lineage.stable)
-        self.transfer.aim(lineage)
+            return self._apply_certificate(lineage.stable)
+        self.transfer.set_target(lineage)
         return []
 
     def _on_fetch_state(self, sender: NodeId, request: FetchState) -> list[Effect]:
-        version = self.moments.get(request.sequence)
+        version = self.state_versions.get(request.sequence)
         if version is None or request.sequence != self.window.low:
             lineage = self.lineage
             return [Send(sender, lineage)] if lineage is not None else []
-        if self._served[0] != request.sequence:
-            self._served = (request.sequence, self.service.snapshot(version))
-        part = part_of(request.sequence, self._served[1], request.part)
+        if self._cached_snapshot[0] != request.sequence:
+            self._cached_snapshot = (request.sequence, self.service.snapshot(version))
+        part = snapshot_part(request.sequence, self._cached_snapshot[1], request.part)
         return [Send(sender, part)] if part is not None else []
 
     def _on_state_part(self, part: StatePart) -> list[Effect]:
-        result = self.transfer.take(part)
+        result = self.transfer.add_part(part)
         if result is None:
             return []
-        peer = self._others[self.transfer.peer % len(self._others)]
+        peer = self._peers[self.transfer.peer % len(self._peers)]
         if isinstance(result, FetchState):
             return [Send(peer, result)]
         lineage = self.transfer.target
@@ -133,25 +133,29 @@ class StateTransfer(ViewChangeProtocol):
         first_record = len(self.service.records)
         if not self._install(lineage, result):
             return []  # The snapshot is forged, so the next tick asks another peer.
-        effects: list[Effect] = [Persist(Installed(lineage, result))]
+        effects: list[Effect] = [Persist(SnapshotStored(lineage, result))]
         missed_records = tuple(self.service.records[first_record:])
-        effects.append(Decide(CaughtUp(self.service.sequence, first_record, missed_records)))
-        effects.append(Decide(Anchored(lineage)))
+        effects.append(
+            Decide(SnapshotInstalled(self.service.sequence, first_record, missed_records))
+        )
+        effects.append(Decide(CheckpointCertified(lineage)))
         return [*effects, *self._execute()]
 
     def _install(self, lineage: Lineage, snapshot: bytes) -> bool:
         """Install a snapshot if it is the certified one."""
-        service = self.service.restored(snapshot, lineage.stable.summary)
+        service = self.service.restore(snapshot, lineage.stable.summary)
         if service is None:
             return False
         sequence = lineage.stable.summary.sequence
         self.service = service
-        self.moments = {sequence: service.moment()}
-        if len(lineage.steps) > len(self.steps):
-            self.steps = lineage.steps
-            self._configure(lineage.steps[-1][1])
-        self._settle(lineage.stable)
-        self._next = max(self._next, sequence + 1)
-        last = service.last
-        self._pool = {k: r for k, r in self._pool.items() if k[1] > last(k[0])}
+        self.state_versions = {sequence: service.current_version()}
+        if len(lineage.reconfigurations) > len(self.reconfigurations):
+            self.reconfigurations = lineage.reconfigurations
+            self._configure(lineage.reconfigurations[-1][1])
+        self._make_stable(lineage.stable)
+        self._next_sequence = max(self._next_sequence, sequence + 1)
+        last = service.last_number
+        self._pending_requests = {
+            k: r for k, r in self._pending_requests.items() if k[1] > last(k[0])
+        }
         return True

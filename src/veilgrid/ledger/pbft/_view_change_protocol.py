@@ -10,7 +10,7 @@ from typing import Final
 
 from veilgrid.ledger.pbft._normal_case import NormalCase
 from veilgrid.ledger.pbft.messages import (
-    NOTHING_DIGEST,
+    EMPTY_BATCH_DIGEST,
     VIEW_BITS,
     FetchBatch,
     Lineage,
@@ -19,11 +19,15 @@ from veilgrid.ledger.pbft.messages import (
     QuorumCertificate,
     ViewChange,
 )
-from veilgrid.ledger.pbft.view_change_rules import new_view_statement, selected, statement_of
-from veilgrid.ledger.pbft.wal_records import EnteredView, Left
+from veilgrid.ledger.pbft.view_change_rules import (
+    new_view_statement,
+    select_proposals,
+    view_change_statement,
+)
+from veilgrid.ledger.pbft.wal_records import EnteredView, ViewChangeSent
 from veilgrid.machine import Effect, Persist, SetTimer
 
-_ATTEMPTS_MAX: Final = 10
+_TIMEOUT_DOUBLINGS_MAX: Final = 10
 
 
 class ViewChangeProtocol(NormalCase):
@@ -31,81 +35,87 @@ class ViewChangeProtocol(NormalCase):
 
     def _oldest_pending(self) -> tuple[str, int] | None:
         """Return the oldest request that could be executed now."""
-        if self._watched is not None and self._watched in self._pool:
-            return self._watched
-        for client, number in self._pool:
-            if number == self.service.last(client) + 1:
+        if self._timed_request is not None and self._timed_request in self._pending_requests:
+            return self._timed_request
+        for client, number in self._pending_requests:
+            if number == self.service.last_number(client) + 1:
                 return client, number
-        return ("", self.service.change.boundary) if self.service.change else None
+        return ("", self.service.reconfiguration.boundary) if self.service.reconfiguration else None
 
-    def _watch(self) -> list[Effect]:
+    def _update_view_timer(self) -> list[Effect]:
         """Keep the view timer running while a request is pending [ledger 4.1]."""
         if not self._is_active:
             return []
         oldest = self._oldest_pending()
-        if oldest != self._watched:
-            if self._watched is not None:
+        if oldest != self._timed_request:
+            if self._timed_request is not None:
                 self.views.attempts = 0
-            self._is_armed, self._watched = False, oldest
-        if oldest is None or self._is_armed:
+            self._is_view_timer_set, self._timed_request = False, oldest
+        if oldest is None or self._is_view_timer_set:
             return []
-        return self._arm()
+        return self._set_view_timer()
 
-    def _arm(self) -> list[Effect]:
-        self._is_armed = True
-        doublings = min(self.views.attempts, _ATTEMPTS_MAX)
+    def _set_view_timer(self) -> list[Effect]:
+        self._is_view_timer_set = True
+        doublings = min(self.views.attempts, _TIMEOUT_DOUBLINGS_MAX)
         return [SetTimer("view", self.settings.view_timeout_ns << doublings)]
 
     def _on_view_timeout(self) -> list[Effect]:
-        if not self._is_armed or not self.is_member:
+        if not self._is_view_timer_set or not self.is_member:
             return []
-        self._is_armed = False
-        return self._leave(self.views.view + 1)
+        self._is_view_timer_set = False
+        return self._start_view_change(self.views.view + 1)
 
-    def _leave(self, view: int) -> list[Effect]:
+    def _start_view_change(self, view: int) -> list[Effect]:
         """Leave all views before ``view`` and send a view change [ledger 4.2]."""
         self.views.view, self.views.is_changing = view, True
         self.views.attempts += 1
-        self._is_armed = False
+        self._is_view_timer_set = False
         unsigned = ViewChange(view, self.stable, tuple(self.window.prepared()), self.me, b"")
-        signature = self._notary.sign(self._signer, "view-change", *statement_of(unsigned))
+        signature = self._signing.sign(
+            self._signer, "view-change", *view_change_statement(unsigned)
+        )
         change = ViewChange(view, self.stable, unsigned.prepared, self.me, signature)
         self.views.changes[self.me] = change
-        effects = [Persist(Left(change)), *self._broadcast(change)]
-        return [*effects, *self._gather()]
+        effects = [Persist(ViewChangeSent(change)), *self._broadcast(change)]
+        return [*effects, *self._try_new_view()]
 
     def _on_view_change(self, change: ViewChange) -> list[Effect]:
-        if not self.is_member or change.replica == self.me or not self.views.is_news(change):
+        if not self.is_member or change.replica == self.me or not self.views.is_newer(change):
             return []
-        if not self.rules.holds(change):
+        if not self.rules.verify_view_change(change):
             return []
         self.views.changes[change.replica] = change
         effects: list[Effect] = []
         if change.stable is not None and change.stable.summary.sequence > self.service.sequence:
-            self.transfer.aim(Lineage(self.steps, change.stable))
-        view_to_join = self.views.joinable(self.configuration.fault_max + 1)
+            self.transfer.set_target(Lineage(self.reconfigurations, change.stable))
+        view_to_join = self.views.view_to_join(self.configuration.fault_max + 1)
         if view_to_join is not None:
-            effects += self._leave(view_to_join)
-        return [*effects, *self._gather()]
+            effects += self._start_view_change(view_to_join)
+        return [*effects, *self._try_new_view()]
 
-    def _gather(self) -> list[Effect]:
+    def _try_new_view(self) -> list[Effect]:
         """Act on a quorum of view changes: send the new view as primary, or wait for it."""
-        changes = self.views.for_view()
+        changes = self.views.changes_for_current_view()
         if not self.views.is_changing or self.views.leaving_count < self.configuration.quorum:
             return []
         if self.primary != self.me or len(changes) < self.configuration.quorum:
-            return [] if self._is_armed else self._arm()
+            return [] if self._is_view_timer_set else self._set_view_timer()
         quorum = tuple(changes[: self.configuration.quorum])
-        _, required_proposals = selected(quorum)
+        _, required_proposals = select_proposals(quorum)
         view = self.views.view
         proposals = tuple(
-            self._notary.sign(self._signer, "pre-prepare", view, sequence, digest)
+            self._signing.sign(self._signer, "pre-prepare", view, sequence, digest)
             for sequence, digest in required_proposals
         )
         unsigned = NewView(view, quorum, proposals, b"")
-        signature = self._notary.sign(self._signer, "new-view", *new_view_statement(unsigned))
+        signature = self._signing.sign(self._signer, "new-view", *new_view_statement(unsigned))
         new_view = NewView(view, quorum, proposals, signature)
-        return [Persist(EnteredView(new_view)), *self._broadcast(new_view), *self._enter(new_view)]
+        return [
+            Persist(EnteredView(new_view)),
+            *self._broadcast(new_view),
+            *self._enter_view(new_view),
+        ]
 
     def _on_new_view(self, new_view: NewView) -> list[Effect]:
         is_ahead = new_view.view > self.views.view or (
@@ -117,38 +127,38 @@ class ViewChangeProtocol(NormalCase):
             or new_view.view >> VIEW_BITS != self.configuration.number
         ):
             return []
-        if not self.rules.new_view_holds(new_view, self.views.changes.values()):
+        if not self.rules.verify_new_view(new_view, self.views.changes.values()):
             return []
-        return [Persist(EnteredView(new_view)), *self._enter(new_view)]
+        return [Persist(EnteredView(new_view)), *self._enter_view(new_view)]
 
-    def _enter(self, new_view: NewView) -> list[Effect]:
+    def _enter_view(self, new_view: NewView) -> list[Effect]:
         """Enter a view that is in the journal, and vote for all of its proposals."""
-        effects = self._anchor_shown(self._enter_silently(new_view))
-        for sequence in self.views.chosen:
+        effects = self._apply_optional_certificate(self._install_view(new_view))
+        for sequence in self.views.required_proposals:
             slot = self.window.slots.get(sequence)
             if slot is None or slot.proposal is None or slot.proposal.view != new_view.view:
                 continue
             if self.primary != self.me:
                 effects += self._prepare(slot)
             digest = slot.proposal.digest
-            if digest != NOTHING_DIGEST and digest not in self.window.batches:
+            if digest != EMPTY_BATCH_DIGEST and digest not in self.window.batches:
                 effects += self._broadcast(FetchBatch(digest))
             effects += self._advance(slot)
-        return [*effects, *self._resume()]
+        return [*effects, *self._process_pending()]
 
-    def _enter_silently(self, new_view: NewView) -> QuorumCertificate | None:
+    def _install_view(self, new_view: NewView) -> QuorumCertificate | None:
         """Install a new view without sending anything, and return its starting checkpoint."""
         stable, required_proposals = self.views.enter(new_view)
-        self._is_armed = False
-        self._assigned = {}
+        self._is_view_timer_set = False
+        self._last_proposed = {}
         low = stable.summary.sequence if stable else 0
-        self._next = max(low, required_proposals[-1][0] if required_proposals else 0) + 1
+        self._next_sequence = max(low, required_proposals[-1][0] if required_proposals else 0) + 1
         for (sequence, digest), signature in zip(
-            required_proposals, new_view.proposals, strict=True
+            required_proposals, new_view.proposal_signatures, strict=True
         ):
             if self.window.contains(sequence):
                 self._accept(PrePrepare(new_view.view, sequence, digest, signature))
         return stable
 
-    def _anchor_shown(self, stable: QuorumCertificate | None) -> list[Effect]:
-        return self._anchor(stable) if stable is not None else []
+    def _apply_optional_certificate(self, stable: QuorumCertificate | None) -> list[Effect]:
+        return self._apply_certificate(stable) if stable is not None else []

@@ -4,29 +4,29 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from veilgrid.ledger.pbft.messages import (
-    PART_COUNT_MAX,
-    PART_LENGTH,
+    SNAPSHOT_PART_COUNT_MAX,
+    SNAPSHOT_PART_LENGTH,
     Accusation,
     Checkpoint,
     FetchState,
     Lineage,
     QuorumCertificate,
+    ReplicaSignature,
     StatePart,
-    Vouch,
     digest_of,
     encode,
 )
 
-_HELD_MAX: Final = 8
+_VOTES_PER_REPLICA_MAX: Final = 8
 
 
 @dataclass(slots=True)
-class Checkpoints:
+class CheckpointVotes:
     """The newest checkpoint votes, at most eight per replica."""
 
     votes: dict[str, dict[int, Checkpoint]] = field(default_factory=dict)
 
-    def held(self, checkpoint: Checkpoint) -> Checkpoint | None:
+    def stored_vote(self, checkpoint: Checkpoint) -> Checkpoint | None:
         """Return the vote of the same replica on the same sequence."""
         return self.votes.get(checkpoint.replica, {}).get(checkpoint.summary.sequence)
 
@@ -34,10 +34,10 @@ class Checkpoints:
         """Store a verified vote; return the certificate if it completes one."""
         replica_votes = self.votes.setdefault(checkpoint.replica, {})
         replica_votes[checkpoint.summary.sequence] = checkpoint
-        if len(replica_votes) > _HELD_MAX:
+        if len(replica_votes) > _VOTES_PER_REPLICA_MAX:
             del replica_votes[min(replica_votes)]
         agreeing = [
-            Vouch(vote.replica, vote.signature)
+            ReplicaSignature(vote.replica, vote.signature)
             for _, votes in sorted(self.votes.items())
             if (vote := votes.get(checkpoint.summary.sequence)) is not None
             and vote.summary == checkpoint.summary
@@ -46,12 +46,12 @@ class Checkpoints:
             return None
         return QuorumCertificate(checkpoint.summary, tuple(agreeing[:quorum]))
 
-    def forget(self, low: int) -> None:
+    def discard_up_to(self, low: int) -> None:
         """Drop votes on sequences up to ``low``."""
         for replica, votes in self.votes.items():
             self.votes[replica] = {s: vote for s, vote in votes.items() if s > low}
 
-    def of(self, replica: str) -> list[Checkpoint]:
+    def votes_of(self, replica: str) -> list[Checkpoint]:
         """Return the stored votes of ``replica``, by sequence."""
         return [vote for _, vote in sorted(self.votes.get(replica, {}).items())]
 
@@ -74,7 +74,7 @@ def summary_digest(checkpoint: Checkpoint) -> bytes:
 
 
 @dataclass(slots=True)
-class Transfer:
+class SnapshotDownload:
     """Download a snapshot in parts from one peer, moving to the next peer on failure.
 
     Attributes
@@ -82,58 +82,58 @@ class Transfer:
     target
         A verified chain of checkpoints from the first configuration, whose newest one lies ahead of
         this replica.
-    is_fresh
+    has_progressed
         Whether a part has arrived since the last timer tick.
     """
 
     target: Lineage | None = None
     parts: list[bytes] = field(default_factory=list)
     peer: int = 0
-    is_fresh: bool = False
+    has_progressed: bool = False
 
     @property
     def sequence(self) -> int:
         """The sequence number of the target, or 0 without one."""
         return self.target.stable.summary.sequence if self.target else 0
 
-    def aim(self, lineage: Lineage) -> bool:
+    def set_target(self, lineage: Lineage) -> bool:
         """Switch to the target if it is newer, and return whether it is."""
         if lineage.stable.summary.sequence <= self.sequence:
             return False
-        self.target, self.parts, self.is_fresh = lineage, [], False
+        self.target, self.parts, self.has_progressed = lineage, [], False
         return True
 
     def tick(self) -> FetchState | None:
         """Repeat the request, to the same peer if it responds and otherwise to the next."""
         if self.target is None:
             return None
-        if not self.is_fresh:
+        if not self.has_progressed:
             self.peer, self.parts = self.peer + 1, []
-        self.is_fresh = False
+        self.has_progressed = False
         return FetchState(self.sequence, len(self.parts))
 
-    def take(self, part: StatePart) -> FetchState | bytes | None:
+    def add_part(self, part: StatePart) -> FetchState | bytes | None:
         """Store a part; return the next request, or the whole snapshot after the last part."""
         if (
             self.target is None
             or part.sequence != self.sequence
             or part.part != len(self.parts)
-            or not 0 < part.part_count <= PART_COUNT_MAX
-            or len(part.octets) > PART_LENGTH
+            or not 0 < part.part_count <= SNAPSHOT_PART_COUNT_MAX
+            or len(part.data) > SNAPSHOT_PART_LENGTH
         ):
             return None
-        self.parts.append(part.octets)
-        self.is_fresh = True
+        self.parts.append(part.data)
+        self.has_progressed = True
         if len(self.parts) < part.part_count:
             return FetchState(self.sequence, len(self.parts))
-        data, self.parts, self.is_fresh = b"".join(self.parts), [], False
+        data, self.parts, self.has_progressed = b"".join(self.parts), [], False
         return data
 
 
-def part_of(sequence: int, snapshot: bytes, part: int) -> StatePart | None:
+def snapshot_part(sequence: int, snapshot: bytes, part: int) -> StatePart | None:
     """Return one part of a snapshot, None beyond its end."""
-    count = max(1, -(-len(snapshot) // PART_LENGTH))
+    count = max(1, -(-len(snapshot) // SNAPSHOT_PART_LENGTH))
     if not 0 <= part < count:
         return None
-    data = snapshot[part * PART_LENGTH : (part + 1) * PART_LENGTH]
+    data = snapshot[part * SNAPSHOT_PART_LENGTH : (part + 1) * SNAPSHOT_PART_LENGTH]
     return StatePart(sequence, part, count, data)

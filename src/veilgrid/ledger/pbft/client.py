@@ -19,15 +19,15 @@ from veilgrid.ledger.pbft.messages import (
     Configuration,
     Executed,
     Lineage,
-    Notary,
     Reply,
     Request,
+    SigningContext,
     Verify,
     keys_of,
-    lineage_end,
     signed_request,
+    verify_lineage,
 )
-from veilgrid.ledger.pbft.wal_records import Answered, Asked
+from veilgrid.ledger.pbft.wal_records import RequestSent, ResultReceived
 from veilgrid.machine import (
     START,
     Decide,
@@ -40,11 +40,11 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 from veilgrid.signature import verify as verify_ed25519
 
 TIMER: Final = "ledger"
-_PATIENCE_MAX: Final = 6
+_TIMEOUT_DOUBLINGS_MAX: Final = 6
 
 
 class Submit(msgspec.Struct, frozen=True, tag=True):
@@ -80,52 +80,52 @@ class Client:
         self,
         me: NodeId,
         genesis: Configuration,
-        signer: Signs,
+        signer: SupportsSigning,
         records: Sequence[Any] = (),
         *,
-        patience_ns: int = 300_000_000,
-        asks_all: bool = False,
+        timeout_ns: int = 300_000_000,
+        broadcasts: bool = False,
         first_operations: Sequence[tuple[bytes, ...]] = (),
         verify: Verify = verify_ed25519,
     ) -> None:
         self.me = me
         self._genesis = genesis
         self._signer = signer
-        self._notary = Notary(genesis.digest(), verify)
-        self._patience_ns = patience_ns
-        self._patience = 0
-        self._asks_all = asks_all
+        self._signing = SigningContext(genesis.digest(), verify)
+        self._timeout_ns = timeout_ns
+        self._doublings = 0
+        self._broadcasts = broadcasts
         self._view = genesis.first_view
-        self._follow(genesis)
+        self._configure(genesis)
         self._number = 0
-        self._open: dict[int, Request] = {}
+        self._outstanding: dict[int, Request] = {}
         self._replies: dict[int, dict[str, Reply]] = {}
-        self._waiting: deque[tuple[bytes, ...]] = deque()
-        self._is_armed = False
+        self._queued: deque[tuple[bytes, ...]] = deque()
+        self._is_timer_set = False
         for record in records:
             match record:
-                case Asked(request):
+                case RequestSent(request):
                     self._number = request.number
-                    self._open[request.number] = request
-                case Answered(number):
-                    self._open.pop(number, None)
-        self._waiting.extend(tuple(operations) for operations in first_operations[self._number :])
+                    self._outstanding[request.number] = request
+                case ResultReceived(number):
+                    self._outstanding.pop(number, None)
+        self._queued.extend(tuple(operations) for operations in first_operations[self._number :])
 
-    def _follow(self, configuration: Configuration) -> None:
+    def _configure(self, configuration: Configuration) -> None:
         self.configuration = configuration
         self._keys = keys_of(configuration.replicas)
         self._view = max(self._view, configuration.first_view)
 
     @property
-    def open_count(self) -> int:
+    def pending_count(self) -> int:
         """The number of submissions without a result."""
-        return len(self._open) + len(self._waiting)
+        return len(self._outstanding) + len(self._queued)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         match event:
             case TimerFired(name) if name == START:
-                return [*self._ask(self._keys), *self._admit(), *self._arm()]
+                return [*self._resend(self._keys), *self._send_queued(), *self._set_timer()]
             case TimerFired(name) if name == TIMER:
                 return self._on_timer()
             case Received(_, Submit(operations)):
@@ -133,55 +133,62 @@ class Client:
             case Received(sender, Reply() as reply) if sender == reply.replica:
                 return self._on_reply(reply)
             case Received(_, Lineage() as lineage):
-                configuration = lineage_end(self._notary, self._genesis, lineage)
+                configuration = verify_lineage(self._signing, self._genesis, lineage)
                 if configuration is not None and configuration.number > self.configuration.number:
-                    self._follow(configuration)
+                    self._configure(configuration)
         return []
 
     def submit(self, operations: tuple[bytes, ...]) -> list[Effect]:
         """Submit ``operations`` to be executed together. The outcome ``Executed`` follows later."""
-        self._waiting.append(tuple(operations))
-        return [*self._admit(), *self._arm()]
+        self._queued.append(tuple(operations))
+        return [*self._send_queued(), *self._set_timer()]
 
-    def _admit(self) -> list[Effect]:
+    def _send_queued(self) -> list[Effect]:
         """Assign numbers to pending requests, then journal and send them, within the window."""
         effects: list[Effect] = []
-        while self._waiting and self._number + 1 < min(self._open, default=self._number + 1) + (
-            CLIENT_WINDOW
-        ):
+        while self._queued and self._number + 1 < min(
+            self._outstanding, default=self._number + 1
+        ) + (CLIENT_WINDOW):
             self._number += 1
             request = signed_request(
-                self._notary, self._signer, self.me, self._number, self._waiting.popleft()
+                self._signing, self._signer, self.me, self._number, self._queued.popleft()
             )
-            self._open[request.number] = request
+            self._outstanding[request.number] = request
             recipients = (
-                list(self._keys) if self._asks_all else [self.configuration.primary(self._view)]
+                list(self._keys) if self._broadcasts else [self.configuration.primary(self._view)]
             )
-            effects += [Persist(Asked(request)), *(Send(NodeId(to), request) for to in recipients)]
+            effects += [
+                Persist(RequestSent(request)),
+                *(Send(NodeId(to), request) for to in recipients),
+            ]
         return effects
 
-    def _arm(self) -> list[Effect]:
-        if self._is_armed or not self._open:
+    def _set_timer(self) -> list[Effect]:
+        if self._is_timer_set or not self._outstanding:
             return []
-        self._is_armed = True
-        return [SetTimer(TIMER, self._patience_ns << self._patience)]
+        self._is_timer_set = True
+        return [SetTimer(TIMER, self._timeout_ns << self._doublings)]
 
-    def _ask(self, replicas: Any) -> list[Effect]:
-        return [Send(NodeId(node), request) for request in self._open.values() for node in replicas]
+    def _resend(self, replicas: Any) -> list[Effect]:
+        return [
+            Send(NodeId(node), request)
+            for request in self._outstanding.values()
+            for node in replicas
+        ]
 
     def _on_timer(self) -> list[Effect]:
-        self._is_armed = False
-        if not self._open:
+        self._is_timer_set = False
+        if not self._outstanding:
             return []
-        self._patience = min(self._patience + 1, _PATIENCE_MAX)
-        return [*self._ask(self._keys), *self._arm()]
+        self._doublings = min(self._doublings + 1, _TIMEOUT_DOUBLINGS_MAX)
+        return [*self._resend(self._keys), *self._set_timer()]
 
     def _on_reply(self, reply: Reply) -> list[Effect]:
         key = self._keys.get(reply.replica)
-        if reply.client != self.me or reply.number not in self._open or key is None:
+        if reply.client != self.me or reply.number not in self._outstanding or key is None:
             return []
         fields = (reply.view, reply.client, reply.number, reply.results, reply.replica)
-        if not self._notary.check(key, "reply", reply.signature, *fields):
+        if not self._signing.check(key, "reply", reply.signature, *fields):
             return []
         replies = self._replies.setdefault(reply.number, {})
         replies[reply.replica] = reply
@@ -192,11 +199,11 @@ class Client:
         views = sorted(other.view for other in replies.values() if other.results == results)
         self._view = max(self._view, views[0])
         invariant(count == self.configuration.fault_max + 1, "a result is reported once")
-        del self._open[reply.number], self._replies[reply.number]
-        self._patience = 0
+        del self._outstanding[reply.number], self._replies[reply.number]
+        self._doublings = 0
         return [
             Decide(Executed(reply.number, results)),  # First, so that a crash repeats the outcome.
-            Persist(Answered(reply.number, results)),
-            *self._admit(),
-            *self._arm(),
+            Persist(ResultReceived(reply.number, results)),
+            *self._send_queued(),
+            *self._set_timer(),
         ]

@@ -9,18 +9,18 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.ledger.pbft.checkpoint import Checkpoints
+from veilgrid.ledger.pbft.checkpoint import CheckpointVotes
 from veilgrid.ledger.pbft.messages import (
     Checkpoint,
     Configuration,
     Lineage,
-    Notary,
     Reply,
     Request,
+    SigningContext,
     keys_of,
 )
 from veilgrid.ledger.pbft.service import Application, Service
-from veilgrid.ledger.pbft.wal_records import Ordered, Stable
+from veilgrid.ledger.pbft.wal_records import BatchOrdered, CheckpointStable
 from veilgrid.machine import (
     START,
     Effect,
@@ -32,11 +32,14 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 ENGINE: Final = NodeId("<engine>")
-"""The engine's name as receiver of requests and sender of :class:`Ordered`; no process has it."""
-INTERVAL: Final = 64
+"""The engine's name as receiver of requests and sender of :class:`BatchOrdered`.
+
+No process has this name.
+"""
+CHECKPOINT_INTERVAL: Final = 64
 """The number of sequences from one checkpoint to the next."""
 
 
@@ -60,72 +63,72 @@ class Executor:
         self,
         me: NodeId,
         genesis: Configuration,
-        signer: Signs,
+        signer: SupportsSigning,
         application: Application,
         records: Sequence[Any],
-        again_ns: int,
+        resend_ns: int,
     ) -> None:
         self.me, self.configuration = me, genesis
-        self.service = Service(application, genesis, INTERVAL, 2 * INTERVAL)
+        self.service = Service(application, genesis, CHECKPOINT_INTERVAL, 2 * CHECKPOINT_INTERVAL)
         self.lineage: Lineage | None = None
-        self._signer, self._again_ns = signer, again_ns
-        self._notary, self._keys = Notary(genesis.digest()), keys_of(genesis.replicas)
-        self._votes = Checkpoints()
+        self._signer, self._resend_ns = signer, resend_ns
+        self._signing, self._keys = SigningContext(genesis.digest()), keys_of(genesis.replicas)
+        self._votes = CheckpointVotes()
         for record in records:
             match record:
-                case Ordered():
+                case BatchOrdered():
                     self._execute(record)
-                case Stable(certificate):
+                case CheckpointStable(certificate):
                     self.lineage = Lineage((), certificate)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         match event:
             case TimerFired(name) if name in (START, "status"):
-                return [*self._send_checkpoint(), SetTimer("status", self._again_ns)]
-            case Received(sender, Ordered(sequence) as ordered) if sender == ENGINE:
+                return [*self._send_checkpoint(), SetTimer("status", self._resend_ns)]
+            case Received(sender, BatchOrdered(sequence) as ordered) if sender == ENGINE:
                 # After a restart the engine hands over all its blocks again.
                 return self._execute(ordered) if sequence > self.service.sequence else []
             case Received(sender, Request(client, number) as request) if sender == client:
-                is_new = number > self.service.last(client)
+                is_new = number > self.service.last_number(client)
                 return [Send(ENGINE, request)] if is_new else self._reply(request)
-            case Received(_, Checkpoint() as vote) if self._votes.held(vote) is None:
+            case Received(_, Checkpoint() as vote) if self._votes.stored_vote(vote) is None:
                 key = self._keys.get(vote.replica)
-                is_signed = self._notary.check(key, "checkpoint", vote.signature, vote.summary)
-                return self._count(vote) if is_signed else []
+                is_signed = self._signing.check(key, "checkpoint", vote.signature, vote.summary)
+                return self._count_vote(vote) if is_signed else []
         return []
 
-    def _execute(self, ordered: Ordered) -> list[Effect]:
+    def _execute(self, ordered: BatchOrdered) -> list[Effect]:
         executed, is_checkpoint_due = self.service.execute(ordered.sequence, ordered.batch)
         effects: list[Effect] = [Persist(ordered)]
         effects += [reply for request in executed for reply in self._reply(request)]
         if is_checkpoint_due:
-            summary = self.service.summary(self.service.moment())
-            signature = self._notary.sign(self._signer, "checkpoint", summary)
-            effects += self._count(Checkpoint(summary, self.me, signature))
+            summary = self.service.summary(self.service.current_version())
+            signature = self._signing.sign(self._signer, "checkpoint", summary)
+            effects += self._count_vote(Checkpoint(summary, self.me, signature))
             effects += self._send_checkpoint()
         return effects
 
     def _reply(self, request: Request) -> list[Effect]:
-        results = self.service.cached(request.client, request.number)
+        results = self.service.cached_results(request.client, request.number)
         if results is None:
             return []
         fields = (0, request.client, request.number, results, self.me)
-        signature = self._notary.sign(self._signer, "reply", *fields)
+        signature = self._signing.sign(self._signer, "reply", *fields)
         return [Send(NodeId(request.client), Reply(*fields, signature))]
 
     def _send_checkpoint(self) -> list[Effect]:
-        last = self._votes.of(self.me)[-1:]
+        last = self._votes.votes_of(self.me)[-1:]
         return [Send(NodeId(to), vote) for vote in last for to in self._keys if to != self.me]
 
-    def _count(self, vote: Checkpoint) -> list[Effect]:
+    def _count_vote(self, vote: Checkpoint) -> list[Effect]:
         """Store a vote; a certificate counts once this validator has the same summary."""
         certificate = self._votes.add(vote, self.configuration.quorum)
-        own_vote = self._votes.held(msgspec.structs.replace(vote, replica=self.me))
+        own_vote = self._votes.stored_vote(msgspec.structs.replace(vote, replica=self.me))
         if certificate is None or own_vote is None or own_vote.summary != vote.summary:
             return []
         stable = self.lineage.stable.summary.sequence if self.lineage else 0
         if not stable < vote.summary.sequence <= self.service.sequence:
             return []
         self.lineage = Lineage((), certificate)
-        return [Persist(Stable(certificate))]
+        return [Persist(CheckpointStable(certificate))]

@@ -18,20 +18,20 @@ from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.ledger.pbft.merkle import (
     EMPTY_ROOT,
     MerkleTree,
-    consistency_holds,
-    inclusion_holds,
     leaf_hash,
+    verify_consistency,
+    verify_inclusion,
 )
 from veilgrid.ledger.pbft.messages import (
-    Anchored,
-    CaughtUp,
+    BatchExecuted,
+    CheckpointCertified,
     Configuration,
-    Confirmed,
     Lineage,
-    Notary,
+    SigningContext,
+    SnapshotInstalled,
     Verify,
     encode,
-    lineage_end,
+    verify_lineage,
 )
 from veilgrid.ledger.pbft.service import Record
 from veilgrid.signature import verify as verify_ed25519
@@ -81,29 +81,29 @@ class Archive:
     def add(self, outcome: Any) -> None:
         """Add an outcome; irrelevant ones are ignored."""
         match outcome:
-            case Confirmed(_, _, first, records) | CaughtUp(_, first, records):
+            case BatchExecuted(_, _, first, records) | SnapshotInstalled(_, first, records):
                 if first <= len(self.records):
                     self.records[first:] = [
                         *records,
                         *self.records[first + len(records) :],
                     ]
-            case Anchored(lineage):
+            case CheckpointCertified(lineage):
                 newest = self.lineage.stable.summary.sequence if self.lineage else -1
                 if lineage.stable.summary.sequence > newest:
                     self.lineage = lineage
 
     def export(self) -> bytes | None:
         """Return the file up to the newest certified checkpoint, None before the first one."""
-        if self.lineage is None or len(self.records) < self._certified:
+        if self.lineage is None or len(self.records) < self._certified_count:
             return None
-        return exported(self.genesis, self.lineage, self.records[: self._certified])
+        return encode_export(self.genesis, self.lineage, self.records[: self._certified_count])
 
     @property
-    def _certified(self) -> int:
+    def _certified_count(self) -> int:
         return self.lineage.stable.summary.record_count if self.lineage else 0
 
 
-def exported(genesis: Configuration, lineage: Lineage, records: list[bytes] | None) -> bytes:
+def encode_export(genesis: Configuration, lineage: Lineage, records: list[bytes] | None) -> bytes:
     """Return the bytes of an export file."""
     file = ExportFile(
         format=EXPORT_FORMAT,
@@ -195,9 +195,9 @@ def check_export(
     identifier = genesis.digest()
     if ledger is not None and ledger != identifier:
         problems.append("this is another ledger: its first configuration is not the expected one")
-    if not genesis.is_sound():
+    if not genesis.is_valid():
         problems.append("the first configuration is not valid")
-    elif lineage_end(Notary(identifier, verify), genesis, lineage) is None:
+    elif verify_lineage(SigningContext(identifier, verify), genesis, lineage) is None:
         problems.append("the checkpoint does not carry the signatures of a quorum")
     summary = lineage.stable.summary
     if file.records is not None:
@@ -209,7 +209,7 @@ def check_export(
         summary.sequence,
         summary.record_count,
         summary.record_root,
-        tuple(entry.replica for entry in lineage.stable.vouches),
+        tuple(entry.replica for entry in lineage.stable.signatures),
         tuple(problems),
     )
 
@@ -250,11 +250,11 @@ def check_proof(data: bytes, name: str, checked: CheckedExport) -> list[str]:
         return [f"the proof covers {proof.size} records, but the export has {checked.record_count}"]
     if proof.kind == "inclusion":
         leaf = leaf_hash(_parse_hex(proof.record, name, "record"))
-        is_valid = inclusion_holds(leaf, proof.index, proof.size, path, checked.root)
+        is_valid = verify_inclusion(leaf, proof.index, proof.size, path, checked.root)
         return [] if is_valid else ["the proof does not show that the record is in the ledger"]
     if proof.kind == "consistency":
         first_root = _parse_hex(proof.first_root, name, "first_root")
-        is_valid = consistency_holds(proof.first_size, proof.size, path, first_root, checked.root)
+        is_valid = verify_consistency(proof.first_size, proof.size, path, first_root, checked.root)
         return (
             [] if is_valid else ["the proof does not show that the ledger extends the earlier one"]
         )
@@ -262,28 +262,28 @@ def check_proof(data: bytes, name: str, checked: CheckedExport) -> list[str]:
     raise InputError([finding])
 
 
-def _decode_file(data: bytes, name: str, kind: Any, form: str) -> Any:
+def _decode_file(data: bytes, name: str, struct_type: Any, expected_format: str) -> Any:
     try:
-        file = msgspec.json.decode(data, type=kind)
+        file = msgspec.json.decode(data, type=struct_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InputError([Finding(name, f"not a file of this kind ({error})")]) from None
-    if file.format != form:
-        problem = f"found {file.format!r}, expected {form!r}"
+    if file.format != expected_format:
+        problem = f"found {file.format!r}, expected {expected_format!r}"
         raise InputError([Finding(f"{name}, format", problem)])
     return file
 
 
-def _parse_hex(text: str, name: str, where: str) -> bytes:
+def _parse_hex(text: str, name: str, key: str) -> bytes:
     try:
         return bytes.fromhex(text)
     except ValueError:
-        finding = Finding(f"{name}, {where}", "not hexadecimal", "was the file changed?")
+        finding = Finding(f"{name}, {key}", "not hexadecimal", "was the file changed?")
         raise InputError([finding]) from None
 
 
-def _decode_field(text: str, name: str, where: str, kind: Any) -> Any:
+def _decode_field(text: str, name: str, key: str, struct_type: Any) -> Any:
     try:
-        return msgspec.msgpack.decode(_parse_hex(text, name, where), type=kind)
+        return msgspec.msgpack.decode(_parse_hex(text, name, key), type=struct_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        finding = Finding(f"{name}, {where}", "cannot be read", "was the file cut off?")
+        finding = Finding(f"{name}, {key}", "cannot be read", "was the file cut off?")
         raise InputError([finding]) from None

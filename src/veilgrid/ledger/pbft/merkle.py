@@ -120,7 +120,9 @@ def _split(size: int) -> int:
     return 1 << (size - 1).bit_length() - 1
 
 
-def inclusion_holds(leaf: bytes, index: int, size: int, path: Sequence[bytes], root: bytes) -> bool:
+def verify_inclusion(
+    leaf: bytes, index: int, size: int, path: Sequence[bytes], root: bytes
+) -> bool:
     """Return whether ``path`` leads from a leaf hash to ``root`` [RFC 9162, section 2.1.3.2]."""
     if not 0 <= index < size:
         return False
@@ -138,7 +140,7 @@ def inclusion_holds(leaf: bytes, index: int, size: int, path: Sequence[bytes], r
     return sn == 0 and current == root
 
 
-def consistency_holds(
+def verify_consistency(
     first: int, second: int, path: Sequence[bytes], first_root: bytes, second_root: bytes
 ) -> bool:
     """Return whether the second tree begins with the first [RFC 9162, section 2.1.4.2]."""

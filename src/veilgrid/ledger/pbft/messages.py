@@ -17,7 +17,7 @@ import msgspec
 
 from veilgrid.errors import invariant
 from veilgrid.machine import NodeId
-from veilgrid.signature import KEY_LENGTH, SIGNATURE_LENGTH, Signs
+from veilgrid.signature import KEY_LENGTH, SIGNATURE_LENGTH, SupportsSigning
 from veilgrid.signature import verify as verify_ed25519
 
 DIGEST_LENGTH: Final = 32
@@ -28,8 +28,8 @@ BATCH_REQUEST_COUNT_MAX: Final = 256
 BATCH_LENGTH_MAX: Final = 1 << 20
 CLIENT_WINDOW: Final = 16
 """The limit of one client's requests in flight, and of the replies cached for it."""
-PART_LENGTH: Final = 512 << 10
-PART_COUNT_MAX: Final = 4096
+SNAPSHOT_PART_LENGTH: Final = 512 << 10
+SNAPSHOT_PART_COUNT_MAX: Final = 4096
 VIEW_BITS: Final = 32
 """A view is configuration number times 2 ** 32 plus the view within that configuration."""
 
@@ -80,7 +80,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         """Return the digest that identifies this configuration."""
         return digest_of("configuration", encode(self))
 
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         """Return whether sizes, names and keys are valid."""
         names = [member.node for member in (*self.replicas, *self.clients)]
         keys = [member.verify_key for member in (*self.replicas, *self.clients)]
@@ -100,7 +100,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         )
 
 
-class Vouch(msgspec.Struct, frozen=True, array_like=True):
+class ReplicaSignature(msgspec.Struct, frozen=True, array_like=True):
     """One replica's signature within a quorum certificate."""
 
     replica: str
@@ -143,7 +143,7 @@ class Prepare(msgspec.Struct, frozen=True, tag=True):
     digest: bytes
     replica: str
     signature: bytes
-    proposal: bytes
+    primary_signature: bytes = msgspec.field(name="proposal")
 
 
 class Commit(msgspec.Struct, frozen=True, tag=True):
@@ -156,16 +156,16 @@ class Commit(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-class Confirmation(msgspec.Struct, frozen=True, tag=True):
+class CommitCertificate(msgspec.Struct, frozen=True, tag="Confirmation"):
     """A quorum of commits from one view, which proves a batch's sequence number."""
 
     view: int
     sequence: int
     digest: bytes
-    vouches: tuple[Vouch, ...]
+    signatures: tuple[ReplicaSignature, ...] = msgspec.field(name="vouches")
 
 
-class Summary(msgspec.Struct, frozen=True):
+class CheckpointSummary(msgspec.Struct, frozen=True):
     """Digests of all state that replicas must agree on after ``sequence`` [ledger 5].
 
     ``client_digest`` covers the client table and the configuration state.
@@ -176,14 +176,14 @@ class Summary(msgspec.Struct, frozen=True):
     record_root: bytes
     state_digest: bytes
     client_digest: bytes
-    head: bytes
+    batch_chain_digest: bytes = msgspec.field(name="head")
     configuration_digest: bytes
 
 
 class Checkpoint(msgspec.Struct, frozen=True, tag=True):
     """A replica's signed summary after executing up to ``summary.sequence``."""
 
-    summary: Summary
+    summary: CheckpointSummary
     replica: str
     signature: bytes
 
@@ -191,18 +191,18 @@ class Checkpoint(msgspec.Struct, frozen=True, tag=True):
 class QuorumCertificate(msgspec.Struct, frozen=True, tag="Certificate"):
     """A summary with the signatures of a quorum."""
 
-    summary: Summary
-    vouches: tuple[Vouch, ...]
+    summary: CheckpointSummary
+    signatures: tuple[ReplicaSignature, ...] = msgspec.field(name="vouches")
 
 
-class Prepared(msgspec.Struct, frozen=True, tag=True):
+class PreparedCertificate(msgspec.Struct, frozen=True, tag="Prepared"):
     """A prepared certificate: the signatures of the primary and of 2f backups."""
 
     view: int
     sequence: int
     digest: bytes
-    proposal: bytes
-    vouches: tuple[Vouch, ...]
+    primary_signature: bytes = msgspec.field(name="proposal")
+    signatures: tuple[ReplicaSignature, ...] = msgspec.field(name="vouches")
 
 
 class ViewChange(msgspec.Struct, frozen=True, tag=True):
@@ -210,7 +210,7 @@ class ViewChange(msgspec.Struct, frozen=True, tag=True):
 
     view: int
     stable: QuorumCertificate | None
-    prepared: tuple[Prepared, ...]
+    prepared: tuple[PreparedCertificate, ...]
     replica: str
     signature: bytes
 
@@ -220,7 +220,7 @@ class NewView(msgspec.Struct, frozen=True, tag=True):
 
     view: int
     view_changes: tuple[ViewChange, ...]
-    proposals: tuple[bytes, ...]
+    proposal_signatures: tuple[bytes, ...] = msgspec.field(name="proposals")
     signature: bytes
 
 
@@ -259,7 +259,9 @@ class FetchedBatch(msgspec.Struct, frozen=True, tag=True):
 class Lineage(msgspec.Struct, frozen=True, tag=True):
     """A chain of certified checkpoints: one per configuration change, then the newest one."""
 
-    steps: tuple[tuple[QuorumCertificate, Configuration], ...]
+    reconfigurations: tuple[tuple[QuorumCertificate, Configuration], ...] = msgspec.field(
+        name="steps"
+    )
     stable: QuorumCertificate
 
 
@@ -276,7 +278,7 @@ class StatePart(msgspec.Struct, frozen=True, tag=True):
     sequence: int
     part: int
     part_count: int
-    octets: bytes
+    data: bytes = msgspec.field(name="octets")
 
 
 MESSAGES = (
@@ -284,7 +286,7 @@ MESSAGES = (
     | PrePrepare
     | Prepare
     | Commit
-    | Confirmation
+    | CommitCertificate
     | Checkpoint
     | ViewChange
     | NewView
@@ -301,7 +303,7 @@ MESSAGES = (
 # -- outcomes -------------------------------------------------------------------------------------
 
 
-class Confirmed(msgspec.Struct, frozen=True, tag=True):
+class BatchExecuted(msgspec.Struct, frozen=True, tag="Confirmed"):
     """A replica has executed ``sequence``, whose records start at ``first_record``."""
 
     sequence: int
@@ -310,13 +312,13 @@ class Confirmed(msgspec.Struct, frozen=True, tag=True):
     records: tuple[bytes, ...]
 
 
-class Anchored(msgspec.Struct, frozen=True, tag=True):
+class CheckpointCertified(msgspec.Struct, frozen=True, tag="Anchored"):
     """A checkpoint is certified, with the lineage that links it to the first configuration."""
 
     lineage: Lineage
 
 
-class CaughtUp(msgspec.Struct, frozen=True, tag=True):
+class SnapshotInstalled(msgspec.Struct, frozen=True, tag="CaughtUp"):
     """A replica installed a snapshot with these records, which it did not execute itself."""
 
     sequence: int
@@ -361,30 +363,30 @@ def batch_digest(batch: Batch) -> bytes:
     return digest_of("batch", encode(batch))
 
 
-NOTHING: Final = Batch(())
-NOTHING_DIGEST: Final = batch_digest(NOTHING)
+EMPTY_BATCH: Final = Batch(())
+EMPTY_BATCH_DIGEST: Final = batch_digest(EMPTY_BATCH)
 
 
 @dataclass(frozen=True, slots=True)
-class Notary:
+class SigningContext:
     """Sign and check the statements of one ledger [ledger 2.1].
 
     Attributes
     ----------
-    ledger : 32 bytes
+    ledger_id : 32 bytes
         Digest of the first configuration, part of every statement.
     verify
         The ed25519 verification function. A simulation may pass a cheaper one.
     """
 
-    ledger: bytes
+    ledger_id: bytes
     verify: Verify = verify_ed25519
 
     def payload(self, *fields: Any) -> bytes:
         """Return the canonical bytes of a statement."""
-        return encode((self.ledger, *fields))
+        return encode((self.ledger_id, *fields))
 
-    def sign(self, signer: Signs, kind: str, *fields: Any) -> bytes:
+    def sign(self, signer: SupportsSigning, kind: str, *fields: Any) -> bytes:
         """Return the signature of a statement."""
         return signer.sign(f"ledger/1/{kind}", self.payload(*fields))
 
@@ -394,16 +396,16 @@ class Notary:
             return False
         return self.verify(key, f"ledger/1/{kind}", self.payload(*fields), signature)
 
-    def holds(
+    def check_quorum(
         self,
-        vouches: Iterable[Vouch],
+        signatures: Iterable[ReplicaSignature],
         keys: Mapping[str, bytes],
         needed: int,
         kind: str,
         *fields: Any,
     ) -> bool:
         """Return whether ``needed`` distinct members signed this and no non-member is listed."""
-        listed = tuple(vouches)
+        listed = tuple(signatures)
         names = {entry.replica for entry in listed}
         if len(names) != len(listed) or not needed <= len(listed) <= len(keys):
             return False
@@ -413,18 +415,22 @@ class Notary:
 
 
 def signed_request(
-    notary: Notary, signer: Signs, client: str, number: int, operations: tuple[bytes, ...]
+    signing: SigningContext,
+    signer: SupportsSigning,
+    client: str,
+    number: int,
+    operations: tuple[bytes, ...],
 ) -> Request:
     """Return a request as its client signs it."""
     invariant(
-        is_bounded(Request(client, number, operations, bytes(64))),
+        is_within_limits(Request(client, number, operations, bytes(64))),
         "a request is within the size limits",
     )
-    signature = notary.sign(signer, "request", client, number, operations)
+    signature = signing.sign(signer, "request", client, number, operations)
     return Request(client, number, operations, signature)
 
 
-def is_bounded(request: Request) -> bool:
+def is_within_limits(request: Request) -> bool:
     """Return whether number and sizes are within the limits [ledger 2.3]."""
     return (
         1 <= request.number < 1 << 62
@@ -440,12 +446,12 @@ def keys_of(members: Iterable[Member]) -> dict[str, bytes]:
     return {member.node: member.verify_key for member in members}
 
 
-def certificate_holds(
-    notary: Notary, configuration: Configuration, certificate: QuorumCertificate
+def verify_certificate(
+    signing: SigningContext, configuration: Configuration, certificate: QuorumCertificate
 ) -> bool:
     """Return whether a quorum of ``configuration`` signed the summary."""
-    return notary.holds(
-        certificate.vouches,
+    return signing.check_quorum(
+        certificate.signatures,
         keys_of(configuration.replicas),
         configuration.quorum,
         "checkpoint",
@@ -453,20 +459,22 @@ def certificate_holds(
     )
 
 
-def lineage_end(notary: Notary, genesis: Configuration, lineage: Lineage) -> Configuration | None:
+def verify_lineage(
+    signing: SigningContext, genesis: Configuration, lineage: Lineage
+) -> Configuration | None:
     """Return the configuration at the end of a lineage, or None if it is invalid [ledger 8]."""
     configuration = genesis
-    for certificate, next_configuration in lineage.steps:
+    for certificate, next_configuration in lineage.reconfigurations:
         if (
-            not certificate_holds(notary, configuration, certificate)
+            not verify_certificate(signing, configuration, certificate)
             or next_configuration.digest() != certificate.summary.configuration_digest
             or next_configuration.number != configuration.number + 1
-            or not next_configuration.is_sound()
+            or not next_configuration.is_valid()
         ):
             return None
         configuration = next_configuration
     if configuration.digest() != lineage.stable.summary.configuration_digest:
         return None
-    if lineage.steps and lineage.steps[-1][0] == lineage.stable:
+    if lineage.reconfigurations and lineage.reconfigurations[-1][0] == lineage.stable:
         return configuration  # The boundary itself, which was verified above.
-    return configuration if certificate_holds(notary, configuration, lineage.stable) else None
+    return configuration if verify_certificate(signing, configuration, lineage.stable) else None

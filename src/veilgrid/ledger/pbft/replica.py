@@ -14,13 +14,13 @@ from typing import Any
 from veilgrid.errors import invariant
 from veilgrid.ledger.pbft._state_transfer import StateTransfer
 from veilgrid.ledger.pbft.messages import (
-    NOTHING,
+    EMPTY_BATCH,
     VIEW_BITS,
     Batch,
     Checkpoint,
     Commit,
+    CommitCertificate,
     Configuration,
-    Confirmation,
     FetchBatch,
     FetchedBatch,
     FetchState,
@@ -38,17 +38,17 @@ from veilgrid.ledger.pbft.messages import (
 from veilgrid.ledger.pbft.service import Application
 from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.ledger.pbft.wal_records import (
-    Accepted,
-    Committed,
+    BatchCommitted,
+    BatchPrepared,
+    CheckpointSigned,
+    CheckpointStable,
     EnteredView,
-    Installed,
-    Left,
-    Locked,
-    Stable,
-    Vouched,
+    ProposalAccepted,
+    SnapshotStored,
+    ViewChangeSent,
 )
 from veilgrid.machine import START, Effect, Event, NodeId, Received, Send, TimerFired
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 from veilgrid.signature import verify as verify_ed25519
 
 
@@ -75,18 +75,18 @@ class Replica(StateTransfer):
         self,
         me: NodeId,
         genesis: Configuration,
-        signer: Signs,
+        signer: SupportsSigning,
         application: Application,
         records: Sequence[Any] = (),
         settings: ReplicaSettings | None = None,
         verify: Verify = verify_ed25519,
     ) -> None:
         super().__init__(me, genesis, signer, application, settings, verify)
-        self._votes: dict[type, Callable[[Any], list[Effect]]] = {
+        self._signed_message_handlers: dict[type, Callable[[Any], list[Effect]]] = {
             PrePrepare: self._on_pre_prepare,
             Prepare: self._on_prepare,
             Commit: self._on_commit,
-            Confirmation: self._on_confirmation,
+            CommitCertificate: self._on_commit_certificate,
             Checkpoint: self._on_checkpoint,
             ViewChange: self._on_view_change,
             NewView: self._on_new_view,
@@ -105,7 +105,7 @@ class Replica(StateTransfer):
             case TimerFired("view"):
                 return self._on_view_timeout()
             case TimerFired("batch"):
-                return self._on_gathered()
+                return self._on_batch_timer()
             case TimerFired("status"):
                 return self._on_tick()
             case TimerFired(name) if name == START:
@@ -113,7 +113,7 @@ class Replica(StateTransfer):
         return []
 
     def _on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        handler = self._votes.get(type(message))
+        handler = self._signed_message_handlers.get(type(message))
         if handler is not None:
             return handler(message)
         match message:
@@ -134,29 +134,29 @@ class Replica(StateTransfer):
     def _recover(self, record: Any) -> None:
         """Replay one journal record without sending anything."""
         match record:
-            case Accepted(proposal):
+            case ProposalAccepted(proposal):
                 self._recover_proposal(proposal)
-            case Locked(prepared) if self.window.contains(prepared.sequence):
+            case BatchPrepared(prepared) if self.window.contains(prepared.sequence):
                 slot = self.window.slot(prepared.sequence)
                 slot.prepared = prepared
-                self._own_commit(slot)
-            case Committed(proof, batch) if proof.sequence == self.service.sequence + 1:
+                self._sign_commit(slot)
+            case BatchCommitted(proof, batch) if proof.sequence == self.service.sequence + 1:
                 self._recover_committed(proof, batch)
-            case Vouched(checkpoint):
+            case CheckpointSigned(checkpoint):
                 if checkpoint.summary.sequence > self.window.low:
                     self.checkpoints.add(checkpoint, len(self._keys) + 1)
-            case Left(change) if change.view >> VIEW_BITS == self.configuration.number:
+            case ViewChangeSent(change) if change.view >> VIEW_BITS == self.configuration.number:
                 self.views.view, self.views.is_changing = change.view, True
                 self.views.changes[self.me] = change
             case EnteredView(new) if new.view >> VIEW_BITS == self.configuration.number:
-                self._enter_silently(new)
+                self._install_view(new)
                 for slot in self.window.slots.values():
                     accepted = slot.proposal
                     if accepted and accepted.view == new.view and self.primary != self.me:
-                        self._own_prepare(slot)
-            case Stable(certificate):
-                self._settle(certificate)
-            case Installed(lineage, snapshot):
+                        self._sign_prepare(slot)
+            case CheckpointStable(certificate):
+                self._make_stable(certificate)
+            case SnapshotStored(lineage, snapshot):
                 invariant(self._install(lineage, snapshot), "an installed snapshot was checked")
 
     def _recover_proposal(self, proposal: PrePrepare) -> None:
@@ -164,17 +164,17 @@ class Replica(StateTransfer):
             return
         slot = self._accept(proposal)
         if self.configuration.primary(proposal.view) != self.me:
-            self._own_prepare(slot)
+            self._sign_prepare(slot)
         else:
-            self._next = max(self._next, proposal.sequence + 1)
+            self._next_sequence = max(self._next_sequence, proposal.sequence + 1)
 
-    def _recover_committed(self, proof: Confirmation, batch: Batch | None) -> None:
-        sequence, digest = proof.sequence, proof.digest
-        known_batch = self.window.batches.get(digest, NOTHING) if batch is None else batch
+    def _recover_committed(self, certificate: CommitCertificate, batch: Batch | None) -> None:
+        sequence, digest = certificate.sequence, certificate.digest
+        known_batch = self.window.batches.get(digest, EMPTY_BATCH) if batch is None else batch
         invariant(batch_digest(known_batch) == digest, "the journal holds each confirmed batch")
         self.window.batches[digest] = known_batch
-        self.window.slot(sequence).proof = proof
-        self._next = max(self._next, sequence + 1)
+        self.window.slot(sequence).commit_certificate = certificate
+        self._next_sequence = max(self._next_sequence, sequence + 1)
         _, is_checkpoint_due = self.service.execute(sequence, known_batch)
         if is_checkpoint_due:
-            self.moments[sequence] = self.service.moment()
+            self.state_versions[sequence] = self.service.current_version()

@@ -14,18 +14,18 @@ from veilgrid.ledger.pbft.merkle import MerkleTree
 from veilgrid.ledger.pbft.messages import (
     CLIENT_WINDOW,
     Batch,
+    CheckpointSummary,
     Configuration,
     Request,
-    Summary,
     batch_digest,
     digest_of,
     encode,
 )
 
-SYSTEM: Final = b"\x00veilgrid "
+SYSTEM_PREFIX: Final = b"\x00veilgrid "
 """The prefix of operations on the ledger itself, which the application never sees."""
-CHECKPOINT_OPERATION: Final = SYSTEM + b"checkpoint"
-_CONFIGURE: Final = SYSTEM + b"configure "
+CHECKPOINT_OPERATION: Final = SYSTEM_PREFIX + b"checkpoint"
+_CONFIGURE_PREFIX: Final = SYSTEM_PREFIX + b"configure "
 DONE: Final = encode("done")
 
 
@@ -38,14 +38,14 @@ class Context(NamedTuple):
         The client that signed the operation.
     sequence, position
         The sequence number of its batch, and the position of its record.
-    head : 32 bytes
+    batch_chain_digest : 32 bytes
         The chained digest of all earlier batches, which does not depend on this batch.
     """
 
     client: str
     sequence: int
     position: int
-    head: bytes
+    batch_chain_digest: bytes
 
 
 class Application(Protocol):
@@ -86,38 +86,38 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     result: bytes
 
 
-class Change(msgspec.Struct, frozen=True, array_like=True):
+class Reconfiguration(msgspec.Struct, frozen=True, array_like=True):
     """An approved configuration, and the sequence number at which it takes effect."""
 
     configuration: Configuration
     boundary: int
 
 
-class Core(msgspec.Struct, frozen=True, array_like=True):
+class ServiceMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The part of a snapshot other than the application state and the records."""
 
     sequence: int
-    head: bytes
+    batch_chain_digest: bytes
     configuration: Configuration
     approvals: tuple[tuple[str, Configuration], ...]
-    change: Change | None
+    reconfiguration: Reconfiguration | None
     clients: tuple[tuple[str, ClientEntry], ...]
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     """The complete replicated state after one sequence number."""
 
-    core: Core
+    metadata: ServiceMetadata
     state: bytes
     records: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class StateVersion:
     """An immutable reference to the replicated state after one sequence number."""
 
     state: Any
-    core: Core
+    metadata: ServiceMetadata
     record_count: int
 
 
@@ -128,18 +128,18 @@ class Service:
     Attributes
     ----------
     boundary_distance
-        A configuration change takes effect at the first multiple of ``interval`` that is at least
-        this many sequence numbers ahead, so that no later batch can be in flight.
+        A configuration change takes effect at the first multiple of ``checkpoint_interval`` that is
+        at least this many sequence numbers ahead, so that no later batch can be in flight.
     """
 
     application: Application
     configuration: Configuration
-    interval: int
+    checkpoint_interval: int
     boundary_distance: int
     sequence: int = 0
-    head: bytes = b""
+    batch_chain_digest: bytes = b""
     state: Any = None
-    change: Change | None = None
+    reconfiguration: Reconfiguration | None = None
     approvals: dict[str, Configuration] = field(default_factory=dict)
     clients: dict[str, ClientEntry] = field(default_factory=dict)
     records: list[bytes] = field(default_factory=list)
@@ -148,14 +148,14 @@ class Service:
     def __post_init__(self) -> None:
         """Begin with the first state."""
         self.state = self.application.genesis()
-        self.head = digest_of("head", self.configuration.digest())
+        self.batch_chain_digest = digest_of("head", self.configuration.digest())
 
-    def last(self, client: str) -> int:
+    def last_number(self, client: str) -> int:
         """Return the number of the last request of ``client`` that was executed."""
         entry = self.clients.get(client)
         return entry.last if entry else 0
 
-    def cached(self, client: str, number: int) -> tuple[bytes, ...] | None:
+    def cached_results(self, client: str, number: int) -> tuple[bytes, ...] | None:
         """Return the results of an executed request, while they are cached."""
         entry = self.clients.get(client)
         return dict(entry.results).get(number) if entry else None
@@ -167,7 +167,7 @@ class Service:
         """
         invariant(sequence == self.sequence + 1, "batches are executed in order")
         self.sequence = sequence
-        is_checkpoint_due = sequence % self.interval == 0
+        is_checkpoint_due = sequence % self.checkpoint_interval == 0
         executed: list[Request] = []
         for request in batch.requests:
             if not self._is_next(request):
@@ -180,22 +180,22 @@ class Service:
             recent = (*(entry.results if entry else ()), (request.number, tuple(results)))
             self.clients[request.client] = ClientEntry(request.number, recent[-CLIENT_WINDOW:])
             executed.append(request)
-        self.head = digest_of("head", self.head + batch_digest(batch))
-        if self.change is not None and self.change.boundary == sequence:
-            self.configuration = self.change.configuration
-            self.change, self.approvals = None, {}
+        self.batch_chain_digest = digest_of("head", self.batch_chain_digest + batch_digest(batch))
+        if self.reconfiguration is not None and self.reconfiguration.boundary == sequence:
+            self.configuration = self.reconfiguration.configuration
+            self.reconfiguration, self.approvals = None, {}
             is_checkpoint_due = True
         return executed, is_checkpoint_due
 
     def _is_next(self, request: Request) -> bool:
-        return request.number == self.last(request.client) + 1
+        return request.number == self.last_number(request.client) + 1
 
     def _apply(self, request: Request, operation: bytes) -> bytes:
         position = len(self.records)
-        if operation.startswith(SYSTEM):
+        if operation.startswith(SYSTEM_PREFIX):
             result = self._configure(request.client, operation)
         else:
-            context = Context(request.client, self.sequence, position, self.head)
+            context = Context(request.client, self.sequence, position, self.batch_chain_digest)
             self.state, result = self.application.apply(self.state, context, operation)
         record = encode(
             Record(position, self.sequence, request.client, request.number, operation, result)
@@ -208,58 +208,62 @@ class Service:
         """Count a replica's approval of a new configuration [ledger 8]."""
         if operation == CHECKPOINT_OPERATION:
             return DONE
-        if not operation.startswith(_CONFIGURE):
+        if not operation.startswith(_CONFIGURE_PREFIX):
             return encode("refused: unknown system operation")
         try:
-            proposed = msgspec.msgpack.decode(operation[len(_CONFIGURE) :], type=Configuration)
+            proposed = msgspec.msgpack.decode(
+                operation[len(_CONFIGURE_PREFIX) :], type=Configuration
+            )
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return encode("refused: not a configuration")
         names = {member.node for member in self.configuration.replicas}
         if client not in names:
             return encode("refused: only replicas approve a configuration")
-        if proposed.number != self.configuration.number + 1 or not proposed.is_sound():
+        if proposed.number != self.configuration.number + 1 or not proposed.is_valid():
             return encode("refused: not a sound next configuration")
-        if self.change is not None:
+        if self.reconfiguration is not None:
             return encode("refused: a change is under way")
         self.approvals = {**self.approvals, client: proposed}
         count = sum(other == proposed for other in self.approvals.values())
         if count >= self.configuration.quorum:
             earliest = self.sequence + self.boundary_distance
-            self.change = Change(proposed, -(-earliest // self.interval) * self.interval)
+            self.reconfiguration = Reconfiguration(
+                proposed, -(-earliest // self.checkpoint_interval) * self.checkpoint_interval
+            )
         return DONE
 
     # -- digests and snapshots -------------------------------------------------------------------
 
-    def moment(self) -> Moment:
+    def current_version(self) -> StateVersion:
         """Return a reference to the current state, from which a snapshot can be made later."""
-        metadata = Core(
+        metadata = ServiceMetadata(
             self.sequence,
-            self.head,
+            self.batch_chain_digest,
             self.configuration,
             tuple(sorted(self.approvals.items(), key=lambda item: item[0])),
-            self.change,
+            self.reconfiguration,
             tuple(sorted(self.clients.items(), key=lambda item: item[0])),
         )
-        return Moment(self.state, metadata, len(self.records))
+        return StateVersion(self.state, metadata, len(self.records))
 
-    def summary(self, moment: Moment) -> Summary:
+    def summary(self, version: StateVersion) -> CheckpointSummary:
         """Return the checkpoint summary of a version of the state."""
-        return Summary(
-            moment.core.sequence,
-            moment.record_count,
-            self.tree.root(moment.record_count),
-            digest_of("state", self.application.encode(moment.state)),
-            digest_of("core", encode(moment.core)),
-            moment.core.head,
-            moment.core.configuration.digest(),
+        return CheckpointSummary(
+            version.metadata.sequence,
+            version.record_count,
+            self.tree.root(version.record_count),
+            digest_of("state", self.application.encode(version.state)),
+            digest_of("core", encode(version.metadata)),
+            version.metadata.batch_chain_digest,
+            version.metadata.configuration.digest(),
         )
 
-    def snapshot(self, moment: Moment) -> bytes:
+    def snapshot(self, version: StateVersion) -> bytes:
         """Serialise a version of the complete state."""
-        records = tuple(self.records[: moment.record_count])
-        return encode(Snapshot(moment.core, self.application.encode(moment.state), records))
+        records = tuple(self.records[: version.record_count])
+        return encode(Snapshot(version.metadata, self.application.encode(version.state), records))
 
-    def restored(self, data: bytes, summary: Summary) -> "Service | None":
+    def restore(self, data: bytes, summary: CheckpointSummary) -> "Service | None":
         """Return the service that a snapshot describes; None unless it matches ``summary``."""
         try:
             snapshot = msgspec.msgpack.decode(data, type=Snapshot)
@@ -268,7 +272,7 @@ class Service:
             state = self.application.decode(snapshot.state)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
-        metadata = snapshot.core
+        metadata = snapshot.metadata
         service = replace(
             self,
             configuration=metadata.configuration,
@@ -276,12 +280,16 @@ class Service:
             records=list(snapshot.records),
             clients=dict(metadata.clients),
             approvals=dict(metadata.approvals),
-            change=metadata.change,
+            reconfiguration=metadata.reconfiguration,
         )
-        service.sequence, service.head, service.state = metadata.sequence, metadata.head, state
-        return service if service.summary(service.moment()) == summary else None
+        service.sequence, service.batch_chain_digest, service.state = (
+            metadata.sequence,
+            metadata.batch_chain_digest,
+            state,
+        )
+        return service if service.summary(service.current_version()) == summary else None
 
 
 def configure_operation(configuration: Configuration) -> bytes:
     """Return the operation by which a replica approves ``configuration``."""
-    return _CONFIGURE + encode(configuration)
+    return _CONFIGURE_PREFIX + encode(configuration)

@@ -12,7 +12,7 @@ class ReplicaSettings:
 
     Attributes
     ----------
-    interval
+    checkpoint_interval
         The number of sequence numbers between two checkpoints.
     window_length
         The distance between the low and the high watermark.
@@ -26,7 +26,7 @@ class ReplicaSettings:
         The interval between status messages.
     """
 
-    interval: int = 64
+    checkpoint_interval: int = 64
     window_length: int = 128
     pipeline: int = 4
     batch_delay_ns: int = 0

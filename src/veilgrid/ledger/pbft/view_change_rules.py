@@ -6,23 +6,23 @@ from itertools import pairwise
 
 from veilgrid.ledger.pbft.messages import (
     DIGEST_LENGTH,
-    NOTHING_DIGEST,
+    EMPTY_BATCH_DIGEST,
     VIEW_BITS,
     Configuration,
     NewView,
-    Notary,
-    Prepared,
+    PreparedCertificate,
     QuorumCertificate,
+    SigningContext,
     ViewChange,
-    certificate_holds,
     digest_of,
     encode,
     keys_of,
+    verify_certificate,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ViewChangeRules:
     """Check view changes within one configuration.
 
     Attributes
@@ -33,12 +33,12 @@ class Rules:
         The number of sequences between the watermarks.
     """
 
-    notary: Notary
+    signing: SigningContext
     configuration: Configuration
     boundary: QuorumCertificate | None
     window_length: int
 
-    def prepared_holds(self, prepared: Prepared) -> bool:
+    def verify_prepared(self, prepared: PreparedCertificate) -> bool:
         """Return whether a primary and 2f backups signed this."""
         configuration = self.configuration
         if prepared.view >> VIEW_BITS != configuration.number:
@@ -46,13 +46,15 @@ class Rules:
         primary = configuration.primary(prepared.view)
         keys = keys_of(configuration.replicas)
         statement = (prepared.view, prepared.sequence, prepared.digest)
-        if not self.notary.check(keys[primary], "pre-prepare", prepared.proposal, *statement):
+        if not self.signing.check(
+            keys[primary], "pre-prepare", prepared.primary_signature, *statement
+        ):
             return False
         del keys[primary]
         needed = configuration.backups_needed
-        return self.notary.holds(prepared.vouches, keys, needed, "prepare", *statement)
+        return self.signing.check_quorum(prepared.signatures, keys, needed, "prepare", *statement)
 
-    def stable_holds(self, stable: QuorumCertificate | None) -> bool:
+    def verify_stable(self, stable: QuorumCertificate | None) -> bool:
         """Return whether this may be the newest stable checkpoint of a member."""
         start = self.boundary.summary.sequence if self.boundary else 0
         if stable is None:
@@ -62,10 +64,10 @@ class Rules:
         return (
             stable.summary.sequence > start
             and stable.summary.configuration_digest == self.configuration.digest()
-            and certificate_holds(self.notary, self.configuration, stable)
+            and verify_certificate(self.signing, self.configuration, stable)
         )
 
-    def holds(self, change: ViewChange) -> bool:
+    def verify_view_change(self, change: ViewChange) -> bool:
         """Return whether a view change and its certificates are authentic and within limits."""
         low = change.stable.summary.sequence if change.stable else 0
         keys = keys_of(self.configuration.replicas)
@@ -78,40 +80,49 @@ class Rules:
             and all(earlier < later for earlier, later in pairwise(sequences))
             and all(prepared.view < change.view for prepared in change.prepared)
             and all(len(prepared.digest) == DIGEST_LENGTH for prepared in change.prepared)
-            and self.notary.check(
-                keys.get(change.replica), "view-change", change.signature, *statement_of(change)
+            and self.signing.check(
+                keys.get(change.replica),
+                "view-change",
+                change.signature,
+                *view_change_statement(change),
             )
-            and self.stable_holds(change.stable)
-            and all(self.prepared_holds(prepared) for prepared in change.prepared)
+            and self.verify_stable(change.stable)
+            and all(self.verify_prepared(prepared) for prepared in change.prepared)
         )
 
-    def new_view_holds(self, new: NewView, known: Iterable[ViewChange]) -> bool:
+    def verify_new_view(self, new_view: NewView, verified: Iterable[ViewChange]) -> bool:
         """Return whether a new view follows from its view changes.
 
-        The view changes in ``known`` have already been verified.
+        The view changes in ``verified`` have already been verified.
         """
         configuration = self.configuration
-        names = {change.replica for change in new.view_changes}
-        primary = configuration.primary(new.view)
+        names = {change.replica for change in new_view.view_changes}
+        primary = configuration.primary(new_view.view)
         key = keys_of(configuration.replicas)[primary]
         if (
-            len(new.view_changes) != configuration.quorum
+            len(new_view.view_changes) != configuration.quorum
             or len(names) != configuration.quorum
-            or any(change.view != new.view for change in new.view_changes)
-            or not self.notary.check(key, "new-view", new.signature, *new_view_statement(new))
+            or any(change.view != new_view.view for change in new_view.view_changes)
+            or not self.signing.check(
+                key, "new-view", new_view.signature, *new_view_statement(new_view)
+            )
         ):
             return False
-        checked = list(known)
-        if not all(change in checked or self.holds(change) for change in new.view_changes):
+        checked = list(verified)
+        if not all(
+            change in checked or self.verify_view_change(change) for change in new_view.view_changes
+        ):
             return False
-        _, required_proposals = selected(new.view_changes)
-        return len(required_proposals) == len(new.proposals) and all(
-            self.notary.check(key, "pre-prepare", signature, new.view, sequence, digest)
-            for (sequence, digest), signature in zip(required_proposals, new.proposals, strict=True)
+        _, required_proposals = select_proposals(new_view.view_changes)
+        return len(required_proposals) == len(new_view.proposal_signatures) and all(
+            self.signing.check(key, "pre-prepare", signature, new_view.view, sequence, digest)
+            for (sequence, digest), signature in zip(
+                required_proposals, new_view.proposal_signatures, strict=True
+            )
         )
 
 
-def statement_of(change: ViewChange) -> tuple[int, bytes, bytes, str]:
+def view_change_statement(change: ViewChange) -> tuple[int, bytes, bytes, str]:
     """Return the signed statement of a view change."""
     return (
         change.view,
@@ -121,12 +132,14 @@ def statement_of(change: ViewChange) -> tuple[int, bytes, bytes, str]:
     )
 
 
-def new_view_statement(new: NewView) -> tuple[int, bytes]:
+def new_view_statement(new_view: NewView) -> tuple[int, bytes]:
     """Return the signed statement of a new view."""
-    return new.view, digest_of("new-view", encode((new.view_changes, new.proposals)))
+    return new_view.view, digest_of(
+        "new-view", encode((new_view.view_changes, new_view.proposal_signatures))
+    )
 
 
-def selected(
+def select_proposals(
     changes: Iterable[ViewChange],
 ) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
     """Return the starting checkpoint and the required proposals of a new view [ledger 4.4].
@@ -142,7 +155,7 @@ def selected(
         default=None,
     )
     low = stable.summary.sequence if stable else 0
-    best: dict[int, Prepared] = {}
+    best: dict[int, PreparedCertificate] = {}
     for change in changes:
         for prepared in change.prepared:
             previous = best.get(prepared.sequence)
@@ -150,13 +163,13 @@ def selected(
                 best[prepared.sequence] = prepared
     high = max(best, default=low)
     return stable, [
-        (sequence, best[sequence].digest if sequence in best else NOTHING_DIGEST)
+        (sequence, best[sequence].digest if sequence in best else EMPTY_BATCH_DIGEST)
         for sequence in range(low + 1, high + 1)
     ]
 
 
 @dataclass(slots=True)
-class Views:
+class ViewState:
     """A replica's current view, and the newest view change from each replica.
 
     Attributes
@@ -167,7 +180,7 @@ class Views:
         View changes since the last progress; the time-out doubles with each.
     new_view
         The message that started ``view``, or None in the first view.
-    chosen
+    required_proposals
         The proposals that ``new_view`` obliges the primary to make.
     """
 
@@ -175,16 +188,16 @@ class Views:
     is_changing: bool = False
     attempts: int = 0
     new_view: NewView | None = None
-    chosen: dict[int, bytes] = field(default_factory=dict)
+    required_proposals: dict[int, bytes] = field(default_factory=dict)
     changes: dict[str, ViewChange] = field(default_factory=dict)
 
-    def is_news(self, change: ViewChange) -> bool:
+    def is_newer(self, change: ViewChange) -> bool:
         """Return whether this view change is newer than the stored one of its sender."""
         previous = self.changes.get(change.replica)
         is_ahead = change.view > self.view or (change.view == self.view and self.is_changing)
         return is_ahead and (previous is None or previous.view < change.view)
 
-    def for_view(self) -> list[ViewChange]:
+    def changes_for_current_view(self) -> list[ViewChange]:
         """Return the view changes for the present view, in a fixed order."""
         matching = [change for change in self.changes.values() if change.view == self.view]
         return sorted(matching, key=lambda change: change.replica)
@@ -194,15 +207,15 @@ class Views:
         """The number of replicas that ask for this view or a later one."""
         return sum(change.view >= self.view for change in self.changes.values())
 
-    def joinable(self, needed: int) -> int | None:
+    def view_to_join(self, needed: int) -> int | None:
         """Return the lowest newer view if f + 1 replicas ask for newer ones [ledger 4.3]."""
         newer = [change.view for change in self.changes.values() if change.view > self.view]
         return min(newer) if len(newer) >= needed else None
 
-    def enter(self, new: NewView) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
+    def enter(self, new_view: NewView) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
         """Enter a verified new view."""
-        stable, required_proposals = selected(new.view_changes)
-        self.view, self.is_changing, self.new_view = new.view, False, new
-        self.chosen = dict(required_proposals)
-        self.changes = {n: c for n, c in self.changes.items() if c.view > new.view}
+        stable, required_proposals = select_proposals(new_view.view_changes)
+        self.view, self.is_changing, self.new_view = new_view.view, False, new_view
+        self.required_proposals = dict(required_proposals)
+        self.changes = {n: c for n, c in self.changes.items() if c.view > new_view.view}
         return stable, required_proposals

@@ -5,10 +5,10 @@ import msgspec
 from veilgrid.ledger.pbft.messages import (
     Batch,
     Checkpoint,
-    Confirmation,
+    CommitCertificate,
     Lineage,
     NewView,
-    Prepared,
+    PreparedCertificate,
     PrePrepare,
     QuorumCertificate,
     Request,
@@ -16,35 +16,35 @@ from veilgrid.ledger.pbft.messages import (
 )
 
 
-class Accepted(msgspec.Struct, frozen=True, tag=True):
+class ProposalAccepted(msgspec.Struct, frozen=True, tag="Accepted"):
     """Written before the replica proposes or prepares this batch."""
 
     proposal: PrePrepare
 
 
-class Locked(msgspec.Struct, frozen=True, tag=True):
+class BatchPrepared(msgspec.Struct, frozen=True, tag="Locked"):
     """Written before the replica sends a commit."""
 
-    prepared: Prepared
+    prepared: PreparedCertificate
 
 
-class Committed(msgspec.Struct, frozen=True, tag=True):
+class BatchCommitted(msgspec.Struct, frozen=True, tag="Committed"):
     """Written before the replica reports a confirmed sequence number to its process.
 
     The batch is left out where an earlier record holds it.
     """
 
-    proof: Confirmation
+    proof: CommitCertificate
     batch: Batch | None
 
 
-class Vouched(msgspec.Struct, frozen=True, tag=True):
+class CheckpointSigned(msgspec.Struct, frozen=True, tag="Vouched"):
     """Written before the replica sends its signed checkpoint."""
 
     checkpoint: Checkpoint
 
 
-class Left(msgspec.Struct, frozen=True, tag=True):
+class ViewChangeSent(msgspec.Struct, frozen=True, tag="Left"):
     """Written before the replica sends a view change."""
 
     view_change: ViewChange
@@ -56,33 +56,33 @@ class EnteredView(msgspec.Struct, frozen=True, tag="Entered"):
     new_view: NewView
 
 
-class Stable(msgspec.Struct, frozen=True, tag=True):
+class CheckpointStable(msgspec.Struct, frozen=True, tag="Stable"):
     """A checkpoint became stable."""
 
     certificate: QuorumCertificate
 
 
-class Installed(msgspec.Struct, frozen=True, tag=True):
+class SnapshotStored(msgspec.Struct, frozen=True, tag="Installed"):
     """A snapshot was downloaded and installed; ``lineage`` is its chain of certificates."""
 
     lineage: Lineage
     snapshot: bytes
 
 
-class Ordered(msgspec.Struct, frozen=True, tag=True):
+class BatchOrdered(msgspec.Struct, frozen=True, tag="Ordered"):
     """An external consensus engine has ordered this batch [ledger 11.4]."""
 
     sequence: int
     batch: Batch
 
 
-class Asked(msgspec.Struct, frozen=True, tag=True):
+class RequestSent(msgspec.Struct, frozen=True, tag="Asked"):
     """Written before a client sends a request."""
 
     request: Request
 
 
-class Answered(msgspec.Struct, frozen=True, tag=True):
+class ResultReceived(msgspec.Struct, frozen=True, tag="Answered"):
     """A client has received f + 1 matching replies."""
 
     number: int
@@ -90,16 +90,16 @@ class Answered(msgspec.Struct, frozen=True, tag=True):
 
 
 RECORDS = (
-    Accepted
-    | Locked
-    | Committed
-    | Vouched
-    | Left
+    ProposalAccepted
+    | BatchPrepared
+    | BatchCommitted
+    | CheckpointSigned
+    | ViewChangeSent
     | EnteredView
-    | Stable
-    | Installed
-    | Ordered
-    | Asked
-    | Answered
+    | CheckpointStable
+    | SnapshotStored
+    | BatchOrdered
+    | RequestSent
+    | ResultReceived
 )
 """The record types of the write-ahead log."""

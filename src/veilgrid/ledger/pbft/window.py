@@ -12,11 +12,11 @@ from veilgrid.ledger.pbft.messages import (
     Accusation,
     Batch,
     Commit,
-    Confirmation,
+    CommitCertificate,
     Prepare,
-    Prepared,
+    PreparedCertificate,
     PrePrepare,
-    Vouch,
+    ReplicaSignature,
 )
 
 
@@ -34,7 +34,7 @@ class Slot:
         The prepared certificate from the highest view in which this replica saw one.
     is_committing
         Whether the commit for the newest view has been sent.
-    proof
+    commit_certificate
         The quorum of commits for one digest.
     """
 
@@ -42,16 +42,16 @@ class Slot:
     proposal: PrePrepare | None = None
     prepares: dict[str, Prepare] = field(default_factory=dict)
     commits: dict[str, Commit] = field(default_factory=dict)
-    prepared: Prepared | None = None
+    prepared: PreparedCertificate | None = None
     is_committing: bool = False
-    proof: Confirmation | None = None
+    commit_certificate: CommitCertificate | None = None
 
     def accept(self, proposal: PrePrepare) -> None:
         """Accept a proposal of a newer view."""
         self.proposal = proposal
         self.is_committing = False
 
-    def certificate(self, needed: int) -> Prepared | None:
+    def build_prepared_certificate(self, needed: int) -> PreparedCertificate | None:
         """Return the prepared certificate of the newest proposal if 2f backups prepared it."""
         proposal = self.proposal
         if proposal is None:
@@ -59,25 +59,25 @@ class Slot:
         agreeing = [v for v in self.prepares.values() if _matches(v, proposal)]
         if len(agreeing) < needed:
             return None
-        return Prepared(
+        return PreparedCertificate(
             proposal.view,
             proposal.sequence,
             proposal.digest,
             proposal.signature,
-            tuple(Vouch(vote.replica, vote.signature) for vote in agreeing[:needed]),
+            tuple(ReplicaSignature(vote.replica, vote.signature) for vote in agreeing[:needed]),
         )
 
-    def committed(self, quorum: int) -> Confirmation | None:
+    def build_commit_certificate(self, quorum: int) -> CommitCertificate | None:
         """Return the proof that a quorum committed one digest in one view, None before."""
         tally = Counter((vote.view, vote.digest) for vote in self.commits.values())
         for (view, digest), count in tally.items():
             if count >= quorum:
                 signatures = [
-                    Vouch(vote.replica, vote.signature)
+                    ReplicaSignature(vote.replica, vote.signature)
                     for _, vote in sorted(self.commits.items())
                     if (vote.view, vote.digest) == (view, digest)
                 ]
-                return Confirmation(view, self.sequence, digest, tuple(signatures[:quorum]))
+                return CommitCertificate(view, self.sequence, digest, tuple(signatures[:quorum]))
         return None
 
 
@@ -108,11 +108,15 @@ class Window:
         """Discard everything up to a stable checkpoint."""
         self.low = low
         self.slots = {s: slot for s, slot in self.slots.items() if s > low}
-        referenced = self.journalled()
-        referenced |= {slot.proof.digest for slot in self.slots.values() if slot.proof}
+        referenced = self.journalled_digests()
+        referenced |= {
+            slot.commit_certificate.digest
+            for slot in self.slots.values()
+            if slot.commit_certificate
+        }
         self.batches = {digest: b for digest, b in self.batches.items() if digest in referenced}
 
-    def journalled(self) -> set[bytes]:
+    def journalled_digests(self) -> set[bytes]:
         """Return the digests that proposals and certificates in the write-ahead log refer to.
 
         After a restart exactly these are known, so only their batches may be left out of later
@@ -122,7 +126,7 @@ class Window:
         certificates = [*(slot.prepared for slot in self.slots.values())]
         return {item.digest for item in (*proposals, *certificates) if item is not None}
 
-    def prepared(self) -> Iterator[Prepared]:
+    def prepared(self) -> Iterator[PreparedCertificate]:
         """Yield the prepared certificates above the stable checkpoint, by sequence."""
         for sequence in sorted(self.slots):
             certificate = self.slots[sequence].prepared
@@ -130,7 +134,7 @@ class Window:
                 yield certificate
 
 
-def contradiction(
+def equivocation_proof(
     kind: str,
     culprit: str,
     first: PrePrepare | Prepare | Commit,
@@ -153,7 +157,7 @@ def contradiction(
 
 
 def vote_statement(
-    vote: PrePrepare | Prepare | Commit | Confirmation | Prepared,
+    vote: PrePrepare | Prepare | Commit | CommitCertificate | PreparedCertificate,
 ) -> tuple[int, int, bytes]:
     """Return the signed statement of a vote: view, sequence number and digest."""
     return vote.view, vote.sequence, vote.digest

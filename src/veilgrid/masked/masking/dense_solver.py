@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from scipy import linalg, sparse
 
-from veilgrid.masked.masking._active_set import ActiveSystem
+from veilgrid.masked.masking._active_set import ActiveSetSystem
 from veilgrid.masked.masking.transform import QUANTUM, MaskedProblem, opposite_unit_rows
 from veilgrid.qp.problem import Certificate, Floats, QuadraticProgram
 from veilgrid.qp.solve import solve
@@ -27,7 +27,7 @@ ITERATION_COUNT_MAX = 60
 CORRECTION_COUNT_MAX = 12
 """The number of active-set updates before the interior-point method is used [masked 4]."""
 
-GOALS = (1e-8, 1e-11)
+CROSSOVER_RESIDUALS = (1e-8, 1e-11)
 """The residuals at which the active set of the interior-point iterate is tried."""
 
 STALLED_MAX = 4
@@ -58,12 +58,12 @@ class DenseSolution:
         return np.asarray(self.y * QUANTUM)
 
     @property
-    def octets(self) -> bytes:
+    def encoded(self) -> bytes:
         """Both arrays as little-endian bytes, as they are hashed and stored."""
         return self.y.astype("<i8").tobytes() + self.multipliers.astype("<i8").tobytes()
 
 
-def quantised(y: Floats, multipliers: Floats, method: str) -> DenseSolution:
+def quantise_solution(y: Floats, multipliers: Floats, method: str) -> DenseSolution:
     """Round a solution to integer multiples of :data:`QUANTUM`."""
     return DenseSolution(
         y=np.rint(y / QUANTUM).astype(np.int64),
@@ -72,7 +72,7 @@ def quantised(y: Floats, multipliers: Floats, method: str) -> DenseSolution:
     )
 
 
-def certificate(problem: MaskedProblem, claim: DenseSolution) -> Certificate:
+def certificate(problem: MaskedProblem, solution: DenseSolution) -> Certificate:
     """Recompute the residuals and the duality gap of a solution [masked 4].
 
     Primal violation is measured along each row's unit normal, the other two against the size of
@@ -80,13 +80,13 @@ def certificate(problem: MaskedProblem, claim: DenseSolution) -> Certificate:
     """
     rows, variable_count = problem.matrix.shape
     invalid = Certificate(np.inf, np.inf, np.inf)
-    if claim.y.shape != (variable_count,) or claim.multipliers.shape != (rows,):
+    if solution.y.shape != (variable_count,) or solution.multipliers.shape != (rows,):
         return invalid
-    if rows and int(claim.multipliers.min()) < 0:
+    if rows and int(solution.multipliers.min()) < 0:
         return invalid
-    y, multipliers = claim.values, claim.multipliers * QUANTUM
+    y, multipliers = solution.values, solution.multipliers * QUANTUM
     slack = problem.bound - problem.matrix @ y
-    primal = float(np.max(-slack / np.maximum(problem.lengths, 1e-12), initial=0.0))
+    primal = float(np.max(-slack / np.maximum(problem.row_norms, 1e-12), initial=0.0))
     quadratic_gradient = problem.quadratic @ y
     constraint_gradient = problem.matrix.T @ multipliers
     gradient_scale = max(
@@ -126,15 +126,15 @@ class DenseSolver:
 
     def __init__(self, problem: MaskedProblem) -> None:
         self._problem = problem
-        self._length = np.where(problem.lengths > 0.0, problem.lengths, 1.0)
-        self._rows = problem.matrix / self._length[:, np.newaxis]
-        self._bound = problem.bound / self._length
-        self._folded = _Folded(self._rows)
-        self._is_curved = bool(np.any(problem.quadratic))
-        self._active: ActiveSystem | None = None
+        self._row_norms = np.where(problem.row_norms > 0.0, problem.row_norms, 1.0)
+        self._rows = problem.matrix / self._row_norms[:, np.newaxis]
+        self._bound = problem.bound / self._row_norms
+        self._paired_rows = _PairedRows(self._rows)
+        self._has_quadratic_cost = bool(np.any(problem.quadratic))
+        self._active: ActiveSetSystem | None = None
 
     @property
-    def active(self) -> "np.ndarray[tuple[int], np.dtype[np.int64]] | None":
+    def active_rows(self) -> "np.ndarray[tuple[int], np.dtype[np.int64]] | None":
         """The active rows of the last solution, or None if their KKT system is not factorised."""
         return None if self._active is None else self._active.rows
 
@@ -147,30 +147,30 @@ class DenseSolver:
             and np.array_equal(prepared.bound, problem.bound)
         )
 
-    def begin(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
+    def warm_start(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
         """Start from the active set of a problem with the same constraints and other costs."""
-        self._prepare(rows)
+        self._factorise_active_set(rows)
 
     def solve(self, linear: Floats) -> DenseSolution:
         """Solve for a new c', starting from the last active set if there is one."""
         if self._active is not None:
-            solution = self._correct(linear)
+            solution = self._solve_active_set(linear)
             if solution is not None:
                 return solution
-        iterates = self._interior(linear)
+        iterates = self._interior_point_iterates(linear)
         y, multipliers = next(iterates)
         for iterate in iterates:
             y, multipliers = iterate
-            self._prepare(np.flatnonzero(multipliers > self._bound - self._rows @ y))
-            solution = self._correct(linear)
+            self._factorise_active_set(np.flatnonzero(multipliers > self._bound - self._rows @ y))
+            solution = self._solve_active_set(linear)
             if solution is not None:
                 return solution
         solution = self._round_solution(y, multipliers, "interior point")
         if is_acceptable(certificate(replace(self._problem, linear=linear), solution)):
             return solution
-        return self._general(linear)
+        return self._solve_with_general_solver(linear)
 
-    def _general(self, linear: Floats) -> DenseSolution:
+    def _solve_with_general_solver(self, linear: Floats) -> DenseSolution:
         """Fall back to the general solver if the interior-point method fails."""
         rows = len(self._bound)
         solved = solve(
@@ -186,35 +186,37 @@ class DenseSolver:
             return self._round_solution(np.zeros(len(linear)), np.zeros(rows), "none")
         return self._round_solution(solved.x, solved.multipliers, solved.backend)
 
-    def _round_solution(self, y: Floats, force: Floats, method: str) -> DenseSolution:
-        return quantised(y, force / self._length, method)
+    def _round_solution(self, y: Floats, multipliers: Floats, method: str) -> DenseSolution:
+        return quantise_solution(y, multipliers / self._row_norms, method)
 
-    def _is_good(self, linear: Floats, y: Floats, force: Floats) -> bool:
+    def _satisfies_kkt(self, linear: Floats, y: Floats, multipliers: Floats) -> bool:
         gradient_scale = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
-        residual = self._problem.quadratic @ y + linear + self._rows.T @ force
+        residual = self._problem.quadratic @ y + linear + self._rows.T @ multipliers
         slack = self._bound - self._rows @ y
         return bool(
             slack.min(initial=0.0) >= -1e-9
-            and force.min(initial=0.0) >= -1e-9 * gradient_scale
+            and multipliers.min(initial=0.0) >= -1e-9 * gradient_scale
             and float(np.max(np.abs(residual), initial=0.0)) <= 1e-9 * gradient_scale
         )
 
-    def _prepare(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
+    def _factorise_active_set(self, rows: "np.ndarray[tuple[int], np.dtype[np.int64]]") -> None:
         """Factor the conditions of optimality on an active set."""
         variable_count, count = len(self._problem.linear), len(rows)
-        is_regular = count <= 2 * variable_count if self._is_curved else count == variable_count
+        is_regular = (
+            count <= 2 * variable_count if self._has_quadratic_cost else count == variable_count
+        )
         if not is_regular:  # a linear program with many optima has no active set to solve on
             self._active = None
             return
         try:
-            if self._active is not None and self._active.reaches(rows):
-                self._active.move(rows)
+            if self._active is not None and self._active.can_update_to(rows):
+                self._active.update_to(rows)
             else:
-                self._active = ActiveSystem(self._problem.quadratic, self._rows, rows)
+                self._active = ActiveSetSystem(self._problem.quadratic, self._rows, rows)
         except linalg.LinAlgError:  # rows repeat each other: the interior-point method continues
             self._active = None
 
-    def _correct(
+    def _solve_active_set(
         self, linear: Floats, attempts: int = CORRECTION_COUNT_MAX
     ) -> DenseSolution | None:
         """Solve on the active set; exchange rows a few times where signs are wrong."""
@@ -223,7 +225,7 @@ class DenseSolver:
             if active is None:
                 return None
             y, multipliers = active.solve(linear, self._bound)
-            if self._is_good(linear, y, multipliers):
+            if self._satisfies_kkt(linear, y, multipliers):
                 return self._round_solution(y, multipliers, "active set")
             slack = self._bound - self._rows @ y
             is_active = np.zeros(len(multipliers), dtype=bool)
@@ -232,25 +234,25 @@ class DenseSolver:
             rows = np.flatnonzero(is_active)
             if np.array_equal(rows, active.rows):
                 return None
-            self._prepare(rows)
+            self._factorise_active_set(rows)
         return None
 
-    def _interior(self, linear: Floats) -> Iterator[tuple[Floats, Floats]]:
+    def _interior_point_iterates(self, linear: Floats) -> Iterator[tuple[Floats, Floats]]:
         """Take predictor-corrector steps; yield the start and the iterates for crossover."""
-        quadratic, rows, bound = self._problem.quadratic, self._folded, self._bound
+        quadratic, rows, bound = self._problem.quadratic, self._paired_rows, self._bound
         cost_scale = max(1.0, float(np.max(np.abs(linear), initial=0.0)))
         y = _cholesky(quadratic / cost_scale + rows.gram(np.ones(len(bound)))).solve(
-            rows.pull(bound - 1.0) - linear / cost_scale
+            rows.rmatvec(bound - 1.0) - linear / cost_scale
         )
-        slack = bound - rows.values(y)
+        slack = bound - rows.matvec(y)
         slack = np.maximum(slack, 1e-2 * max(1e-3, float(np.max(np.abs(slack), initial=0.0))))
         multipliers = np.full(len(bound), 0.1 * cost_scale)
         best: tuple[float, Floats, Floats] = (np.inf, y, multipliers)
-        best_residual, thresholds, stalled = np.inf, list(GOALS), 0
+        best_residual, thresholds, stalled = np.inf, list(CROSSOVER_RESIDUALS), 0
         yield y, multipliers
         for _ in range(ITERATION_COUNT_MAX):
-            dual_residual = quadratic @ y + linear + rows.pull(multipliers)
-            primal_residual = rows.values(y) + slack - bound
+            dual_residual = quadratic @ y + linear + rows.rmatvec(multipliers)
+            primal_residual = rows.matvec(y) + slack - bound
             worst = max(
                 float(np.max(np.abs(dual_residual), initial=0.0)) / cost_scale,
                 float(np.max(np.abs(primal_residual), initial=0.0)),
@@ -268,7 +270,7 @@ class DenseSolver:
             weight = np.minimum(multipliers / np.maximum(slack, 1e-200), WEIGHT_MAX)
             factor = _cholesky(quadratic + rows.gram(weight))
             complementarity = float(slack @ multipliers) / max(1, len(bound))
-            step = _step(
+            step = _newton_step(
                 factor,
                 rows,
                 dual_residual,
@@ -277,13 +279,15 @@ class DenseSolver:
                 multipliers,
                 slack * multipliers,
             )
-            step_length = min(_reach(slack, step[1], 1.0), _reach(multipliers, step[2], 1.0))
+            step_length = min(
+                _step_length(slack, step[1], 1.0), _step_length(multipliers, step[2], 1.0)
+            )
             affine_complementarity = float(
                 (slack + step_length * step[1]) @ (multipliers + step_length * step[2])
             ) / len(bound)
             centring = (affine_complementarity / complementarity) ** 3 * complementarity
             complementarity_residual = slack * multipliers + step[1] * step[2] - centring
-            step = _step(
+            step = _newton_step(
                 factor,
                 rows,
                 dual_residual,
@@ -292,14 +296,16 @@ class DenseSolver:
                 multipliers,
                 complementarity_residual,
             )
-            step_length = min(_reach(slack, step[1], 0.995), _reach(multipliers, step[2], 0.995))
+            step_length = min(
+                _step_length(slack, step[1], 0.995), _step_length(multipliers, step[2], 0.995)
+            )
             y = y + step_length * step[0]
             slack, multipliers = slack + step_length * step[1], multipliers + step_length * step[2]
         if best[0] < best_residual:
             yield best[1], best[2]
 
 
-class _Folded:
+class _PairedRows:
     """Matrix products that exploit pairs of opposite unit rows, such as those of bounds.
 
     Opposite rows share one direction, which halves every product; the weighted Gram matrix takes
@@ -312,30 +318,31 @@ class _Folded:
         keep[second] = False
         positions = np.cumsum(keep) - 1
         positions[second] = positions[first]
-        self._place, self._sign = positions, np.where(keep, 1.0, -1.0)
-        self._base = np.ascontiguousarray(rows[keep])
-        self._across = np.ascontiguousarray(self._base.T)
+        self._position, self._sign = positions, np.where(keep, 1.0, -1.0)
+        self._distinct = np.ascontiguousarray(rows[keep])
+        self._distinct_transposed = np.ascontiguousarray(self._distinct.T)
 
-    def values(self, y: Floats) -> Floats:
+    def matvec(self, y: Floats) -> Floats:
         """Return ``rows @ y``, (row,)."""
-        return np.asarray(self._sign * (self._base @ y)[self._place])
+        return np.asarray(self._sign * (self._distinct @ y)[self._position])
 
-    def pull(self, force: Floats) -> Floats:
-        """Return ``rows.T @ force``, (masked,)."""
-        return np.asarray(self._across @ self._gather(self._sign * force))
+    def rmatvec(self, multipliers: Floats) -> Floats:
+        """Return ``rows.T @ multipliers``, (masked,)."""
+        return np.asarray(self._distinct_transposed @ self._sum_pairs(self._sign * multipliers))
 
     def gram(self, weight: Floats) -> Floats:
         """Return ``rows.T @ diag(weight) @ rows`` for weights >= 0."""
-        scaled = self._across * np.sqrt(self._gather(weight))
+        scaled = self._distinct_transposed * np.sqrt(self._sum_pairs(weight))
         return np.asarray(scaled @ scaled.T)
 
-    def _gather(self, values: Floats) -> Floats:
+    def _sum_pairs(self, values: Floats) -> Floats:
         return np.asarray(
-            np.bincount(self._place, weights=values, minlength=len(self._base)), dtype=np.float64
+            np.bincount(self._position, weights=values, minlength=len(self._distinct)),
+            dtype=np.float64,
         )
 
 
-class _Factor:
+class _CholeskyFactor:
     def __init__(self, matrix: Floats) -> None:
         self._factor = linalg.cho_factor(matrix, lower=True, check_finite=False)
 
@@ -343,33 +350,36 @@ class _Factor:
         return np.asarray(linalg.cho_solve(self._factor, right, check_finite=False))
 
 
-def _cholesky(matrix: Floats) -> _Factor:
+def _cholesky(matrix: Floats) -> _CholeskyFactor:
     """Factor a positive definite matrix, with regularisation if that fails."""
     regularisation = 1e-14 * float(np.trace(matrix)) / max(1, len(matrix))
     for _ in range(8):
         try:
-            return _Factor(matrix + regularisation * np.eye(len(matrix)))
+            return _CholeskyFactor(matrix + regularisation * np.eye(len(matrix)))
         except linalg.LinAlgError:
             regularisation *= 100.0
-    return _Factor(np.diag(np.diag(matrix)) + regularisation * np.eye(len(matrix)))
+    return _CholeskyFactor(np.diag(np.diag(matrix)) + regularisation * np.eye(len(matrix)))
 
 
-def _step(
-    factor: _Factor,
-    rows: _Folded,
-    off: Floats,
-    gone: Floats,
+def _newton_step(
+    factor: _CholeskyFactor,
+    rows: _PairedRows,
+    dual_residual: Floats,
+    primal_residual: Floats,
     slack: Floats,
-    force: Floats,
-    aim: Floats,
+    multipliers: Floats,
+    complementarity_residual: Floats,
 ) -> tuple[Floats, Floats, Floats]:
-    variable_step = factor.solve(-off - rows.pull((force * gone - aim) / slack))
-    slack_step = -gone - rows.values(variable_step)
-    return variable_step, slack_step, -(aim + force * slack_step) / slack
+    variable_step = factor.solve(
+        -dual_residual
+        - rows.rmatvec((multipliers * primal_residual - complementarity_residual) / slack)
+    )
+    slack_step = -primal_residual - rows.matvec(variable_step)
+    return variable_step, slack_step, -(complementarity_residual + multipliers * slack_step) / slack
 
 
-def _reach(values: Floats, step: Floats, share: float) -> float:
+def _step_length(values: Floats, step: Floats, fraction: float) -> float:
     is_decreasing = step < 0.0
     if not is_decreasing.any():
         return 1.0
-    return min(1.0, share * float(np.min(-values[is_decreasing] / step[is_decreasing])))
+    return min(1.0, fraction * float(np.min(-values[is_decreasing] / step[is_decreasing])))

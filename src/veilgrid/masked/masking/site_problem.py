@@ -23,24 +23,26 @@ class SiteForm:
     ----------
     problem
         The problem with the penalty on net demand. Its linear cost is that of the devices alone.
-    cheapest : (variable, variable)
+    unpenalised_quadratic : (variable, variable)
         The quadratic cost without penalty.
     penalty_p, penalty_q : >= 0
-    own_count
+    setpoint_count
         Number of the site's own set-points; net demands follow.
     """
 
     site: Site = field(repr=False)
     problem: StandardForm = field(repr=False)
-    cheapest: sparse.csr_matrix = field(repr=False)
+    unpenalised_quadratic: sparse.csr_matrix = field(repr=False)
     penalty_p: float
     penalty_q: float
-    own_count: int
+    setpoint_count: int
 
-    def scaled(self, scale: float) -> "SiteForm":
+    def with_penalty_scale(self, scale: float) -> "SiteForm":
         """Return the same problem with all penalties multiplied by a number > 0."""
         penalised = self.problem.quadratic
-        quadratic = sparse.csr_matrix(penalised + (scale - 1.0) * (penalised - self.cheapest))
+        quadratic = sparse.csr_matrix(
+            penalised + (scale - 1.0) * (penalised - self.unpenalised_quadratic)
+        )
         return replace(
             self,
             problem=replace(self.problem, quadratic=quadratic),
@@ -54,14 +56,14 @@ class SiteForm:
         return self.penalty_q > 0.0
 
     @property
-    def active(self) -> slice:
+    def active_demand(self) -> slice:
         """The positions of the active net demands among the variables."""
-        return slice(self.own_count, self.own_count + self.site.interval_count)
+        return slice(self.setpoint_count, self.setpoint_count + self.site.interval_count)
 
     @property
     def coupling(self) -> slice:
         """The positions of all net demands among the variables."""
-        return slice(self.own_count, self.problem.equal.shape[1])
+        return slice(self.setpoint_count, self.problem.equality_matrix.shape[1])
 
     def linear(
         self,
@@ -70,12 +72,12 @@ class SiteForm:
         target_p: Floats | float = 0.0,
         target_q: Floats | float = 0.0,
         *,
-        is_cheapest: bool = False,
+        is_best_response: bool = False,
     ) -> Floats:
         """Return the linear cost (variable,) for prices and targets (interval,)."""
-        penalty_weight = 0.0 if is_cheapest else 1.0
+        penalty_weight = 0.0 if is_best_response else 1.0
         parts = [
-            self.problem.linear[: self.own_count],
+            self.problem.linear[: self.setpoint_count],
             price_p - penalty_weight * self.penalty_p * target_p,
         ]
         if self.has_reactive:
@@ -106,7 +108,7 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     penalty_diagonals = [
         np.full(interval_count, penalty) for penalty in (penalty_p, penalty_q)[:flow_count]
     ]
-    matrix, bound = one_sided(site, ~is_equality, variable_count)
+    matrix, bound = inequality_rows(site, ~is_equality, variable_count)
     return SiteForm(
         site=site,
         problem=StandardForm(
@@ -114,37 +116,41 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
                 costs + np.concatenate([np.zeros(setpoint_count), *penalty_diagonals]), format="csr"
             ),
             linear=np.concatenate([site.linear, np.zeros(flow_count * interval_count)]),
-            equal=sparse.csr_matrix(
+            equality_matrix=sparse.csr_matrix(
                 sparse.vstack([pad_columns(rows[is_equality], variable_count), balance])
             ),
-            equal_to=np.concatenate([site.row_lower[is_equality], *loads]),
+            equality_rhs=np.concatenate([site.row_lower[is_equality], *loads]),
             matrix=matrix,
             bound=bound,
         ),
-        cheapest=sparse.diags(costs, format="csr"),
+        unpenalised_quadratic=sparse.diags(costs, format="csr"),
         penalty_p=penalty_p,
         penalty_q=penalty_q,
-        own_count=setpoint_count,
+        setpoint_count=setpoint_count,
     )
 
 
-def pad_columns(rows: sparse.csr_matrix, wide: int) -> sparse.csr_matrix:
+def pad_columns(rows: sparse.csr_matrix, variable_count: int) -> sparse.csr_matrix:
     """Append zero columns to a matrix, up to the given number of variables."""
-    return sparse.csr_matrix((rows.data, rows.indices, rows.indptr), shape=(rows.shape[0], wide))
+    return sparse.csr_matrix(
+        (rows.data, rows.indices, rows.indptr), shape=(rows.shape[0], variable_count)
+    )
 
 
-def one_sided(site: Site, is_row: "np.ndarray", wide: int) -> tuple[sparse.csr_matrix, Floats]:
+def inequality_rows(
+    site: Site, is_inequality: "np.ndarray", variable_count: int
+) -> tuple[sparse.csr_matrix, Floats]:
     """Return all bounds and inequality rows as ``G x <= h``: lower bounds, upper bounds, rows."""
     identity = sparse.identity(len(site.linear), format="csr")
-    rows = site.matrix.tocsr()[is_row]
+    rows = site.matrix.tocsr()[is_inequality]
     parts, bounds = [], []
     for matrix, bound in (
         (-identity, -site.lower),
         (identity, site.upper),
-        (-rows, -site.row_lower[is_row]),
-        (rows, site.row_upper[is_row]),
+        (-rows, -site.row_lower[is_inequality]),
+        (rows, site.row_upper[is_inequality]),
     ):
         is_finite = np.isfinite(bound)
-        parts.append(pad_columns(sparse.csr_matrix(matrix)[is_finite], wide))
+        parts.append(pad_columns(sparse.csr_matrix(matrix)[is_finite], variable_count))
         bounds.append(bound[is_finite])
     return sparse.csr_matrix(sparse.vstack(parts)), np.concatenate(bounds)

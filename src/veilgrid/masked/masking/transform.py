@@ -14,12 +14,12 @@ from functools import cached_property
 import numpy as np
 from scipy import linalg, sparse, special
 
-from veilgrid.coordination.public.float_bytes import octets_of
+from veilgrid.coordination.public.float_bytes import encode_doubles
 from veilgrid.errors import invariant
 from veilgrid.qp.problem import Floats
 from veilgrid.secret import Randomness, Secret
 
-CONDITION = 10.0
+CONDITION_NUMBER = 10.0
 """Condition number of ``R``; its singular values are spread evenly in their logarithm."""
 
 QUANTUM = 1e-9
@@ -37,14 +37,14 @@ class StandardForm:
     ----------
     quadratic : (variable, variable), symmetric, positive semidefinite
     linear : (variable,)
-    equal : (equality, variable); equal_to : (equality,)
+    equality_matrix : (equality, variable); equal_to : (equality,)
     matrix : (row, variable); bound : (row,), finite
     """
 
     quadratic: sparse.csr_matrix = field(repr=False)
     linear: Floats = field(repr=False)
-    equal: sparse.csr_matrix = field(repr=False)
-    equal_to: Floats = field(repr=False)
+    equality_matrix: sparse.csr_matrix = field(repr=False)
+    equality_rhs: Floats = field(repr=False)
     matrix: sparse.csr_matrix = field(repr=False)
     bound: Floats = field(repr=False)
 
@@ -72,7 +72,7 @@ class MaskOptions:
     has_row_scaling: bool = False
     has_permutation: bool = False
     decoy_share: float = 0.0
-    condition: float = CONDITION
+    condition: float = CONDITION_NUMBER
 
     @property
     def is_plain(self) -> bool:
@@ -80,8 +80,8 @@ class MaskOptions:
         return not (self.has_row_scaling or self.has_permutation or self.decoy_share > 0.0)
 
 
-NO_OPTION = MaskOptions()
-EVERY_OPTION = MaskOptions(has_row_scaling=True, has_permutation=True, decoy_share=0.4)
+BASIC_MASKING = MaskOptions()
+FULL_MASKING = MaskOptions(has_row_scaling=True, has_permutation=True, decoy_share=0.4)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,25 +112,25 @@ class MaskedProblem:
         return float(0.5 * y @ (self.quadratic @ y) + self.linear @ y)
 
     @cached_property
-    def lengths(self) -> Floats:
+    def row_norms(self) -> Floats:
         """Euclidean lengths of the rows of G', (row,)."""
         return np.asarray(np.sqrt(np.einsum("ij,ij->i", self.matrix, self.matrix)))
 
     @cached_property
-    def octets(self) -> bytes:
+    def encoded(self) -> bytes:
         """H', G', h' as little-endian doubles, in which form they are sent off the ledger."""
-        return b"".join(octets_of(part) for part in (self.quadratic, self.matrix, self.bound))
+        return b"".join(encode_doubles(part) for part in (self.quadratic, self.matrix, self.bound))
 
     @cached_property
     def digest(self) -> bytes:
         """The SHA-256 of the shape and :attr:`encoded`, which is constant across iterations."""
         shape = b"%d %d " % self.matrix.shape
-        return hashlib.sha256(b"masked problem 1 " + shape + self.octets).digest()
+        return hashlib.sha256(b"masked problem 1 " + shape + self.encoded).digest()
 
 
 def linear_digest(problem: bytes, linear: Floats) -> bytes:
     """Return the digest of one iteration's task: the problem's digest and its c'."""
-    return hashlib.sha256(b"masked task 1 " + problem + octets_of(linear)).digest()
+    return hashlib.sha256(b"masked task 1 " + problem + encode_doubles(linear)).digest()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -154,7 +154,7 @@ class RecoveryRows:
     def digest(self) -> bytes:
         """The SHA-256 digest by which the rows are registered."""
         return hashlib.sha256(
-            b"recovery rows 1 " + octets_of(self.matrix) + octets_of(self.offset)
+            b"recovery rows 1 " + encode_doubles(self.matrix) + encode_doubles(self.offset)
         ).digest()
 
 
@@ -187,13 +187,13 @@ class Mask:
         self._problem, self._rows, self._margin = problem, rows, margin
 
     @property
-    def width(self) -> int:
+    def variable_count(self) -> int:
         """Number of masked variables."""
         return int(self._basis.reveal_to("own edge device").shape[1])
 
-    def masked(self) -> MaskedProblem:
+    def masked_problem(self) -> MaskedProblem:
         """Return H', c', G', h'."""
-        basis, origin = self._open()
+        basis, origin = self._reveal()
         form = self._problem
         published = self._rows @ form.matrix
         return MaskedProblem(
@@ -205,24 +205,24 @@ class Mask:
 
     def quadratic(self, quadratic: sparse.csr_matrix) -> Floats:
         """Return the masked H' of another quadratic cost under the same key."""
-        basis, _ = self._open()
+        basis, _ = self._reveal()
         product = basis.T @ (quadratic @ basis)
         return np.asarray((product + product.T) / 2.0)
 
     def linear(self, linear: Floats, quadratic: sparse.csr_matrix | None = None) -> Floats:
         """Return one iteration's c', (masked,), of a linear cost (variable,)."""
-        basis, origin = self._open()
+        basis, origin = self._reveal()
         hessian = self._problem.quadratic if quadratic is None else quadratic
         return np.asarray(basis.T @ (linear + hessian @ origin))
 
     def recover(self, y: Floats) -> Floats:
         """Return the true solution, (variable,)."""
-        basis, origin = self._open()
+        basis, origin = self._reveal()
         return np.asarray(basis @ y + origin)
 
-    def rows_for(self, variables: Sequence[int] | slice) -> RecoveryRows:
+    def recovery_rows_for(self, variables: Sequence[int] | slice) -> RecoveryRows:
         """Return the recovery rows, which reveal only the selected variables."""
-        basis, origin = self._open()
+        basis, origin = self._reveal()
         return RecoveryRows(matrix=basis[variables].copy(), offset=origin[variables].copy())
 
     def true_rows(self) -> dict[int, int]:
@@ -235,23 +235,23 @@ class Mask:
             if ends[row + 1] - ends[row] == 1
         }
 
-    def _open(self) -> tuple[Floats, Floats]:
+    def _reveal(self) -> tuple[Floats, Floats]:
         recipient = "own edge device"
         return self._basis.reveal_to(recipient), self._origin.reveal_to(recipient)
 
 
-def null_space(equal: sparse.csr_matrix) -> tuple[Floats, Floats]:
+def null_space(equality_matrix: sparse.csr_matrix) -> tuple[Floats, Floats]:
     """Return an orthonormal basis of ``A x = 0``, (variable, free), and of A's row space."""
-    rows, width = equal.shape
+    rows, width = equality_matrix.shape
     if rows == 0:
         return np.eye(width), np.zeros((width, 0))
-    orthogonal, triangular, _ = linalg.qr(equal.T.toarray(), pivoting=True)
+    orthogonal, triangular, _ = linalg.qr(equality_matrix.T.toarray(), pivoting=True)
     pivots = np.abs(np.diag(triangular))
     rank = int(np.sum(pivots > 1e-11 * pivots[0])) if len(pivots) and pivots[0] > 0.0 else 0
     return orthogonal[:, rank:], orthogonal[:, :rank]
 
 
-def draw_mask(
+def generate_mask(
     problem: StandardForm, randomness: Randomness, options: MaskOptions = MaskOptions()
 ) -> Mask:
     """Generate a random mask for a problem.
@@ -265,13 +265,13 @@ def draw_mask(
     options
         The measures beyond the transformation of [Sun 2024].
     """
-    null_basis, row_basis = null_space(problem.equal)
+    null_basis, row_basis = null_space(problem.equality_matrix)
     width = null_basis.shape[1]
-    basis = null_basis @ _invertible(width, options.condition, randomness)
+    basis = null_basis @ _random_invertible(width, options.condition, randomness)
     # The least-norm solution lies in the row space, and the equations are few within it.
-    reduced_equalities = problem.equal @ row_basis
+    reduced_equalities = problem.equality_matrix @ row_basis
     coefficients = (
-        linalg.lstsq(reduced_equalities, problem.equal_to, lapack_driver="gelsy")[0]
+        linalg.lstsq(reduced_equalities, problem.equality_rhs, lapack_driver="gelsy")[0]
         if width < len(null_basis)
         else np.zeros(0)
     )
@@ -284,7 +284,7 @@ def draw_mask(
 
 def _uniform(randomness: Randomness, shape: tuple[int, ...]) -> Floats:
     count = int(np.prod(shape))
-    integers = np.frombuffer(randomness.octets(8 * count), dtype="<u8")
+    integers = np.frombuffer(randomness.random_bytes(8 * count), dtype="<u8")
     return np.asarray(((integers >> np.uint64(11)) + 0.5) * 2.0**-53).reshape(shape)
 
 
@@ -292,7 +292,7 @@ def _normal(randomness: Randomness, shape: tuple[int, ...]) -> Floats:
     return np.asarray(special.ndtri(_uniform(randomness, shape)))
 
 
-def _invertible(width: int, condition: float, randomness: Randomness) -> Floats:
+def _random_invertible(width: int, condition: float, randomness: Randomness) -> Floats:
     """Sample R with singular values from 1/sqrt(condition) to sqrt(condition)."""
     left, _ = np.linalg.qr(_normal(randomness, (width, width)))
     right, _ = np.linalg.qr(_normal(randomness, (width, width)))

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-ORDERING_OCTETS = 168
+ORDERING_MESSAGE_BYTES = 168
 """The size of the view, sequence number, digest, sender and signature of one ordering message."""
 
 
@@ -10,20 +10,20 @@ ORDERING_OCTETS = 168
 class Traffic:
     """Counters of the messages and bytes that a deployment would send."""
 
-    validators: int
-    messages: int = 0
-    octets: int = 0
+    validator_count: int
+    message_count: int = 0
+    byte_count: int = 0
 
-    def send(self, size: int, receivers: int = 1) -> None:
+    def count_message(self, size: int, receivers: int = 1) -> None:
         """Count one message to several receivers."""
-        self.messages += receivers
-        self.octets += size * receivers
+        self.message_count += receivers
+        self.byte_count += size * receivers
 
-    def order(self, size: int) -> None:
+    def count_request(self, size: int) -> None:
         """Count one request to the ledger, which reaches every validator."""
-        self.send(size, self.validators)
+        self.count_message(size, self.validator_count)
 
-    def batch(self) -> None:
+    def count_batch(self) -> None:
         """Count agreement on one batch: pre-prepare, prepare, commit between all validators."""
-        n = self.validators
-        self.send(ORDERING_OCTETS, (n - 1) + (n - 1) * (n - 1) + n * (n - 1))
+        n = self.validator_count
+        self.count_message(ORDERING_MESSAGE_BYTES, (n - 1) + (n - 1) * (n - 1) + n * (n - 1))

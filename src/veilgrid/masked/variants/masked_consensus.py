@@ -12,43 +12,47 @@ from typing import NamedTuple
 import numpy as np
 from threadpoolctl import threadpool_limits
 
-from veilgrid.coordination.baselines import central, least_violation
-from veilgrid.coordination.loop import without
-from veilgrid.coordination.neighbour.consensus import EdgeAgreement, EdgeSettings, plan_edge
+from veilgrid.coordination.baselines import least_violation, plan_central
+from veilgrid.coordination.loop import exclude_site
+from veilgrid.coordination.neighbour.consensus import (
+    ConsensusConstants,
+    ConsensusSettings,
+    plan_consensus,
+)
 from veilgrid.coordination.neighbour.local_problem import LocalSolution, Targets
 from veilgrid.coordination.neighbour.local_solver import LocalProblems
-from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, Progress, ProgressCallback, RunStatus
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.masked.in_memory import SETTINGS, MaskedSettings
-from veilgrid.masked.masking.transform import Mask, MaskedProblem, MaskOptions, draw_mask
+from veilgrid.masked.masking.transform import Mask, MaskedProblem, MaskOptions, generate_mask
 from veilgrid.masked.scheme import MaskedOutcome
 from veilgrid.masked.task import with_linear
 from veilgrid.masked.variants._consensus_problem import JunctionForm, junction_form
-from veilgrid.masked.variants._worker_pool import Misconduct, SettledTask, SolverPool
+from veilgrid.masked.variants._worker_pool import DecidedTask, InjectedFaults, SolverPool
 from veilgrid.secret import Randomness
 
-PUBLISHED = EdgeSettings(growth=1.15, memory=30)
+CONSENSUS_SETTINGS = ConsensusSettings(penalty_growth=1.15, memory=30)
 """The paper's settings, with the changes of [coordination 11.2] that make it converge."""
 
-HONEST = Misconduct()
+NO_FAULTS = InjectedFaults()
 
 
-class EdgeWatched(NamedTuple):
+class ConsensusTrace(NamedTuple):
     """The data of one iteration, for tests and audits. Lists follow the order of ``buses``."""
 
     buses: list[int]
     targets: Targets
     forms: list[JunctionForm]
     problems: list[MaskedProblem]
-    records: list[SettledTask]
+    records: list[DecidedTask]
     solutions: list[Floats]
-    answer: LocalSolution
+    local_solution: LocalSolution
 
 
-WatchEdge = Callable[[EdgeWatched], None]
+TraceCallback = Callable[[ConsensusTrace], None]
 
 
 class SiteSilent(Exception):
@@ -60,23 +64,23 @@ class SiteSilent(Exception):
 
 
 @dataclass
-class _Progress:
+class _RunState:
     """The iterations so far across all restarts, and the sites excluded in them."""
 
-    misconduct: Misconduct
+    faults: InjectedFaults
     history: list[Progress] = field(default_factory=list)
     excluded: list[int] = field(default_factory=list)
     iteration: int = 0
 
-    def begin(self, members: list[int]) -> None:
+    def begin_iteration(self, buses: list[int]) -> None:
         """Count the next iteration; a site that has fallen silent forces a restart."""
         self.iteration += 1
-        for index, since in self.misconduct.refusing.items():
-            if self.iteration >= since and index in members and index not in self.excluded:
+        for index, since in self.faults.silent_from.items():
+            if self.iteration >= since and index in buses and index not in self.excluded:
                 raise SiteSilent(index)
 
 
-class _EdgeSites:
+class _MaskedLocalSolver:
     """The masked local problems of the paper's variant.
 
     The substation solves its own problem. An excluded site's parent solves that site's problem from
@@ -86,51 +90,51 @@ class _EdgeSites:
     def __init__(
         self,
         day: Day,
-        agreement: EdgeAgreement,
+        constants: ConsensusConstants,
         options: MaskOptions,
         pool: SolverPool,
         randomness: Randomness,
-        course: _Progress,
-        watch: WatchEdge | None,
+        run: _RunState,
+        on_trace: TraceCallback | None,
     ) -> None:
-        root = agreement.edges.tree.root
-        self.pool, self._course, self._watch = pool, course, watch
-        self._plain = {
-            bus: LocalProblems([day.sites[bus]], agreement.terms_of(bus))
-            for bus in (root, *course.excluded)
+        root = constants.edges.tree.root
+        self.pool, self._run, self._on_trace = pool, run, on_trace
+        self._unmasked = {
+            bus: LocalProblems([day.sites[bus]], constants.terms_of(bus))
+            for bus in (root, *run.excluded)
         }
-        self._buses = [bus for bus in range(len(day.sites)) if bus not in self._plain]
-        self._count = day.interval_count
-        junctions, charging = agreement.terms.junctions, agreement.edges.charging
+        self._buses = [bus for bus in range(len(day.sites)) if bus not in self._unmasked]
+        self._interval_count = day.interval_count
+        junctions, charging = constants.terms.junctions, constants.edges.charging
         self._forms = {
-            bus: junction_form(day.sites[bus], junctions.one(bus), float(charging[bus]))
+            bus: junction_form(day.sites[bus], junctions.select(bus), float(charging[bus]))
             for bus in self._buses
         }
-        self._keys: dict[int, Mask] = {}
+        self._masks: dict[int, Mask] = {}
         self._masked: dict[int, MaskedProblem] = {}
         for bus, form in self._forms.items():
-            self._keys[bus] = draw_mask(form.problem, randomness, options)
-            self._masked[bus] = problem = self._keys[bus].masked()
-            pool.traffic.order(len(problem.digest))
-            pool.traffic.send(len(problem.octets))
-            pool.traffic.send(len(problem.octets), pool.readers)
-        pool.open({bus: problem.digest for bus, problem in self._masked.items()})
+            self._masks[bus] = generate_mask(form.problem, randomness, options)
+            self._masked[bus] = problem = self._masks[bus].masked_problem()
+            pool.traffic.count_request(len(problem.digest))
+            pool.traffic.count_message(len(problem.encoded))
+            pool.traffic.count_message(len(problem.encoded), pool.recipient_count)
+        pool.open_day({bus: problem.digest for bus, problem in self._masked.items()})
 
     def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
         """Obtain verified solutions for the targets of all copies. Arrays are (bus, ...)."""
         invariant(not demand_targets.any(), "consensus ADMM has no targets for net demands")
-        self._course.begin(self._buses)
+        self._run.begin_iteration(self._buses)
         bus_targets = {
             bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms
         }
         problems = {
             bus: with_linear(
-                self._masked[bus], self._keys[bus].linear(form.linear(bus_targets[bus]))
+                self._masked[bus], self._masks[bus].linear(form.linear(bus_targets[bus]))
             )
             for bus, form in self._forms.items()
         }
-        records = self.pool.settle(self._course.iteration, problems)
-        site_count, interval_count = len(self._buses) + len(self._plain), self._count
+        records = self.pool.solve_all(self._run.iteration, problems)
+        site_count, interval_count = len(self._buses) + len(self._unmasked), self._interval_count
         combined = LocalSolution(
             np.zeros((site_count, 3, interval_count)),
             np.zeros((site_count, interval_count)),
@@ -140,17 +144,17 @@ class _EdgeSites:
         setpoints: list[Floats] = [np.zeros(0)] * site_count
         solutions = []
         for bus, form in self._forms.items():
-            x = self._keys[bus].recover(records[bus].submission.solution.values)
+            x = self._masks[bus].recover(records[bus].submission.solution.values)
             solutions.append(x)
-            setpoints[bus], solution = form.answer(x, bus_targets[bus])
-            _fill(combined, bus, solution)
-        for bus, local in self._plain.items():
+            setpoints[bus], solution = form.split_solution(x, bus_targets[bus])
+            _store_solution(combined, bus, solution)
+        for bus, local in self._unmasked.items():
             at_bus = Targets(*(part[bus : bus + 1] for part in targets))
             (setpoints[bus],), solution = local.solve(at_bus, np.zeros((1, 2, 1)))
-            _fill(combined, bus, solution)
-        if self._watch is not None:
-            self._watch(
-                EdgeWatched(
+            _store_solution(combined, bus, solution)
+        if self._on_trace is not None:
+            self._on_trace(
+                ConsensusTrace(
                     self._buses,
                     targets,
                     list(self._forms.values()),
@@ -163,20 +167,20 @@ class _EdgeSites:
         return setpoints, combined
 
 
-def _fill(answer: LocalSolution, bus: int, solution: LocalSolution) -> None:
-    for values, part in zip(answer, solution, strict=True):
+def _store_solution(combined: LocalSolution, bus: int, solution: LocalSolution) -> None:
+    for values, part in zip(combined, solution, strict=True):
         values[bus] = part[0]
 
 
-def plan_masked_published(
+def plan_masked_consensus(
     day: Day,
     limits: Limits,
     randomness: Randomness,
-    coordination: EdgeSettings = PUBLISHED,
+    coordination: ConsensusSettings = CONSENSUS_SETTINGS,
     settings: MaskedSettings = SETTINGS,
-    progress: ProgressSink | None = None,
-    misconduct: Misconduct = HONEST,
-    watch: WatchEdge | None = None,
+    progress: ProgressCallback | None = None,
+    faults: InjectedFaults = NO_FAULTS,
+    on_trace: TraceCallback | None = None,
 ) -> MaskedOutcome:
     """Plan a day by consensus ADMM between neighbours, with masked local problems.
 
@@ -192,14 +196,14 @@ def plan_masked_published(
         The settings of masks, workers and validators.
     progress
         Called once per iteration; an exception from it ends the run.
-    misconduct
+    faults
         Injected misbehaviour. A silent site is excluded, and the others start again.
-    watch
+    on_trace
         Called with each iteration's data.
     """
     if len(day.sites) == 1:
-        return MaskedOutcome(central(day, limits))
-    run = _Progress(misconduct)
+        return MaskedOutcome(plan_central(day, limits))
+    run = _RunState(faults)
 
     def on_iteration(entry: Progress) -> None:
         """Record an iteration, numbered across all restarts."""
@@ -214,33 +218,39 @@ def plan_masked_published(
         threadpool_limits(1, user_api="blas"),
     ):
         pool = SolverPool(
-            settings.worker_count, settings.fault_max, randomness, threads, misconduct, day
+            settings.worker_count, settings.fault_max, randomness, threads, faults, day
         )
 
-        def build_solver(constants: EdgeAgreement) -> _EdgeSites:
+        def build_solver(constants: ConsensusConstants) -> _MaskedLocalSolver:
             """Mask all local problems."""
-            return _EdgeSites(day, constants, settings.options, pool, randomness, run, watch)
+            return _MaskedLocalSolver(
+                day, constants, settings.options, pool, randomness, run, on_trace
+            )
 
         while True:
             try:
-                result = plan_edge(day, limits, coordination, on_iteration, local_of=build_solver)
+                result = plan_consensus(
+                    day, limits, coordination, on_iteration, solver_factory=build_solver
+                )
                 break
             except SiteSilent as silent:
                 run.excluded.append(silent.index)
                 pool.exclude(str(day.sites[silent.index].name))
-                day = without(day, silent.index)
-    pool.finish()
+                day = exclude_site(day, silent.index)
+    pool.finish_step()
     outcome = replace(
         _explain_infeasibility(day, limits, result),
-        record=pool.chain,
+        ledger=pool.ledger,
         history=tuple(run.history),
-        message_count=result.message_count + pool.traffic.messages,
-        byte_count=result.byte_count + pool.traffic.octets,
+        message_count=result.message_count + pool.traffic.message_count,
+        byte_count=result.byte_count + pool.traffic.byte_count,
     )
-    return MaskedOutcome(outcome, frozenset(pool.refused), tuple(run.excluded))
+    return MaskedOutcome(outcome, frozenset(pool.rejected_workers), tuple(run.excluded))
 
 
-def _explain_infeasibility(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
+def _explain_infeasibility(
+    day: Day, limits: Limits, outcome: CoordinationResult
+) -> CoordinationResult:
     """Diagnose the day if it has no plan."""
     if outcome.status not in (RunStatus.ITERATION_LIMIT, RunStatus.INFEASIBLE):
         return outcome

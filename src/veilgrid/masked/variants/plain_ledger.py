@@ -21,21 +21,21 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.baselines import central
-from veilgrid.coordination.coordinator import ExchangeState, Metric
-from veilgrid.coordination.loop import LocalSites, SubproblemKind
+from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.coordinator import Penalties, PricesAndTargets
+from veilgrid.coordination.loop import LocalSubproblemSolver, SubproblemKind
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.optimality_gap import certify
-from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
-from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
-from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.outcome import CoordinationResult, Progress, ProgressCallback, RunStatus
+from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
+from veilgrid.coordination.site_step import SiteSolutions
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day.in_memory import InMemoryLedger, digest_of_records
 from veilgrid.masked.masking.transform import QUANTUM
-from veilgrid.masked.task import Council, Vote
+from veilgrid.masked.task import ValidatorSet, Vote
 from veilgrid.masked.variants._traffic_model import Traffic
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer, verify
@@ -69,7 +69,7 @@ class SignedPlan(msgspec.Struct, frozen=True, tag=True):
         return msgspec.msgpack.encode(msgspec.structs.replace(self, signature=b""))
 
 
-def bid_octets(site: Site) -> bytes:
+def encode_bid(site: Site) -> bytes:
     """Write a site's whole bid as it is recorded in plain text."""
     rows = site.matrix.tocsr()
     parts = (
@@ -87,7 +87,7 @@ def bid_octets(site: Site) -> bytes:
         site.load_p,
         site.load_q,
     )
-    body = b"".join(octets_of(part) for part in parts)
+    body = b"".join(encode_doubles(part) for part in parts)
     return str(site.name).encode() + b"\x00" + body
 
 
@@ -95,23 +95,23 @@ def bids_digest(day: Day) -> bytes:
     """Return the digest of all recorded bids."""
     hasher = hashlib.sha256(b"plain bids 1")
     for site in day.sites:
-        hasher.update(hashlib.sha256(bid_octets(site)).digest())
+        hasher.update(hashlib.sha256(encode_bid(site)).digest())
     return hasher.digest()
 
 
-def sign_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) -> SignedPlan:
+def sign_plan(day: Day, outcome: CoordinationResult, worker: str, signer: Signer) -> SignedPlan:
     """Quantise and sign a plan."""
     plan = SignedPlan(
         bids=bids_digest(day),
         setpoints=tuple(np.rint(x / QUANTUM).astype("<i8").tobytes() for x in outcome.setpoints),
-        price_p=octets_of(outcome.price_p),
-        price_q=octets_of(outcome.price_q),
+        price_p=encode_doubles(outcome.price_p),
+        price_q=encode_doubles(outcome.price_q),
         worker=worker,
     )
     return msgspec.structs.replace(plan, signature=signer.sign(PLAN_DOMAIN, plan.signed))
 
 
-def decode_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordination:
+def decode_plan(day: Day, plan: SignedPlan, outcome: CoordinationResult) -> CoordinationResult:
     """Decode setpoints and prices, so that the executed plan is the one that was hashed."""
     shape = (len(day.sites), day.interval_count)
     return replace(
@@ -125,7 +125,7 @@ def decode_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordinati
     )
 
 
-def plan_refusal(
+def plan_rejection_reason(
     day: Day, limits: Limits, plan: SignedPlan, assigned: str, verify_key: bytes
 ) -> str:
     """Verify a plan using only the recorded bids. An empty reason means that it is accepted.
@@ -151,7 +151,7 @@ def plan_refusal(
         len(plan.price_p) == len(plan.price_q) == price_length
     ):
         return "of the wrong shape"
-    blank = Coordination(
+    blank = CoordinationResult(
         status=RunStatus.CONVERGED, setpoints=[], price_p=np.zeros(0), price_q=np.zeros(0)
     )
     decoded = decode_plan(day, plan, blank)
@@ -162,16 +162,18 @@ def plan_refusal(
     ).certificate
     if not residuals.is_accepted:
         return f"primal {residuals.primal:.1e} or gap {residuals.gap:.1e} beyond what is accepted"
-    return "" if residuals.is_priced else "with prices that do not follow from it"
+    return "" if residuals.is_supported_by_prices else "with prices that do not follow from it"
 
 
-def plain_chain(day: Day, council: Council, randomness: Randomness) -> InMemoryLedger:
+def open_plaintext_ledger(
+    day: Day, validators: ValidatorSet, randomness: Randomness
+) -> InMemoryLedger:
     """Open a ledger for a day without workers, and record the digests of all bids."""
-    bids = {str(site.name): hashlib.sha256(bid_octets(site)).digest() for site in day.sites}
-    return InMemoryLedger(day.name, bids, (), {}, council.names, randomness)
+    bids = {str(site.name): hashlib.sha256(encode_bid(site)).digest() for site in day.sites}
+    return InMemoryLedger(day.name, bids, (), {}, validators.names, randomness)
 
 
-Solver = Callable[[Day, Limits], Coordination]
+Solver = Callable[[Day, Limits], CoordinationResult]
 
 
 @dataclass(kw_only=True)
@@ -184,52 +186,58 @@ class LedgerRun:
         The solver that each dishonest worker uses instead, by name.
     is_recorded
         Whether bids, plans and votes go on a ledger; else votes are only counted.
-    refused
+    rejections
         The worker and the reason of each plan that the validators rejected.
     """
 
     randomness: Randomness
     worker_count: int = 2
-    council: Council = field(default_factory=Council)
+    validators: ValidatorSet = field(default_factory=ValidatorSet)
     is_recorded: bool = False
     solvers: Mapping[str, Solver] = field(default_factory=dict)
-    refused: list[tuple[str, str]] = field(default_factory=list)
+    rejections: list[tuple[str, str]] = field(default_factory=list)
 
-    def run(self, day: Day, limits: Limits) -> Coordination:
+    def run(self, day: Day, limits: Limits) -> CoordinationResult:
         """Record bids, let workers solve until validators accept a plan."""
-        traffic = Traffic(len(self.council.names))
+        traffic = Traffic(len(self.validators.names))
         for site in day.sites:
-            traffic.order(len(bid_octets(site)))
-        traffic.batch()
-        ledger = plain_chain(day, self.council, self.randomness) if self.is_recorded else None
+            traffic.count_request(len(encode_bid(site)))
+        traffic.count_batch()
+        ledger = (
+            open_plaintext_ledger(day, self.validators, self.randomness)
+            if self.is_recorded
+            else None
+        )
         for number in range(self.worker_count):
             worker = f"worker-{number}"
-            signer = Signer(Secret(self.randomness.octets(32)))
-            outcome = self.solvers.get(worker, central)(day, limits)
+            signer = Signer(Secret(self.randomness.random_bytes(32)))
+            outcome = self.solvers.get(worker, plan_central)(day, limits)
             if not outcome.setpoints:
-                return replace(outcome, message_count=traffic.messages, byte_count=traffic.octets)
+                return replace(
+                    outcome, message_count=traffic.message_count, byte_count=traffic.byte_count
+                )
             plan = sign_plan(day, outcome, worker, signer)
-            traffic.order(len(msgspec.msgpack.encode(plan)))
-            votes = self._verdicts(day, limits, plan, worker, signer.verify_key, traffic)
-            traffic.batch()
-            is_accepted = bool(self.council.outcome(votes))
+            traffic.count_request(len(msgspec.msgpack.encode(plan)))
+            votes = self._collect_votes(day, limits, plan, worker, signer.verify_key, traffic)
+            traffic.count_batch()
+            is_accepted = bool(self.validators.tally(votes))
             if ledger is not None:
                 digest = hashlib.sha256(plan.signed).digest()
                 primal = outcome.history[-1].primal if outcome.history else 0.0
-                ledger.close_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
+                ledger.record_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
             if is_accepted:
                 return replace(
                     decode_plan(day, plan, outcome),
-                    message_count=traffic.messages,
-                    byte_count=traffic.octets,
-                    record=ledger,
+                    message_count=traffic.message_count,
+                    byte_count=traffic.byte_count,
+                    ledger=ledger,
                 )
-            self.refused.append((worker, votes[0].reason))
+            self.rejections.append((worker, votes[0].reason))
         raise RunAborted(
-            "no worker delivered an acceptable plan", ", ".join(name for name, _ in self.refused)
+            "no worker delivered an acceptable plan", ", ".join(name for name, _ in self.rejections)
         )
 
-    def _verdicts(
+    def _collect_votes(
         self,
         day: Day,
         limits: Limits,
@@ -240,8 +248,8 @@ class LedgerRun:
     ) -> list[Vote]:
         digest = hashlib.sha256(plan.signed).digest()
         votes = []
-        for name in self.council.names[: self.council.quorum]:
-            reason = plan_refusal(day, limits, plan, worker, verify_key)
+        for name in self.validators.names[: self.validators.quorum]:
+            reason = plan_rejection_reason(day, limits, plan, worker, verify_key)
             vote = Vote(
                 task=plan.bids,
                 solution=digest,
@@ -249,38 +257,40 @@ class LedgerRun:
                 is_accepted=not reason,
                 reason=reason,
             )
-            traffic.order(len(msgspec.msgpack.encode(vote)))
+            traffic.count_request(len(msgspec.msgpack.encode(vote)))
             votes.append(vote)
         return votes
 
 
-class RecordedSites(LocalSites):
+class RecordingSolver(LocalSubproblemSolver):
     """Sites whose solutions are recorded in every iteration and checked against their bids."""
 
     def __init__(
-        self, day: Day, metric: Metric, pool: ThreadPoolExecutor, chain: InMemoryLedger
+        self, day: Day, penalties: Penalties, pool: ThreadPoolExecutor, ledger: InMemoryLedger
     ) -> None:
-        super().__init__(day, metric, pool)
-        self._bids, self._chain = [day.sites[i] for i in day.flexible], chain
-        self._said: SiteAnswer | None = None
-        self._entry: Progress | None = None
+        super().__init__(day, penalties, pool)
+        self._bids, self._ledger = [day.sites[i] for i in day.flexible], ledger
+        self._pending_solutions: SiteSolutions | None = None
+        self._pending_progress: Progress | None = None
 
-    def answer(self, question: SubproblemKind, offer: ExchangeState, iteration: int) -> SiteAnswer:
+    def solve(
+        self, kind: SubproblemKind, iterate: PricesAndTargets, iteration: int
+    ) -> SiteSolutions:
         """Record the previous iterate, then let all sites solve their subproblems."""
-        solutions = super().answer(question, offer, iteration)
-        self.take(solutions)
+        solutions = super().solve(kind, iterate, iteration)
+        self.set_solutions(solutions)
         return solutions
 
-    def take(self, site_answer: SiteAnswer) -> None:
+    def set_solutions(self, solutions: SiteSolutions) -> None:
         """Remember the sites' latest solutions."""
-        self.close(is_last=False)
-        self._said = site_answer
+        self.record_iteration(is_last=False)
+        self._pending_solutions = solutions
 
-    def note(self, entry: Progress) -> None:
+    def set_progress(self, entry: Progress) -> None:
         """Store the progress of the current iteration."""
-        self._entry = entry
+        self._pending_progress = entry
 
-    def close(self, *, is_last: bool) -> None:
+    def record_iteration(self, *, is_last: bool) -> None:
         """Record the current iteration.
 
         Raises
@@ -288,7 +298,7 @@ class RecordedSites(LocalSites):
         RunAborted
             The validators rejected it, because a site's net demand does not match its set-points.
         """
-        solutions, entry = self._said, self._entry
+        solutions, entry = self._pending_solutions, self._pending_progress
         if solutions is None or entry is None:
             return
         inconsistent_sites = [
@@ -296,27 +306,27 @@ class RecordedSites(LocalSites):
             for site, x, demand in zip(
                 self._bids, solutions.setpoints, solutions.demand_p, strict=True
             )
-            if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_MAX
+            if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_TOLERANCE
         ]
-        data = [octets_of(x) for x in solutions.setpoints]
+        data = [encode_doubles(x) for x in solutions.setpoints]
         digest = digest_of_records(
             [*data, solutions.demand_p.tobytes(), solutions.demand_q.tobytes()]
         )
-        is_approved = self._chain.close_step(
+        is_approved = self._ledger.record_step(
             digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not inconsistent_sites
         )
         if not is_approved:
             raise RunAborted("validators refused an iterate", ", ".join(inconsistent_sites))
-        self._said = self._entry = None
+        self._pending_solutions = self._pending_progress = None
 
 
 def plan_neighbour_ledger(
     day: Day,
     limits: Limits,
     start: object = None,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
     randomness: Randomness | None = None,
-) -> Coordination:
+) -> CoordinationResult:
     """Coordinate between neighbours, and record every iterate in plain text.
 
     Parameters
@@ -335,44 +345,48 @@ def plan_neighbour_ledger(
         outcome = plan_neighbour(day, limits, start=start, progress=progress)
     else:
         outcome = _plan_and_record(
-            day, limits, start, progress, plain_chain(day, Council(), randomness)
+            day, limits, start, progress, open_plaintext_ledger(day, ValidatorSet(), randomness)
         )
-    traffic = Traffic(len(Council().names))
+    traffic = Traffic(len(ValidatorSet().names))
     for site in day.sites:
-        traffic.order(len(bid_octets(site)))
+        traffic.count_request(len(encode_bid(site)))
     per_iteration = outcome.byte_count // max(1, outcome.iteration_count * len(day.sites))
     for _ in range(outcome.iteration_count):
         for _ in day.sites:
-            traffic.order(per_iteration + RECORD_OCTETS)
-        traffic.batch()
+            traffic.count_request(per_iteration + RECORD_BYTES)
+        traffic.count_batch()
     return replace(
         outcome,
-        message_count=outcome.message_count + traffic.messages,
-        byte_count=outcome.byte_count + traffic.octets,
+        message_count=outcome.message_count + traffic.message_count,
+        byte_count=outcome.byte_count + traffic.byte_count,
     )
 
 
 def _plan_and_record(
-    day: Day, limits: Limits, start: object, progress: ProgressSink | None, chain: InMemoryLedger
-) -> Coordination:
+    day: Day,
+    limits: Limits,
+    start: object,
+    progress: ProgressCallback | None,
+    ledger: InMemoryLedger,
+) -> CoordinationResult:
     settings = NeighbourSettings()
-    penalties = Metric.of(day, limits, settings.penalty, settings.evenness)
+    penalties = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
     with ThreadPoolExecutor() as pool:
-        solver = RecordedSites(day, penalties, pool, chain)
+        solver = RecordingSolver(day, penalties, pool, ledger)
 
         def on_iteration(entry: Progress) -> None:
             """Record an iteration, then report it."""
-            solver.note(entry)
+            solver.set_progress(entry)
             if progress is not None:
                 progress(entry)
 
         outcome = plan_neighbour(day, limits, settings, start, on_iteration, sites=solver)
-        solver.close(is_last=True)
-    return replace(outcome, record=chain)
+        solver.record_iteration(is_last=True)
+    return replace(outcome, ledger=ledger)
 
 
-BALANCE_MAX: Final = 1e-6
+BALANCE_TOLERANCE: Final = 1e-6
 """The tolerance, per-unit, between a recorded net demand and the one that set-points imply."""
 
-RECORD_OCTETS = 160
+RECORD_BYTES = 160
 """The size of the name, iteration, digest and signature of one recorded iterate."""

@@ -13,24 +13,24 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.mpc.field.jit import carryless, compiled, crossed
+from veilgrid.mpc.field.jit import block_sum_product, carryless, compiled
 
-Words = npt.NDArray[np.uint64]
+UInt64Array = npt.NDArray[np.uint64]
 
 _MASK = np.uint64(0x7FFFFFFFFFFFFFFF)
 _ONE = np.uint64(1)
-_TOP = np.uint64(63)
+_TOP_BIT = np.uint64(63)
 
 _TILE = 512
 """Number of elements processed at a time, so that intermediate results need not be stored."""
 
 
 @compiled
-def reduced(low: Any, high: Any) -> Any:
+def reduce_product(low: Any, high: Any) -> Any:
     """Reduce a product of two elements, or a sum of products, using x**63 = x + 1."""
-    upper = (high << _ONE) | (low >> _TOP)
+    upper = (high << _ONE) | (low >> _TOP_BIT)
     partial = (low & _MASK) ^ upper ^ (upper << _ONE)
-    overflow = partial >> _TOP
+    overflow = partial >> _TOP_BIT
     return (partial & _MASK) ^ overflow ^ (overflow << _ONE)
 
 
@@ -38,7 +38,7 @@ def reduced(low: Any, high: Any) -> Any:
 def product(a: Any, b: Any) -> Any:
     """Multiply two elements below 2**63."""
     low, high = carryless(a, b)
-    return reduced(low, high)
+    return reduce_product(low, high)
 
 
 @compiled
@@ -54,7 +54,7 @@ def power(a: Any, exponent: int) -> Any:
 
 
 @compiled
-def multiply(a: Words, b: Words) -> Words:
+def multiply(a: UInt64Array, b: UInt64Array) -> UInt64Array:
     """Multiply element by element."""
     out = np.empty_like(a)
     for i in range(a.shape[0]):
@@ -63,7 +63,7 @@ def multiply(a: Words, b: Words) -> Words:
 
 
 @compiled
-def scale(factor: Words, a: Words) -> Words:
+def scale(factor: UInt64Array, a: UInt64Array) -> UInt64Array:
     """Multiply all of ``a`` by the one element ``factor`` of shape (1,)."""
     out = np.empty_like(a)
     for i in range(a.shape[0]):
@@ -72,7 +72,7 @@ def scale(factor: Words, a: Words) -> Words:
 
 
 @compiled
-def combine(factors: Words, blocks: Words) -> Words:
+def combine(factors: UInt64Array, blocks: UInt64Array) -> UInt64Array:
     """Return a linear combination of blocks, given factors (block,) and blocks (block, element).
 
     The blocks need not be reduced: the top bit of each word is ignored.
@@ -84,19 +84,19 @@ def combine(factors: Words, blocks: Words) -> Words:
             double_word = carryless(factors[k], blocks[k, i] & _MASK)
             low ^= double_word[0]
             high ^= double_word[1]
-        out[i] = reduced(low, high)
+        out[i] = reduce_product(low, high)
     return out
 
 
 @compiled
-def accumulate(out: Words, factor: Words, a: Words) -> None:
+def accumulate(out: UInt64Array, factor: UInt64Array, a: UInt64Array) -> None:
     """Add ``factor`` times ``a`` to ``out`` in place; ``factor`` has shape (1,)."""
     for i in range(a.shape[0]):
         out[i] ^= product(a[i] & _MASK, factor[0])
 
 
 @compiled
-def rows(a: Words, b: Words) -> Words:
+def row_inner_products(a: UInt64Array, b: UInt64Array) -> UInt64Array:
     """Return the row-wise inner products (row,) of two arrays of shape (row, column)."""
     out = np.empty(a.shape[0], np.uint64)
     for r in range(a.shape[0]):
@@ -105,26 +105,28 @@ def rows(a: Words, b: Words) -> Words:
             double_word = carryless(a[r, i], b[r, i])
             low ^= double_word[0]
             high ^= double_word[1]
-        out[r] = reduced(low, high)
+        out[r] = reduce_product(low, high)
     return out
 
 
 @compiled
-def _form(factors: Words, pairs: Words) -> Any:
+def _quadratic_form(factors: UInt64Array, pair_products: UInt64Array) -> Any:
     """Return the sum of ``factors[k] * factors[m] * pair_products[k, m]`` over all ``k <= m``."""
     total = np.uint64(0)
     for k in range(factors.shape[0]):
         low, high = np.uint64(0), np.uint64(0)
         for m in range(k, factors.shape[0]):
-            double_word = carryless(factors[m], pairs[k, m])
+            double_word = carryless(factors[m], pair_products[k, m])
             low ^= double_word[0]
             high ^= double_word[1]
-        total ^= product(reduced(low, high), factors[k])
+        total ^= product(reduce_product(low, high), factors[k])
     return total
 
 
 @compiled
-def curve(a: Words, b: Words, beyond: Words) -> Words:
+def product_polynomial_values(
+    a: UInt64Array, b: UInt64Array, extrapolation_rows: UInt64Array
+) -> UInt64Array:
     """Evaluate the inner product of the polynomials that interpolate the blocks of two vectors.
 
     ``a`` and ``b`` are contiguous and have shape (block, element); block ``k`` is the value of a
@@ -133,15 +135,18 @@ def curve(a: Words, b: Words, beyond: Words) -> Words:
     ``extrapolation_rows`` (row, block). As in Karatsuba's method, all values follow from inner
     products of sums of two blocks, so no block is extrapolated element by element.
     """
-    block_count, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
-    pair_products, diagonal = np.zeros((block_count, block_count), np.uint64), rows(a, b)
+    block_count, size, row_count = a.shape[0], a.shape[1], extrapolation_rows.shape[0]
+    pair_products, diagonal = (
+        np.zeros((block_count, block_count), np.uint64),
+        row_inner_products(a, b),
+    )
     for tile in range(0, size, _TILE):
         count = min(_TILE, size - tile)
         last = tile + count - 1
         for k in range(block_count):
             for m in range(k + 1, block_count):
-                low, high = crossed(a, b, k * size + tile, m * size + tile, count // 2)
-                pair_products[k, m] ^= reduced(low, high)
+                low, high = block_sum_product(a, b, k * size + tile, m * size + tile, count // 2)
+                pair_products[k, m] ^= reduce_product(low, high)
                 if count % 2:
                     pair_products[k, m] ^= product(a[k, last] ^ a[m, last], b[k, last] ^ b[m, last])
     out = np.empty(block_count - 1 + row_count, np.uint64)
@@ -152,12 +157,12 @@ def curve(a: Words, b: Words, beyond: Words) -> Words:
     for k in range(block_count - 1):  # A slice assignment would take seconds longer to compile.
         out[k] = diagonal[k]
     for row in range(row_count):
-        out[block_count - 1 + row] = _form(beyond[row], pair_products)
+        out[block_count - 1 + row] = _quadratic_form(extrapolation_rows[row], pair_products)
     return out
 
 
 @compiled
-def _octal_times(a: Any, b: Any) -> Any:
+def _gf8_multiply(a: Any, b: Any) -> Any:
     """Multiply 64 pairs of GF(8) elements; each operand is three bit planes."""
     c3, c4 = (a[1] & b[2]) ^ (a[2] & b[1]), a[2] & b[2]
     return (
@@ -168,37 +173,39 @@ def _octal_times(a: Any, b: Any) -> Any:
 
 
 @compiled
-def _octal_repeated(value: Any) -> Any:
+def _gf8_broadcast(value: Any) -> Any:
     """Return the three bit planes of 64 copies of a GF(8) element, given as 0..7."""
     zero = np.uint64(0)
     return zero - (value & _ONE), zero - ((value >> _ONE) & _ONE), zero - (value >> np.uint64(2))
 
 
 @compiled
-def octal_accumulate(out: Words, factor: Any, a: Words, b: Words, mask: Words) -> None:
+def gf8_accumulate(
+    out: UInt64Array, factor: Any, a: UInt64Array, b: UInt64Array, mask: UInt64Array
+) -> None:
     """Add ``factor * (a * b + mask)`` to ``out`` in place, in GF(8).
 
     ``factor`` is one element 0..7, and the arrays are bit-sliced with shape (word, 3).
     """
-    weight = _octal_repeated(factor)
+    weight = _gf8_broadcast(factor)
     for i in range(a.shape[0]):
-        c = _octal_times((a[i, 0], a[i, 1], a[i, 2]), (b[i, 0], b[i, 1], b[i, 2]))
-        c = _octal_times((c[0] ^ mask[i, 0], c[1] ^ mask[i, 1], c[2] ^ mask[i, 2]), weight)
+        c = _gf8_multiply((a[i, 0], a[i, 1], a[i, 2]), (b[i, 0], b[i, 1], b[i, 2]))
+        c = _gf8_multiply((c[0] ^ mask[i, 0], c[1] ^ mask[i, 1], c[2] ^ mask[i, 2]), weight)
         for plane in range(3):
             out[i, plane] ^= c[plane]
 
 
 @compiled
-def octal_combine(factors: Words, blocks: Words) -> Words:
+def gf8_combine(factors: UInt64Array, blocks: UInt64Array) -> UInt64Array:
     """Return a linear combination (word, 3) of bit-sliced GF(8) blocks (block, 3 * word).
 
     Each factor is one element 0..7.
     """
     out = np.zeros(blocks.shape[1], np.uint64)
     for k in range(blocks.shape[0]):
-        weight, block = _octal_repeated(factors[k]), blocks[k]
+        weight, block = _gf8_broadcast(factors[k]), blocks[k]
         for i in range(len(out) // 3):
-            c = _octal_times((block[3 * i], block[3 * i + 1], block[3 * i + 2]), weight)
+            c = _gf8_multiply((block[3 * i], block[3 * i + 1], block[3 * i + 2]), weight)
             out[3 * i] ^= c[0]
             out[3 * i + 1] ^= c[1]
             out[3 * i + 2] ^= c[2]
@@ -206,7 +213,7 @@ def octal_combine(factors: Words, blocks: Words) -> Words:
 
 
 @compiled
-def lift(a: Words, basis: Words) -> Words:
+def lift(a: UInt64Array, basis: UInt64Array) -> UInt64Array:
     """Embed bit-sliced GF(8) elements into the large field: (word, 3) gives (64 word,).
 
     ``basis`` holds the elements of the large field that correspond to 1, w and w**2.
@@ -233,21 +240,21 @@ def lift(a: Words, basis: Words) -> Words:
 
 
 @compiled
-def transpose(square: Words) -> None:
+def transpose(matrix: UInt64Array) -> None:
     """Transpose a matrix of 64 by 64 bits in place, by swapping ever smaller blocks."""
     mask = np.uint64(0xFFFFFFFF)
     for level in range(6):
         size = np.uint64(32 >> level)
         for pair in range(32):
             k = np.uint64(pair) + (np.uint64(pair) & ~(size - _ONE))
-            differs = ((square[k] >> size) ^ square[k + size]) & mask
-            square[k] ^= differs << size
-            square[k + size] ^= differs
+            differs = ((matrix[k] >> size) ^ matrix[k + size]) & mask
+            matrix[k] ^= differs << size
+            matrix[k + size] ^= differs
         mask ^= mask << (size >> _ONE)
 
 
 @compiled
-def slice_bits(values: Words, first: int, count: int) -> Words:
+def slice_bits(values: UInt64Array, first: int, count: int) -> UInt64Array:
     """Transpose 128-bit numbers (element, 2) into ``count`` bit planes from bit ``first`` on.
 
     The result has shape (plane, word), and each plane is padded with zeros to whole words.
@@ -267,7 +274,7 @@ def slice_bits(values: Words, first: int, count: int) -> Words:
 
 
 @compiled
-def distances(count: int) -> Words:
+def barycentric_weights(count: int) -> UInt64Array:
     """Return the barycentric weights of the points 0 to ``count - 1``."""
     out = np.empty(count, np.uint64)
     for j in range(count):
@@ -280,15 +287,15 @@ def distances(count: int) -> Words:
 
 
 @compiled
-def weighed(inverted: Words, at: Any) -> Words:
+def lagrange_coefficients(weights: UInt64Array, point: Any) -> UInt64Array:
     """Return the Lagrange coefficients at ``point``, given the barycentric ``weights``."""
-    count = inverted.shape[0]
+    count = weights.shape[0]
     out = np.empty(count, np.uint64)
     prefix_product, suffix_product = np.uint64(1), np.uint64(1)
     for j in range(count):
-        out[j] = product(prefix_product, inverted[j])
-        prefix_product = product(prefix_product, at ^ np.uint64(j))
+        out[j] = product(prefix_product, weights[j])
+        prefix_product = product(prefix_product, point ^ np.uint64(j))
     for j in range(count - 1, -1, -1):
         out[j] = product(out[j], suffix_product)
-        suffix_product = product(suffix_product, at ^ np.uint64(j))
+        suffix_product = product(suffix_product, point ^ np.uint64(j))
     return out

@@ -16,21 +16,21 @@ import numpy.typing as npt
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.field import binary, prime
 
-Words = npt.NDArray[np.uint64]
+UInt64Array = npt.NDArray[np.uint64]
 
 PRIME: Final = 2**127 - 1
 BOUND_MAX: Final = (PRIME - 1) // 2
 """Largest magnitude that a signed number in the prime field may have."""
 
-_LITTLE: Final = np.dtype("<u8")
+_LITTLE_ENDIAN_WORD: Final = np.dtype("<u8")
 
-_SMALL: Final = 2**62
+_INT64_PATH_LIMIT: Final = 2**62
 """Numbers of smaller magnitude are encoded and decoded as 64-bit integers."""
 
 _NEGATIVE_HIGH: Final = np.uint64(2**63 - 1)
 """High word of the elements that represent small negative numbers."""
 
-_BITS: Final = np.array([[2**64 - 1], [2**63 - 1]], np.uint64)
+_ELEMENT_MASK: Final = np.array([[2**64 - 1], [2**63 - 1]], np.uint64)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -51,24 +51,24 @@ class Field:
 
     name: str
     words: int
-    add: Callable[[Words, Words], Words]
-    subtract: Callable[[Words, Words], Words]
-    multiply: Callable[[Words, Words], Words]
-    scale: Callable[[Words, Words], Words]
-    combine: Callable[[Words, Words], Words]
-    accumulate: Callable[[Words, Words, Words], None]
-    rows: Callable[[Words, Words], Words]
-    curve: Callable[[Words, Words, Words], Words]
-    times: Callable[[int, int], int]
-    plus: Callable[[int, int], int]
-    minus: Callable[[int, int], int]
+    add: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    subtract: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    multiply: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    scale: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    combine: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    accumulate: Callable[[UInt64Array, UInt64Array, UInt64Array], None]
+    row_inner_products: Callable[[UInt64Array, UInt64Array], UInt64Array]
+    product_polynomial_values: Callable[[UInt64Array, UInt64Array, UInt64Array], UInt64Array]
+    multiply_scalars: Callable[[int, int], int]
+    add_scalars: Callable[[int, int], int]
+    subtract_scalars: Callable[[int, int], int]
     inverse: Callable[[int], int]
 
-    def zeros(self, count: int) -> Words:
+    def zeros(self, count: int) -> UInt64Array:
         """Return a vector of ``count`` zeros."""
         return np.zeros((count, 2) if self.words == 2 else count, np.uint64)
 
-    def vector(self, values: Iterable[int]) -> Words:
+    def vector(self, values: Iterable[int]) -> UInt64Array:
         """Return a vector of the given canonical numbers."""
         numbers = list(values)
         if self.words == 1:
@@ -76,32 +76,32 @@ class Field:
         data = bytearray().join([n.to_bytes(16, "little") for n in numbers])
         return words_of(data).reshape(-1, 2)
 
-    def numbers(self, vector: Words) -> list[int]:
+    def numbers(self, vector: UInt64Array) -> list[int]:
         """Return the canonical numbers in ``vector``."""
         if self.words == 1:
             return [int(value) for value in vector]
         return [low | (high << 64) for low, high in prime.normalise(vector).tolist()]
 
-    def from_words(self, words: Words) -> Words:
+    def from_words(self, words: UInt64Array) -> UInt64Array:
         """Read a vector from a flat array of arbitrary words; this never fails."""
         if self.words == 1:
             return words & np.uint64(2**63 - 1)
         return prime.normalise(words.reshape(-1, 2))
 
-    def blocks(self, rows: Words) -> Words:
+    def blocks(self, rows: UInt64Array) -> UInt64Array:
         """Return rows of words (block, word) in the shape that ``combine`` takes."""
         return rows if self.words == 1 else rows.reshape(len(rows), -1, 2)
 
-    def flat(self, vector: Words) -> Words:
+    def flat(self, vector: UInt64Array) -> UInt64Array:
         """Return ``vector`` as a flat array of words."""
         return np.ascontiguousarray(vector).reshape(-1)
 
-    def inner(self, a: Words, b: Words) -> Words:
+    def inner_product(self, a: UInt64Array, b: UInt64Array) -> UInt64Array:
         """Return the inner product of two vectors as a vector of one element."""
-        return self.rows(a[np.newaxis], b[np.newaxis])
+        return self.row_inner_products(a[np.newaxis], b[np.newaxis])
 
 
-def _binary_times(a: int, b: int) -> int:
+def _multiply_binary_scalars(a: int, b: int) -> int:
     return int(binary.product(np.uint64(a), np.uint64(b)))
 
 
@@ -114,8 +114,8 @@ PRIME_FIELD: Final = Field(
     prime.scale,
     prime.combine,
     prime.accumulate,
-    prime.rows,
-    prime.curve,
+    prime.row_inner_products,
+    prime.product_polynomial_values,
     lambda a, b: a * b % PRIME,
     lambda a, b: (a + b) % PRIME,
     lambda a, b: (a - b) % PRIME,
@@ -130,9 +130,9 @@ BINARY_FIELD: Final = Field(
     binary.scale,
     binary.combine,
     binary.accumulate,
-    binary.rows,
-    binary.curve,
-    _binary_times,
+    binary.row_inner_products,
+    binary.product_polynomial_values,
+    _multiply_binary_scalars,
     lambda a, b: a ^ b,
     lambda a, b: a ^ b,
     lambda a: int(binary.power(np.uint64(a), 2**63 - 2)),
@@ -140,26 +140,26 @@ BINARY_FIELD: Final = Field(
 
 
 @cache
-def octal_basis() -> tuple[int, int, int]:
+def gf8_basis() -> tuple[int, int, int]:
     """Return the elements of GF(2**63) that correspond to the basis 1, w, w**2 of GF(8)."""
     generator = 2
     while True:
         root = int(binary.power(np.uint64(generator), (2**63 - 1) // 7))
-        square = _binary_times(root, root)
-        if root not in (0, 1) and _binary_times(square, root) == root ^ 1:
+        square = _multiply_binary_scalars(root, root)
+        if root not in (0, 1) and _multiply_binary_scalars(square, root) == root ^ 1:
             return 1, root, square
         generator += 1
 
 
-def octal_image(value: int) -> int:
+def gf8_embed(value: int) -> int:
     """Embed an element 0..7 of GF(8) into GF(2**63)."""
     embedded = 0
-    for bit, basis in enumerate(octal_basis()):
+    for bit, basis in enumerate(gf8_basis()):
         embedded ^= basis if value >> bit & 1 else 0
     return embedded
 
 
-def octal_times(a: int, b: int) -> int:
+def gf8_multiply(a: int, b: int) -> int:
     """Multiply two elements 0..7 of GF(8)."""
     product = (b if a & 1 else 0) ^ (b << 1 if a & 2 else 0) ^ (b << 2 if a & 4 else 0)
     for bit in (4, 3):
@@ -168,13 +168,13 @@ def octal_times(a: int, b: int) -> int:
     return product
 
 
-def octal_inverse(a: int) -> int:
+def gf8_inverse(a: int) -> int:
     """Return the inverse of an element 1..7 of GF(8)."""
-    square = octal_times(a, a)
-    return octal_times(square, octal_times(square, square))
+    square = gf8_multiply(a, a)
+    return gf8_multiply(square, gf8_multiply(square, square))
 
 
-def encode(values: Iterable[int]) -> Words:
+def encode(values: Iterable[int]) -> UInt64Array:
     """Return signed integers as elements of the prime field.
 
     Raises
@@ -190,12 +190,12 @@ def encode(values: Iterable[int]) -> Words:
         small = np.array(numbers, np.int64)
     except OverflowError:
         return _encode_wide([int(number) for number in numbers])
-    if small.size and (small.max() >= _SMALL or small.min() <= -_SMALL):
+    if small.size and (small.max() >= _INT64_PATH_LIMIT or small.min() <= -_INT64_PATH_LIMIT):
         return PRIME_FIELD.vector(number % PRIME for number in small.tolist())
     return encode_words(small)
 
 
-def _encode_wide(numbers: list[int]) -> Words:
+def _encode_wide(numbers: list[int]) -> UInt64Array:
     if max(map(abs, numbers)) <= BOUND_MAX:
         return PRIME_FIELD.vector([number % PRIME for number in numbers])
     findings = [
@@ -206,39 +206,39 @@ def _encode_wide(numbers: list[int]) -> Words:
     raise InputError(findings)
 
 
-def encode_words(values: npt.NDArray[np.int64]) -> Words:
+def encode_words(values: npt.NDArray[np.int64]) -> UInt64Array:
     """Return 64-bit signed integers as elements of the prime field."""
     return np.asarray(prime.from_signed(np.ascontiguousarray(values, np.int64).reshape(-1)))
 
 
-def decode(vector: Words) -> list[int]:
+def decode(vector: UInt64Array) -> list[int]:
     """Return the signed integers that elements of the prime field represent."""
     canonical = prime.normalise(vector)
     low, high = canonical[:, 0], canonical[:, 1]
     is_negative = high == _NEGATIVE_HIGH
-    is_small = (is_negative | (high == 0)) & (np.where(is_negative, ~low, low) < _SMALL)
+    is_small = (is_negative | (high == 0)) & (np.where(is_negative, ~low, low) < _INT64_PATH_LIMIT)
     if is_small.all():
         small: list[int] = (low + is_negative).view(np.int64).tolist()
         return small
     return [n if n <= BOUND_MAX else n - PRIME for n in PRIME_FIELD.numbers(vector)]
 
 
-def approximate(vector: Words) -> npt.NDArray[np.float64]:
+def approximate(vector: UInt64Array) -> npt.NDArray[np.float64]:
     """Return the signed integers that elements represent, rounded to floating point."""
     canonical = prime.normalise(vector)
     is_negative = canonical[:, 1] > _NEGATIVE_HIGH // 2
-    low, high = np.where(is_negative, ~canonical.T & _BITS, canonical.T)
+    low, high = np.where(is_negative, ~canonical.T & _ELEMENT_MASK, canonical.T)
     magnitude = high * 2.0**64 + low
     return np.asarray(np.where(is_negative, -magnitude, magnitude))
 
 
-def words_of(data: bytes | bytearray | memoryview) -> Words:
+def words_of(data: bytes | bytearray | memoryview) -> UInt64Array:
     """Return bytes as little-endian words, dropping an incomplete last word."""
-    words = np.frombuffer(data, _LITTLE, len(data) // 8)
-    return words if _LITTLE.isnative else words.astype(np.uint64)
+    words = np.frombuffer(data, _LITTLE_ENDIAN_WORD, len(data) // 8)
+    return words if _LITTLE_ENDIAN_WORD.isnative else words.astype(np.uint64)
 
 
-def octets_of(words: Words) -> Any:
+def bytes_of(words: UInt64Array) -> Any:
     """Return words as little-endian bytes without copying."""
     array = np.ascontiguousarray(words, "<u8").reshape(-1)
     return array.data.cast("B") if array.size else b""

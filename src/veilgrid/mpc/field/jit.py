@@ -24,7 +24,7 @@ def compiled(function: F) -> F:
     return cast(F, njit(cache=True, nogil=True, no_cfunc_wrapper=True)(function))
 
 
-def _lanes_product(builder: Any, a: Any, b: Any, lane: int) -> Any:
+def _emit_pclmulqdq(builder: Any, a: Any, b: Any, lane: int) -> Any:
     """Emit the carry-less product of the given 64-bit lane of two 128-bit vectors."""
     int8, name = ir.IntType(8), "llvm.x86.pclmulqdq"
     function_type = ir.FunctionType(_LANES, [_LANES, _LANES, int8])
@@ -34,7 +34,7 @@ def _lanes_product(builder: Any, a: Any, b: Any, lane: int) -> Any:
     return builder.call(function, [a, b, int8(0x11 * lane)])
 
 
-def _pair(context: Any, builder: Any, lanes: Any) -> Any:
+def _lanes_to_tuple(context: Any, builder: Any, lanes: Any) -> Any:
     words = [builder.extract_element(lanes, ir.IntType(32)(lane)) for lane in (0, 1)]
     return context.make_tuple(builder, _PAIR, words)
 
@@ -45,13 +45,22 @@ def _carryless_native(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG0
         factors = [
             builder.insert_element(_LANES([0, 0]), word, ir.IntType(32)(0)) for word in words
         ]
-        return _pair(context, builder, _lanes_product(builder, factors[0], factors[1], 0))
+        return _lanes_to_tuple(
+            context, builder, _emit_pclmulqdq(builder, factors[0], factors[1], 0)
+        )
 
     return _PAIR(types.uint64, types.uint64), generate
 
 
 @intrinsic  # type: ignore[untyped-decorator]
-def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count: Any) -> Any:  # noqa: ARG001
+def _block_sum_product_native(
+    typing_context: Any,  # noqa: ARG001
+    a: Any,
+    b: Any,
+    first_offset: Any,  # noqa: ARG001
+    second_offset: Any,  # noqa: ARG001
+    count: Any,  # noqa: ARG001
+) -> Any:
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         total = cgutils.alloca_once_value(builder, _LANES([0, 0]))
         with cgutils.for_range(builder, arguments[4]) as loop:
@@ -64,9 +73,9 @@ def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count
                     builder.load(builder.gep(pointer, [loop.index]), align=8) for pointer in pairs
                 )
                 sums.append(builder.xor(*loaded))
-            products = builder.xor(*(_lanes_product(builder, sums[0], sums[1], k) for k in (0, 1)))
+            products = builder.xor(*(_emit_pclmulqdq(builder, sums[0], sums[1], k) for k in (0, 1)))
             builder.store(builder.xor(builder.load(total), products), total)
-        return _pair(context, builder, builder.load(total))
+        return _lanes_to_tuple(context, builder, builder.load(total))
 
     is_contiguous = a.layout == b.layout == "C"
     return (_PAIR(a, b, types.int64, types.int64, types.int64), generate) if is_contiguous else None
@@ -87,12 +96,17 @@ def carryless_portable(a: Any, b: Any) -> Any:
 
 
 @compiled
-def crossed_portable(a: Any, b: Any, at: int, to: int, count: int) -> Any:
-    """Compute :data:`crossed` without the processor's carry-less multiplication."""
+def block_sum_product_portable(
+    a: Any, b: Any, first_offset: int, second_offset: int, count: int
+) -> Any:
+    """Compute :data:`block_sum_product` without the processor's carry-less multiplication."""
     low, high = types.uint64(0), types.uint64(0)
     left, right = a.reshape(-1), b.reshape(-1)
     for i in range(2 * count):
-        double_word = carryless_portable(left[at + i] ^ left[to + i], right[at + i] ^ right[to + i])
+        double_word = carryless_portable(
+            left[first_offset + i] ^ left[second_offset + i],
+            right[first_offset + i] ^ right[second_offset + i],
+        )
         low, high = low ^ double_word[0], high ^ double_word[1]
     return low, high
 
@@ -100,7 +114,7 @@ def crossed_portable(a: Any, b: Any, at: int, to: int, count: int) -> Any:
 carryless: Any = _carryless_native if HAS_CARRYLESS else carryless_portable
 """The product of two 64-bit polynomials over GF(2), as its low and high word."""
 
-crossed: Any = _crossed_native if HAS_CARRYLESS else crossed_portable
+block_sum_product: Any = _block_sum_product_native if HAS_CARRYLESS else block_sum_product_portable
 """The carry-less inner product of ``a1 ^ a2`` and ``b1 ^ b2``, as its low and high word.
 
 ``a1`` and ``a2`` are the ``2 * count`` words that begin at two flat offsets of the contiguous

@@ -18,10 +18,10 @@ from veilgrid.mpc.field.fields import (
     PRIME,
     PRIME_FIELD,
     Field,
-    Words,
-    octal_image,
-    octal_inverse,
-    octal_times,
+    UInt64Array,
+    gf8_embed,
+    gf8_inverse,
+    gf8_multiply,
 )
 
 
@@ -29,32 +29,44 @@ def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
     """Return the Lagrange coefficients that interpolate from ``points`` to the point ``at``."""
     prefix_products, factors = [1], []
     for other in points:
-        prefix_products.append(field.times(prefix_products[-1], field.minus(at, other)))
+        prefix_products.append(
+            field.multiply_scalars(prefix_products[-1], field.subtract_scalars(at, other))
+        )
     suffix_product = 1
     for j, weight in reversed(list(enumerate(_barycentric_weights(field, tuple(points))))):
-        factors.append(field.times(field.times(prefix_products[j], suffix_product), weight))
-        suffix_product = field.times(suffix_product, field.minus(at, points[j]))
+        factors.append(
+            field.multiply_scalars(
+                field.multiply_scalars(prefix_products[j], suffix_product), weight
+            )
+        )
+        suffix_product = field.multiply_scalars(
+            suffix_product, field.subtract_scalars(at, points[j])
+        )
     return factors[::-1]
 
 
 @cache
-def constants(field: Field, numbers: tuple[int, ...]) -> Words:
+def constants(field: Field, numbers: tuple[int, ...]) -> UInt64Array:
     """Return frequently used numbers as a shared vector, which must not be modified."""
     return field.vector(numbers)
 
 
-def lagrange_consecutive(field: Field, count: int, at: int) -> Words:
+def lagrange_consecutive(field: Field, count: int, at: int) -> UInt64Array:
     """Return the coefficients of :func:`lagrange` for the points 0 to ``count - 1``."""
     if field is PRIME_FIELD:
-        return np.asarray(prime.weighed(_consecutive_weights(field, count), field.vector([at])))
-    return np.asarray(binary.weighed(_consecutive_weights(field, count), np.uint64(at)))
+        return np.asarray(
+            prime.lagrange_coefficients(_consecutive_weights(field, count), field.vector([at]))
+        )
+    return np.asarray(
+        binary.lagrange_coefficients(_consecutive_weights(field, count), np.uint64(at))
+    )
 
 
 @cache
-def _consecutive_weights(field: Field, count: int) -> Words:
+def _consecutive_weights(field: Field, count: int) -> UInt64Array:
     """Return the barycentric weights of the points 0 to ``count - 1``."""
     if field is not PRIME_FIELD:
-        return np.asarray(binary.distances(count))
+        return np.asarray(binary.barycentric_weights(count))
     # The weight of point j is 1 / (j! (count - 1 - j)!) with alternating signs, so one inverse
     # suffices.
     last, scale = count - 1, field.inverse(factorial(count - 1))
@@ -69,18 +81,20 @@ def _barycentric_weights(field: Field, points: tuple[int, ...]) -> tuple[int, ..
         denominator = 1
         for other in points:
             if other != point:
-                denominator = field.times(denominator, field.minus(point, other))
+                denominator = field.multiply_scalars(
+                    denominator, field.subtract_scalars(point, other)
+                )
         inverses.append(field.inverse(denominator))
     return tuple(inverses)
 
 
 def evaluation_point(field: Field, party: int) -> int:
     """Return a party's evaluation point: its number, taken in GF(8) for the binary field."""
-    return party if field is PRIME_FIELD else octal_image(party)
+    return party if field is PRIME_FIELD else gf8_embed(party)
 
 
 @cache
-def weights(field: Field, n: int) -> tuple[int, ...]:
+def reconstruction_weights(field: Field, n: int) -> tuple[int, ...]:
     """Return the coefficients that reconstruct the secret from all ``n`` shares."""
     return tuple(lagrange(field, [evaluation_point(field, i) for i in range(1, n + 1)], 0))
 
@@ -91,17 +105,17 @@ def key_sets(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     return tuple(combinations(range(1, n + 1), n - degree))
 
 
-def _spike(
-    zero_at: Sequence[int], at: int, times: Callable[[int, int], int], ratio: Any, minus: Any
+def _evaluate_prss_polynomial(
+    roots: Sequence[int], at: int, multiply: Callable[[int, int], int], divide: Any, subtract: Any
 ) -> int:
     value = 1
-    for other in zero_at:
-        value = times(value, ratio(minus(other, at), other))
+    for other in roots:
+        value = multiply(value, divide(subtract(other, at), other))
     return value
 
 
 @cache
-def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
+def prss_coefficient(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
     """Return the PRSS coefficient of ``party`` for the key set ``members``.
 
     It is the party's value of the polynomial that is one at 0 and zero at every non-member, whose
@@ -109,50 +123,52 @@ def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
     by this polynomial gives a Shamir sharing of it.
     """
     outside = [evaluation_point(field, i) for i in range(1, n + 1) if i not in members]
-    return _spike(
+    return _evaluate_prss_polynomial(
         outside,
         evaluation_point(field, party),
-        field.times,
-        lambda numerator, denominator: field.times(numerator, field.inverse(denominator)),
-        field.minus,
+        field.multiply_scalars,
+        lambda numerator, denominator: field.multiply_scalars(
+            numerator, field.inverse(denominator)
+        ),
+        field.subtract_scalars,
     )
 
 
 @cache
-def spikes(field: Field, n: int, degree: int, party: int) -> Words:
+def prss_coefficients(field: Field, n: int, degree: int, party: int) -> UInt64Array:
     """Return a party's PRSS coefficients for all its key sets, as a vector."""
     party_sets = [members for members in key_sets(n, degree) if party in members]
-    return field.vector(spike(field, n, members, party) for members in party_sets)
+    return field.vector(prss_coefficient(field, n, members, party) for members in party_sets)
 
 
 @cache
-def octal_spike(n: int, members: tuple[int, ...], party: int) -> int:
+def gf8_prss_coefficient(n: int, members: tuple[int, ...], party: int) -> int:
     """Return the PRSS coefficient of ``party`` for the key set ``members``, in GF(8)."""
     outside = [i for i in range(1, n + 1) if i not in members]
-    return _spike(
+    return _evaluate_prss_polynomial(
         outside,
         party,
-        octal_times,
-        lambda numerator, denominator: octal_times(numerator, octal_inverse(denominator)),
+        gf8_multiply,
+        lambda numerator, denominator: gf8_multiply(numerator, gf8_inverse(denominator)),
         lambda a, b: a ^ b,
     )
 
 
 @cache
-def octal_weights(n: int) -> tuple[int, ...]:
+def gf8_reconstruction_weights(n: int) -> tuple[int, ...]:
     """Return the coefficients that reconstruct the secret from all ``n`` shares in GF(8)."""
     factors = []
     for party in range(1, n + 1):
         value = 1
         for other in range(1, n + 1):
             if other != party:
-                value = octal_times(value, octal_times(other, octal_inverse(other ^ party)))
+                value = gf8_multiply(value, gf8_multiply(other, gf8_inverse(other ^ party)))
         factors.append(value)
     return tuple(factors)
 
 
 @cache
-def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
+def gf8_parity_rows(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     """Return the reconstruction row and the parity checks of a sharing of that degree in GF(8).
 
     The first row gives the secret from the first ``degree + 1`` shares. The other rows give zero
@@ -166,8 +182,8 @@ def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
             value = 1
             for other in first:
                 if other != party:
-                    value = octal_times(
-                        value, octal_times(other ^ at, octal_inverse(other ^ party))
+                    value = gf8_multiply(
+                        value, gf8_multiply(other ^ at, gf8_inverse(other ^ party))
                     )
             row[party - 1] = value
         if at:
@@ -177,7 +193,7 @@ def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
 
 
 @cache
-def parity(field: Field, n: int, degree: int) -> tuple[tuple[int, ...], ...]:
+def parity_rows(field: Field, n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     """Return the reconstruction row, then the parity checks of a sharing of that degree."""
     invariant(0 <= degree < n, "a sharing needs more parties than its degree")
     points = [evaluation_point(field, i) for i in range(1, n + 1)]
@@ -185,6 +201,6 @@ def parity(field: Field, n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     rows = [tuple(lagrange(field, first, 0)) + (0,) * (n - degree - 1)]
     for j in range(degree + 1, n):
         row = lagrange(field, first, points[j]) + [0] * (n - degree - 1)
-        row[j] = field.minus(0, 1)
+        row[j] = field.subtract_scalars(0, 1)
         rows.append(tuple(row))
     return tuple(rows)

@@ -13,32 +13,34 @@ from numba import types
 from numba.core.cgutils import unpack_tuple
 from numba.extending import intrinsic
 
-NO_PRODUCTS: Final = (np.uint64(0),) * 5
+ZERO_ACCUMULATOR: Final = (np.uint64(0),) * 5
 
 _BITS: Final = 127
 _ELEMENT: Final = types.UniTuple(types.uint64, 2)
-_PRODUCTS: Final = types.UniTuple(types.uint64, len(NO_PRODUCTS))
+_ACCUMULATOR: Final = types.UniTuple(types.uint64, len(ZERO_ACCUMULATOR))
 _OPERANDS: Final = (types.uint64,) * 4
 
 
 @intrinsic  # type: ignore[untyped-decorator]
-def plus(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
+def add_mod(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
     """Add two numbers modulo the prime; their sum must not exceed twice the prime."""
 
     def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
-        total = _added(builder, _joined(builder, words[:2], 128), _joined(builder, words[2:], 128))
-        return context.make_tuple(builder, _ELEMENT, _words(builder, total))
+        total = _emit_add_mod(
+            builder, _join_words(builder, words[:2], 128), _join_words(builder, words[2:], 128)
+        )
+        return context.make_tuple(builder, _ELEMENT, _split_words(builder, total))
 
     return _ELEMENT(*_OPERANDS), generate
 
 
 @intrinsic  # type: ignore[untyped-decorator]
-def times(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
+def multiply_mod(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
     """Multiply two numbers below 2**127 modulo the prime."""
 
     def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
-        product = _folded(builder, _product(builder, words), 2)
-        return context.make_tuple(builder, _ELEMENT, _words(builder, product))
+        product = _emit_reduction(builder, _emit_product(builder, words), 2)
+        return context.make_tuple(builder, _ELEMENT, _split_words(builder, product))
 
     return _ELEMENT(*_OPERANDS), generate
 
@@ -48,27 +50,29 @@ def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: 
     """Add the product of any two 128-bit numbers to an accumulator, without reduction."""
 
     def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
-        before = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
-        after = builder.add(before, builder.zext(_product(builder, arguments[1:]), before.type))
-        return context.make_tuple(builder, _PRODUCTS, _words(builder, after))
+        before = _join_words(builder, unpack_tuple(builder, arguments[0]), 320)
+        after = builder.add(
+            before, builder.zext(_emit_product(builder, arguments[1:]), before.type)
+        )
+        return context.make_tuple(builder, _ACCUMULATOR, _split_words(builder, after))
 
-    return _PRODUCTS(_PRODUCTS, *_OPERANDS), generate
+    return _ACCUMULATOR(_ACCUMULATOR, *_OPERANDS), generate
 
 
 @intrinsic  # type: ignore[untyped-decorator]
-def reduced(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
+def reduce_accumulator(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
     """Reduce an accumulator to a field element."""
 
     def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
-        total_bits = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
+        total_bits = _join_words(builder, unpack_tuple(builder, arguments[0]), 320)
         return context.make_tuple(
-            builder, _ELEMENT, _words(builder, _folded(builder, total_bits, 3))
+            builder, _ELEMENT, _split_words(builder, _emit_reduction(builder, total_bits, 3))
         )
 
-    return _ELEMENT(_PRODUCTS), generate
+    return _ELEMENT(_ACCUMULATOR), generate
 
 
-def _joined(builder: Any, words: Sequence[Any], bits: int) -> Any:
+def _join_words(builder: Any, words: Sequence[Any], bits: int) -> Any:
     wide = ir.IntType(bits)
     number = wide(0)
     for position, word in enumerate(words):
@@ -76,13 +80,13 @@ def _joined(builder: Any, words: Sequence[Any], bits: int) -> Any:
     return number
 
 
-def _words(builder: Any, number: Any) -> list[Any]:
+def _split_words(builder: Any, number: Any) -> list[Any]:
     shifted = (builder.lshr(number, number.type(at)) for at in range(0, number.type.width, 64))
     return [builder.trunc(part, ir.IntType(64)) for part in shifted]
 
 
-def _product(builder: Any, words: Sequence[Any]) -> Any:
-    return builder.mul(_joined(builder, words[:2], 256), _joined(builder, words[2:], 256))
+def _emit_product(builder: Any, words: Sequence[Any]) -> Any:
+    return builder.mul(_join_words(builder, words[:2], 256), _join_words(builder, words[2:], 256))
 
 
 def _digit(builder: Any, number: Any, position: int) -> Any:
@@ -91,14 +95,14 @@ def _digit(builder: Any, number: Any, position: int) -> Any:
     return builder.and_(shifted, shifted.type(2**_BITS - 1))
 
 
-def _added(builder: Any, a: Any, b: Any) -> Any:
+def _emit_add_mod(builder: Any, a: Any, b: Any) -> Any:
     total = builder.add(a, b)
     return builder.add(_digit(builder, total, 0), _digit(builder, total, 1))
 
 
-def _folded(builder: Any, number: Any, digit_count: int) -> Any:
+def _emit_reduction(builder: Any, number: Any, digit_count: int) -> Any:
     """Reduce a number modulo the Mersenne prime by adding its digits in base 2**127."""
     total = _digit(builder, number, 0)
     for position in range(1, digit_count):
-        total = _added(builder, total, _digit(builder, number, position))
+        total = _emit_add_mod(builder, total, _digit(builder, number, position))
     return total

@@ -1,17 +1,17 @@
-"""Compiled kernels on the inputs of many clients, of shape (client, element, 2) [figures 1]."""
+"""Compiled kernels on the inputs of many clients, of shape (client, element, 2) [analytics 1]."""
 
 import numpy as np
 
 from veilgrid.mpc.field.jit import compiled
-from veilgrid.mpc.field.prime import Words
-from veilgrid.mpc.field.wide import NO_PRODUCTS, add_product, plus, reduced
+from veilgrid.mpc.field.prime import UInt64Array
+from veilgrid.mpc.field.wide import ZERO_ACCUMULATOR, add_mod, add_product, reduce_accumulator
 
 _TILE = 32
 """Number of clients whose products are summed before they are reduced."""
 
 
 @compiled
-def project(data: Words, start: int, factors: Words) -> Words:
+def project(data: UInt64Array, start: int, factors: UInt64Array) -> UInt64Array:
     """Return for each client the sum of its elements from ``start`` times public factors.
 
     ``factors`` has shape (1 or client, element, 2); a single row applies to every client.
@@ -21,7 +21,7 @@ def project(data: Words, start: int, factors: Words) -> Words:
     has_one_row = factors.shape[0] == 1
     for i in range(count):
         row = 0 if has_one_row else i
-        total = NO_PRODUCTS
+        total = ZERO_ACCUMULATOR
         for k in range(factors.shape[1]):
             total = add_product(
                 total,
@@ -30,12 +30,12 @@ def project(data: Words, start: int, factors: Words) -> Words:
                 factors[row, k, 0],
                 factors[row, k, 1],
             )
-        out[i, 0], out[i, 1] = reduced(total)
+        out[i, 0], out[i, 1] = reduce_accumulator(total)
     return out
 
 
 @compiled
-def column_sums(data: Words, start: int, size: int, weights: Words) -> Words:
+def column_sums(data: UInt64Array, start: int, size: int, weights: UInt64Array) -> UInt64Array:
     """Return for each of ``size`` elements the sum over clients, weighted: (element, 2)."""
     out = np.zeros((size, 2), np.uint64)
     rows, count = np.empty(data.shape[0], np.uint64), 0
@@ -45,10 +45,10 @@ def column_sums(data: Words, start: int, size: int, weights: Words) -> Words:
     for first in range(0, count, _TILE):
         tile = rows[first : min(first + _TILE, count)]
         for k in range(size):
-            total, column = NO_PRODUCTS, np.uint64(start + k)
+            total, column = ZERO_ACCUMULATOR, np.uint64(start + k)
             for row in tile:
                 w0, w1 = weights[row, 0], weights[row, 1]
                 total = add_product(total, data[row, column, 0], data[row, column, 1], w0, w1)
-            low, high = reduced(total)
-            out[k, 0], out[k, 1] = plus(out[k, 0], out[k, 1], low, high)
+            low, high = reduce_accumulator(total)
+            out[k, 0], out[k, 1] = add_mod(out[k, 0], out[k, 1], low, high)
     return out

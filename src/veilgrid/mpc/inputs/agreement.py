@@ -12,27 +12,27 @@ import msgspec
 import numpy as np
 
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import Words, octets_of, words_of
+from veilgrid.mpc.field.fields import UInt64Array, bytes_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs.client import Mailbox, digest_of
 from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.prss import Members
-from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps
+from veilgrid.mpc.rounds import EMPTY, Incoming, MpcCoroutine, Round
 
-_ENTRY: Final = 5  # Four words hold the digest, and one the bit mask of unreadable seeds.
+_ENTRY_WORDS: Final = 5  # Four words hold the digest, and one the bit mask of unreadable seeds.
 
 
 def agree_on_submissions(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], flags: dict[str, str]
-) -> Steps[dict[str, bytes]]:
+) -> MpcCoroutine[dict[str, bytes]]:
     """Return the digests of the submissions that count and that every party can read.
 
     The reason for excluding any other client is added to ``flags``.
     """
     rosters = yield Round(_roster(mailbox, names), label="roster")
     if _is_unanimous(rosters):
-        digests = _table(rosters)[0][:, :4]
+        digests = _roster_tables(rosters)[0][:, :4]
         return {name: digest.tobytes() for name, digest in zip(names, digests, strict=True)}
     agreed = _agreed_digests(mpc, rosters, names, flags)
     if _missing_submissions(mpc, rosters, names, agreed):
@@ -41,41 +41,41 @@ def agree_on_submissions(
     yield from _repair_seeds(mpc, mailbox, rosters, names, agreed, flags)
     if len(agreed) < len(names):
         # A program may end here. Parties that were sent different rosters must not end differently.
-        yield from mpc.agree()
+        yield from mpc.verify_and_agree()
     return agreed
 
 
-def _roster(mailbox: Mailbox, names: Sequence[str]) -> Words:
+def _roster(mailbox: Mailbox, names: Sequence[str]) -> UInt64Array:
     """Return each client's submission digest and which of this party's seeds are invalid."""
     sets = enumerate(key_sets(mailbox.n, mailbox.degree))
     party_sets = [(1 << index, members) for index, members in sets if mailbox.party in members]
     roster = bytearray()
     for received in map(mailbox.received.get, names):
         if received is None:
-            roster += bytes(8 * _ENTRY)
+            roster += bytes(8 * _ENTRY_WORDS)
             continue
         invalid_seeds = sum(bit for bit, members in party_sets if members not in received.seeds)
         roster += received.digest + invalid_seeds.to_bytes(8, "little")
     return words_of(roster)
 
 
-def _is_unanimous(entries: Sequence[Incoming]) -> bool:
+def _is_unanimous(rosters: Sequence[Incoming]) -> bool:
     """Return whether all parties hold the same submission of every client, and can read it."""
-    first, *others = _table(entries)
+    first, *others = _roster_tables(rosters)
     is_complete = bool(first[:, :4].any(axis=1).all()) and not first[:, 4].any()
     return is_complete and all(np.array_equal(first, other) for other in others)
 
 
-def _table(entries: Sequence[Incoming]) -> list[Words]:
-    return [message.shared.reshape(-1, _ENTRY) for message in entries]
+def _roster_tables(rosters: Sequence[Incoming]) -> list[UInt64Array]:
+    return [message.shared.reshape(-1, _ENTRY_WORDS) for message in rosters]
 
 
 def _agreed_digests(
-    mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], flags: dict[str, str]
+    mpc: Engine, rosters: Sequence[Incoming], names: Sequence[str], flags: dict[str, str]
 ) -> dict[str, bytes]:
     """Return the digest of each submission that enough parties hold."""
     agreed: dict[str, bytes] = {}
-    tables = _table(entries)
+    tables = _roster_tables(rosters)
     for row, name in enumerate(names):
         counts: dict[bytes, int] = {}
         for table in tables:
@@ -91,10 +91,10 @@ def _agreed_digests(
 
 
 def _missing_submissions(
-    mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], agreed: dict[str, bytes]
+    mpc: Engine, rosters: Sequence[Incoming], names: Sequence[str], agreed: dict[str, bytes]
 ) -> list[tuple[str, int]]:
     """Return the submissions that some party lacks, each with the first party that holds it."""
-    tables, missing = _table(entries), []
+    tables, missing = _roster_tables(rosters), []
     for row, name in enumerate(names):
         if name not in agreed:
             continue
@@ -126,12 +126,12 @@ def _size(mailbox: Mailbox, name: str) -> int:
 def _forward(
     mpc: Engine,
     mailbox: Mailbox,
-    entries: Sequence[Incoming],
+    rosters: Sequence[Incoming],
     names: Sequence[str],
     agreed: dict[str, bytes],
-) -> Steps[None]:
+) -> MpcCoroutine[None]:
     """Forward submissions to parties that lack them; a party that listed one must produce it."""
-    missing = _missing_submissions(mpc, entries, names, agreed)
+    missing = _missing_submissions(mpc, rosters, names, agreed)
     lengths = [0] * mpc.n
     outgoing = [EMPTY]
     for name, holder in missing:
@@ -148,7 +148,7 @@ def _forward(
         _accept_forwarded(mailbox, name, agreed[name], words, holder)
 
 
-def _encode_padded(submission: Submission, size: int) -> Words:
+def _encode_padded(submission: Submission, size: int) -> UInt64Array:
     data = msgspec.msgpack.encode(submission)
     buffer = np.zeros(8 * size, np.uint8)
     buffer[: len(data) + 8] = np.frombuffer(len(data).to_bytes(8, "little") + data, np.uint8)
@@ -156,9 +156,9 @@ def _encode_padded(submission: Submission, size: int) -> Words:
 
 
 def _accept_forwarded(
-    mailbox: Mailbox, name: str, digest: bytes, words: Words, holder: int
+    mailbox: Mailbox, name: str, digest: bytes, words: UInt64Array, holder: int
 ) -> None:
-    data = bytes(octets_of(words))
+    data = bytes(bytes_of(words))
     length = min(int.from_bytes(data[:8], "little"), len(data) - 8)
     try:
         submission = msgspec.msgpack.decode(data[8 : 8 + length], type=Submission)
@@ -169,24 +169,24 @@ def _accept_forwarded(
     stored = mailbox.received.get(name)
     if stored is None or stored.digest != digest:
         mailbox.received.pop(name, None)
-        if mailbox.accept_vouched(submission):
+        if mailbox.accept_from_quorum(submission):
             raise CheckFailed("a party forwarded a forged submission", (holder,))
 
 
 def _repair_seeds(
     mpc: Engine,
     mailbox: Mailbox,
-    entries: Sequence[Incoming],
+    rosters: Sequence[Incoming],
     names: Sequence[str],
     agreed: dict[str, bytes],
     flags: dict[str, str],
-) -> Steps[None]:
+) -> MpcCoroutine[None]:
     """Have a holder of each seed send it to the holders that could not read it.
 
     The seed travels in a private message, and only to parties that are entitled to it. A complaint
     therefore reveals nothing, even if an honest party makes it because it has lost its key.
     """
-    sets, tables = key_sets(mailbox.n, mailbox.degree), _table(entries)
+    sets, tables = key_sets(mailbox.n, mailbox.degree), _roster_tables(rosters)
     repairs: list[tuple[str, Members, int, list[int]]] = []
     for row, name in enumerate(names):
         if name not in agreed:

@@ -1,4 +1,4 @@
-"""Vectorised receipt and validation of inputs from many clients with one layout [figures 1].
+"""Vectorised receipt and validation of inputs from many clients with one layout [analytics 1].
 
 In short, for a computation over 100,000 clients::
 
@@ -14,7 +14,7 @@ In short, for a computation over 100,000 clients::
 A client calls ``submit(session, name, layout.encode({...})[0], ...)`` of
 :mod:`veilgrid.mpc.inputs.client`. One opened number validates all inputs. Only if it is not zero is
 one number per client opened; invalid inputs are then flagged and either excluded or replaced by
-their fallback. :func:`plain_batch` builds the same batch in cleartext.
+their fallback. :func:`cleartext_batch` builds the same batch in cleartext.
 
 The kinds of parts are defined in :mod:`veilgrid.mpc.inputs.layout`; a *spike* is a vector with at
 most one non-zero element. A *pad* is a one-time pad that masks a client's private output.
@@ -29,25 +29,33 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import RunAborted, invariant
-from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode_words, words_of
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, UInt64Array, encode_words, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs._batch_kernels import column_sums, project
-from veilgrid.mpc.inputs._rows import INVALID, UNCHECKED, VALID, Rows
+from veilgrid.mpc.inputs._rows import INVALID, UNCHECKED, VALID, SubmissionTable
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox
-from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled, Spike
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox
+from veilgrid.mpc.inputs.layout import (
+    Integers,
+    Layout,
+    LinearEquation,
+    Number,
+    OneHot,
+    ScaledOneHot,
+    Spike,
+)
 from veilgrid.mpc.prss import Stream
-from veilgrid.mpc.rounds import Round, Steps
+from veilgrid.mpc.rounds import MpcCoroutine, Round
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import Secret
 
 Mask = npt.NDArray[np.bool_]
 
-_SEED: Final = 16
+_SEED_LENGTH: Final = 16
 _CHUNK_CLIENTS: Final = 4096
-_ELEMENTS: Final = 1 << 20
+_BLOCK_ELEMENTS: Final = 1 << 20
 """Number of elements that are validated at a time."""
 
 
@@ -76,8 +84,8 @@ class BulkMailbox(Mailbox):
         Valid inputs that replace missing and invalid ones. With None, those are excluded.
     """
 
-    received: Rows  # type: ignore[assignment]
-    signature_octets = 64
+    received: SubmissionTable  # type: ignore[assignment]
+    signature_length = 64
 
     def __init__(
         self,
@@ -85,23 +93,26 @@ class BulkMailbox(Mailbox):
         n: int,
         degree: int,
         session: bytes,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
+        clients: Mapping[str, EnrolledClient],
+        decryption_key: Secret[bytes],
         layout: Layout,
         fallback: Integers | None = None,
     ) -> None:
-        super().__init__(party, n, degree, session, clients, box_key)
+        super().__init__(party, n, degree, session, clients, decryption_key)
         invariant(
             fallback is None or bool(layout.is_valid(fallback).all()), "fallbacks are valid inputs"
         )
         self.layout, self.fallback = layout, fallback
         self._size, self._label = layout.size, f"bits {layout.size}"
-        self.received = Rows(
-            self, layout.size, box_octets=self.box_octets, signature_octets=self.signature_octets
+        self.received = SubmissionTable(
+            self,
+            layout.size,
+            payload_length=self.payload_length,
+            signature_length=self.signature_length,
         )
-        self.told: ProgressCallback = no_progress
+        self.progress: ProgressCallback = no_progress
 
-    def fill(self, shares: Words, pads: Words | None = None) -> None:
+    def fill(self, shares: UInt64Array, pads: UInt64Array | None = None) -> None:
         """Set the shares of all inputs at once, as if they had arrived; for benchmarks."""
         rows = self.received
         if pads is not None:
@@ -109,7 +120,7 @@ class BulkMailbox(Mailbox):
         invariant(shares.shape == rows.shares.shape, "there is one share per element and client")
         rows.shares[:] = shares
         rows.is_present[:] = True
-        rows.mark()
+        rows.mark_all_readable()
 
     def size(self, client: str) -> int:  # noqa: ARG002 - the same for all
         """Return how many elements a client sends."""
@@ -124,23 +135,25 @@ class BulkMailbox(Mailbox):
         """All clients, in the order of the rows of all arrays."""
         return tuple(self.clients)
 
-    def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
+    def agree_on_inputs(
+        self, mpc: Engine, flags: dict[str, str]
+    ) -> MpcCoroutine[tuple[Mask, UInt64Array, UInt64Array]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         names = self.names
         is_agreed = yield from _agree_on_clients(mpc, self, names, flags)
         return is_agreed, *_shares(self.received, is_agreed)
 
     @property
-    def box_octets(self) -> int:
+    def payload_length(self) -> int:
         """The length in bytes of the part of a message that is meant for one party only."""
-        return _SEED * sum(1 in members for members in key_sets(self.n, self.degree)) + 48
+        return _SEED_LENGTH * sum(1 in members for members in key_sets(self.n, self.degree)) + 48
 
 
 # -- batches -------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Blockwise:
+class BlockwiseShares:
     """Input shares that are too large to store, and are recomputed block by block on each read.
 
     Attributes
@@ -153,20 +166,22 @@ class Blockwise:
         The clients whose elements are read; those of the others are zero.
     """
 
-    generate: Callable[[], Iterator[tuple[Integers, Words]]]
+    generate: Callable[[], Iterator[tuple[Integers, UInt64Array]]]
     shape: tuple[int, int, int]
     is_counted: Mask
 
-    def blocks(self) -> Iterator[tuple[Integers, Words]]:
+    def blocks(self) -> Iterator[tuple[Integers, UInt64Array]]:
         """Yield clients and their elements, a few thousand at a time."""
         for rows, block in self.generate():
             block[~self.is_counted[rows]] = 0
             yield rows, block
 
 
-def blocks_of(data: Words | Blockwise) -> Iterator[tuple[Integers | slice, Words]]:
+def blocks_of(
+    data: UInt64Array | BlockwiseShares,
+) -> Iterator[tuple[Integers | slice, UInt64Array]]:
     """Yield clients and their elements, in the blocks in which they are stored."""
-    if isinstance(data, Blockwise):
+    if isinstance(data, BlockwiseShares):
         yield from data.blocks()
     else:
         yield slice(0, len(data)), data
@@ -192,24 +207,24 @@ class BulkBatch:
         :mod:`veilgrid.mpc.inputs.private_output`.
     """
 
-    mpc: Engine | Plain
+    mpc: Engine | CleartextEngine
     names: tuple[str, ...]
     layout: Layout
-    data: Words | Blockwise
+    data: UInt64Array | BlockwiseShares
     is_counted: Mask
     is_replaced: Mask
     flags: dict[str, str] = field(default_factory=dict)
-    pads: Words = field(default_factory=lambda: np.zeros((0, 2), np.uint64))
+    pads: UInt64Array = field(default_factory=lambda: np.zeros((0, 2), np.uint64))
 
     @property
-    def elements(self) -> Words:
-        """The local shares of all inputs, (client, element, 2); needs :meth:`kept`."""
-        invariant(not isinstance(self.data, Blockwise), "the shares are held in memory")
+    def elements(self) -> UInt64Array:
+        """The local shares of all inputs, (client, element, 2); needs :meth:`in_memory`."""
+        invariant(not isinstance(self.data, BlockwiseShares), "the shares are held in memory")
         return self.data  # type: ignore[return-value]
 
-    def kept(self) -> "BulkBatch":
+    def in_memory(self) -> "BulkBatch":
         """Return the batch with all shares held in memory, for repeated reading."""
-        if not isinstance(self.data, Blockwise):
+        if not isinstance(self.data, BlockwiseShares):
             return self
         shares = np.zeros(self.data.shape, np.uint64)
         for rows, block in self.data.blocks():
@@ -218,25 +233,25 @@ class BulkBatch:
 
     def parts(self) -> "Iterator[tuple[Integers, BulkBatch]]":
         """Yield client indices with their sub-batch, for sums that read each share once."""
-        if not isinstance(self.data, Blockwise):
+        if not isinstance(self.data, BlockwiseShares):
             yield np.arange(len(self.names)), self
             return
         for rows, block in self.data.blocks():
-            yield rows, self.of(rows, block)
+            yield rows, self.subset(rows, block)
 
-    def of(self, rows: Integers, elements: Words | None = None) -> "BulkBatch":
+    def subset(self, rows: Integers, elements: UInt64Array | None = None) -> "BulkBatch":
         """Return the sub-batch of some clients, using ``elements`` as their shares if given."""
         shares = np.ascontiguousarray(self.elements[rows]) if elements is None else elements
         return replace(
             self,
             names=tuple(self.names[row] for row in rows.tolist()),
-            layout=self.layout.of_rows(rows),
+            layout=self.layout.for_rows(rows),
             data=shares,
             is_counted=self.is_counted[rows],
             is_replaced=self.is_replaced[rows],
         )
 
-    def _project(self, name: str, factors: Words) -> Words:
+    def _project(self, name: str, factors: UInt64Array) -> UInt64Array:
         """Return for each client the sum of a part's elements times public ones."""
         out, start = np.zeros((len(self.names), 2), np.uint64), self.layout.start(name)
         for rows, block in blocks_of(self.data):
@@ -290,14 +305,16 @@ class BulkBatch:
         table = np.atleast_2d(factors)
         encoded = encode_words(np.ascontiguousarray(table).reshape(-1)).reshape(*table.shape, 2)
         part = self.layout.part(name)
-        is_single = isinstance(part, OneHot | Scaled | Spike)  # At most one element is not zero.
+        is_single = isinstance(
+            part, OneHot | ScaledOneHot | Spike
+        )  # At most one element is not zero.
         largest = np.abs(table).max(initial=0) if is_single else np.abs(table).sum(axis=1).max()
         bound = (self.layout.bound(name) if is_single else 1) * int(largest)
         return self.mpc.wrap(self._project(name, encoded), bound)
 
 
-def plain_batch(
-    mpc: Plain,
+def cleartext_batch(
+    mpc: CleartextEngine,
     layout: Layout,
     inputs: Integers,
     names: Sequence[str] | None = None,
@@ -322,32 +339,32 @@ class Inputs(Protocol):
 
     layout: Layout
     fallback: Integers | None
-    told: ProgressCallback
+    progress: ProgressCallback
 
     @property
     def names(self) -> tuple[str, ...]:
         """All clients, in the order of the rows of all arrays."""
         ...
 
-    def taken(
+    def agree_on_inputs(
         self, mpc: Engine, flags: dict[str, str]
-    ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
+    ) -> MpcCoroutine[tuple[Mask, UInt64Array | BlockwiseShares, UInt64Array]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         ...
 
 
-def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkBatch]:
+def receive_batch(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> MpcCoroutine[BulkBatch]:
     """Return the valid inputs on which all parties agree.
 
     If there are fewer than ``count_min``, the computation ends before anything else is opened.
     """
     names, flags = mailbox.names, dict[str, str]()
-    is_agreed, data, pads = yield from mailbox.taken(mpc, flags)
+    is_agreed, data, pads = yield from mailbox.agree_on_inputs(mpc, flags)
     if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
         valid = yield from _validate_new(mpc, mailbox, data, is_agreed)
     else:
-        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.told)
-    mailbox.told("computing")
+        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.progress)
+    mailbox.progress("computing")
     for row in np.flatnonzero(is_agreed & ~valid):
         flags[names[row]] = "invalid"
     if int(valid.sum()) < count_min:
@@ -356,7 +373,7 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
             "needed before anything is revealed; wait for more clients or lower the minimum"
         )
     replaced = ~valid if mailbox.fallback is not None else np.zeros(len(names), bool)
-    if isinstance(data, Blockwise):
+    if isinstance(data, BlockwiseShares):
         data = replace(data, is_counted=valid)
     elif not valid.all():
         data = data.copy()
@@ -371,10 +388,10 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
 
 def _agree_on_clients(
     mpc: Engine, mailbox: BulkMailbox, names: tuple[str, ...], flags: dict[str, str]
-) -> Steps[Mask]:
+) -> MpcCoroutine[Mask]:
     """Return the clients whose submission all parties hold; usually one digest decides this."""
     table = mailbox.received.roster()
-    digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
+    digest = hashlib.sha256(table.tobytes() + mailbox.received.validity_before.tobytes()).digest()
     incoming = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
     # A roster entry is a submission's digest (four words) and a bit mask of its unreadable seeds.
@@ -384,14 +401,14 @@ def _agree_on_clients(
         flags.update({names[row]: "missing" for row in np.flatnonzero(~is_present)})
         return is_present
     # The parties' cached validation results may differ as well.
-    mailbox.received.known[:] = UNCHECKED
+    mailbox.received.validity_before[:] = UNCHECKED
     agreed = yield from agree_on_submissions(mpc, mailbox, names, flags)
     return np.array([name in agreed for name in names], bool)
 
 
-def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
+def _shares(rows: SubmissionTable, is_agreed: Mask) -> tuple[UInt64Array, UInt64Array]:
     """Return shares of all agreed inputs, valid or not: (client, element, 2), and of pads."""
-    is_excluded = rows.is_present & ~chosen
+    is_excluded = rows.is_present & ~is_agreed
     if not is_excluded.any():
         return rows.shares, rows.pads
     data, pads = rows.shares.copy(), rows.pads.copy()
@@ -399,65 +416,67 @@ def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
     return data, pads
 
 
-def _validate_new(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:
+def _validate_new(
+    mpc: Engine, mailbox: BulkMailbox, data: UInt64Array, is_agreed: Mask
+) -> MpcCoroutine[Mask]:
     """Return which inputs are valid, skipping messages that all parties validated before."""
     rows = mailbox.received
-    if rows.known.any():
-        new = np.flatnonzero(chosen & (rows.known == UNCHECKED))
-        valid: Mask = chosen & (rows.known == VALID)
+    if rows.validity_before.any():
+        new = np.flatnonzero(is_agreed & (rows.validity_before == UNCHECKED))
+        valid: Mask = is_agreed & (rows.validity_before == VALID)
         if len(new):
             valid[new] = yield from _validate(
-                mpc, mailbox.layout.of_rows(new), data[new], chosen[new]
+                mpc, mailbox.layout.for_rows(new), data[new], is_agreed[new]
             )
     else:
-        valid = yield from _validate(mpc, mailbox.layout, data, chosen, mailbox.told)
-    rows.found[chosen] = np.where(valid[chosen], VALID, INVALID)
+        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.progress)
+    rows.validity_after[is_agreed] = np.where(valid[is_agreed], VALID, INVALID)
     return valid
 
 
 def _validate(
     mpc: Engine,
     layout: Layout,
-    data: Words | Blockwise,
-    chosen: Mask,
+    data: UInt64Array | BlockwiseShares,
+    is_agreed: Mask,
     progress: ProgressCallback = no_progress,
-) -> Steps[Mask]:
+) -> MpcCoroutine[Mask]:
     """Return which inputs are valid, opening one number if all are and one per client if not.
 
     Every opened number is multiplied by a secret uniform one, so an invalid input reveals only that
     it is invalid. Clients are processed in blocks, because the operands of the check take several
     times the memory of the inputs.
     """
-    if not chosen.any():
-        return chosen
+    if not is_agreed.any():
+        return is_agreed
     seed = (yield from mpc.coin()).to_bytes(16, "little")
     count = data.shape[0]
     weights = PRIME_FIELD.from_words(Stream(seed, b"bulk weights").words(2 * count))
-    weights[~chosen] = 0
+    weights[~is_agreed] = 0
     total, done, pending = PRIME_FIELD.zeros(1), 0, 0
     for rows, part, block in _split_blocks(layout, data):
         progress(f"{done:,} of {count:,} inputs checked")
-        left, right, linear_terms = _claims(part, block, Stream(seed, b"bulk validity"))
+        left, right, linear_terms = _validity_terms(part, block, Stream(seed, b"bulk validity"))
         block_weights = np.ascontiguousarray(weights[rows])
         _apply_weights(left, block_weights)
         product = yield from mpc.product(
             PRIME_FIELD, left.reshape(-1, 2), right.reshape(-1, 2), left.shape[0] * left.shape[1]
         )
-        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner(block_weights, linear_terms))
+        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner_product(block_weights, linear_terms))
         total = PRIME_FIELD.add(total, errors)
         del left, right
         done, pending = done + len(block), pending + block.size // 2
-        if pending >= _ELEMENTS and done < count:
+        if pending >= _BLOCK_ELEMENTS and done < count:
             yield from mpc.check()
             pending = 0
     if not any((yield from _reveal_blinded(mpc, total))):
-        return chosen
+        return is_agreed
     valid = np.zeros(count, bool)
     for rows, part, block in _split_blocks(layout, data):
-        selected = np.flatnonzero(chosen[rows])
+        selected = np.flatnonzero(is_agreed[rows])
         if not selected.size:
             continue
-        left, right, linear_terms = _claims(part, block, Stream(seed, b"bulk validity"))
+        left, right, linear_terms = _validity_terms(part, block, Stream(seed, b"bulk validity"))
         products = yield from mpc.product(
             PRIME_FIELD,
             left[selected].reshape(-1, 2),
@@ -470,22 +489,22 @@ def _validate(
 
 
 def _split_blocks(
-    layout: Layout, data: Words | Blockwise
-) -> Iterator[tuple[Integers, Layout, Words]]:
-    """Yield blocks of clients with at most :data:`_ELEMENTS` elements, and their layouts."""
+    layout: Layout, data: UInt64Array | BlockwiseShares
+) -> Iterator[tuple[Integers, Layout, UInt64Array]]:
+    """Yield blocks of clients with at most :data:`_BLOCK_ELEMENTS` elements, and their layouts."""
     count, size, _ = data.shape
-    step, all_rows = max(_ELEMENTS // size, 1), np.arange(count)
-    if isinstance(data, Blockwise):
-        yield from ((rows, layout.of_rows(rows), block) for rows, block in data.blocks())
+    step, all_rows = max(_BLOCK_ELEMENTS // size, 1), np.arange(count)
+    if isinstance(data, BlockwiseShares):
+        yield from ((rows, layout.for_rows(rows), block) for rows, block in data.blocks())
     elif count <= step:
         yield all_rows, layout, data
     else:
         for first in range(0, count, step):
             rows = all_rows[first : first + step]
-            yield rows, layout.of_rows(rows), data[first : first + step]
+            yield rows, layout.for_rows(rows), data[first : first + step]
 
 
-def _apply_weights(left: Words, weights: Words) -> None:
+def _apply_weights(left: UInt64Array, weights: UInt64Array) -> None:
     """Multiply each client's factors by its weight in place: a copy would be the largest array."""
     width = left.shape[1]
     for first in range(0, len(left), _CHUNK_CLIENTS):
@@ -494,7 +513,7 @@ def _apply_weights(left: Words, weights: Words) -> None:
         block[:] = PRIME_FIELD.multiply(repeated, block.reshape(-1, 2)).reshape(block.shape)
 
 
-def _reveal_blinded(mpc: Engine, errors: Words) -> Steps[list[int]]:
+def _reveal_blinded(mpc: Engine, errors: UInt64Array) -> MpcCoroutine[list[int]]:
     """Open numbers multiplied by secret uniform ones, which reveals only whether they are zero."""
     factors = mpc.uniform(errors.shape[0])
     blinded = yield from mpc.product(PRIME_FIELD, errors, factors, 1)
@@ -505,7 +524,7 @@ class _Factors:
     """Preallocated operands of every client's products, of shape (client, product, 2)."""
 
     def __init__(self, count: int, layout: Layout) -> None:
-        widths = {Number: 0, Scaled: 1, OneHot: 1, Spike: 2}
+        widths = {Number: 0, ScaledOneHot: 1, OneHot: 1, Spike: 2}
         width = sum(
             layout.size_of(part) if isinstance(part, Number) else widths[type(part)]
             for part in layout.parts
@@ -514,18 +533,18 @@ class _Factors:
         self.right = np.empty((count, width, 2), np.uint64)
         self._at = 0
 
-    def put(self, left: Words, right: Words) -> None:
+    def put(self, left: UInt64Array, right: UInt64Array) -> None:
         """Append one product per client."""
         self.left[:, self._at], self.right[:, self._at] = left, right
         self._at += 1
 
-    def put_bits(self, draw: Words, bits: Words) -> None:
+    def put_bits(self, coefficients: UInt64Array, bits: UInt64Array) -> None:
         """Add the product of each bit and the same bit times its public factor."""
         end = self._at + bits.shape[1]
         self.right[:, self._at : end] = bits
         for first in range(0, len(bits), _CHUNK_CLIENTS):
             block = np.ascontiguousarray(bits[first : first + _CHUNK_CLIENTS])
-            repeated = np.tile(draw, (len(block), 1))
+            repeated = np.tile(coefficients, (len(block), 1))
             weighted = PRIME_FIELD.multiply(block.reshape(-1, 2), repeated)
             self.left[first : first + _CHUNK_CLIENTS, self._at : end] = weighted.reshape(
                 block.shape
@@ -533,11 +552,13 @@ class _Factors:
         self._at = end
 
 
-def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, Words]:
+def _validity_terms(
+    layout: Layout, data: UInt64Array, stream: Stream
+) -> tuple[UInt64Array, UInt64Array, UInt64Array]:
     """Return, for each client, factors and a linear term whose total is the client's error.
 
     The error is a random linear combination of all constraints that must be zero. If any is
-    violated, the error is zero with probability below 2**-119 [figures 1.2].
+    violated, the error is zero with probability below 2**-119 [analytics 1.2].
 
     Returns
     -------
@@ -559,7 +580,7 @@ def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, 
             continue
         scale = PRIME_FIELD.from_words(stream.words(2))
         linear_sum = project(data, start, coefficients[np.newaxis])
-        if isinstance(part, Scaled):
+        if isinstance(part, ScaledOneHot):
             unit = project(data, layout.start(part.one_hot), coefficients[np.newaxis])
             value = _value(layout, data, part.quantity)
             factors.put(PRIME_FIELD.scale(scale, unit), value)
@@ -582,12 +603,12 @@ def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, 
         linear_terms = PRIME_FIELD.add(linear_terms, PRIME_FIELD.scale(factor, residual))
     for equation in layout.equations:
         factor = PRIME_FIELD.from_words(stream.words(2))
-        residual = _difference(layout, data, equation)
+        residual = _equation_residual(layout, data, equation)
         linear_terms = PRIME_FIELD.add(linear_terms, PRIME_FIELD.scale(factor, residual))
     return factors.left, factors.right, linear_terms
 
 
-def _value(layout: Layout, data: Words, name: str) -> Words:
+def _value(layout: Layout, data: UInt64Array, name: str) -> UInt64Array:
     """Return shares of the number ``name`` of every client, whether it is valid or not."""
     part = layout.part(name)
     invariant(isinstance(part, Number), "a quantity is a number")
@@ -598,7 +619,7 @@ def _value(layout: Layout, data: Words, name: str) -> Words:
     return PRIME_FIELD.add(project(data, layout.start(name), factors), offsets)
 
 
-def _difference(layout: Layout, data: Words, equation: Equal) -> Words:
+def _equation_residual(layout: Layout, data: UInt64Array, equation: LinearEquation) -> UInt64Array:
     """Return each client's residual of an equation."""
     count = data.shape[0]
     constant = np.broadcast_to(np.asarray(equation.constant, np.int64), (count,))

@@ -22,25 +22,25 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.mpc.field.fields import (
     PRIME_FIELD,
-    Words,
+    UInt64Array,
+    bytes_of,
     decode,
     encode,
     encode_words,
-    octets_of,
     words_of,
 )
-from veilgrid.mpc.field.lagrange import constants, key_sets, spike
+from veilgrid.mpc.field.lagrange import constants, key_sets, prss_coefficient
 from veilgrid.mpc.messages import Submission
-from veilgrid.mpc.prss import Members, client_octets
+from veilgrid.mpc.prss import Members, client_bytes
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 DOMAIN: Final = "mpc/1/submission"
-_SEED: Final = 16
+_SEED_LENGTH: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Enrolled:
+class EnrolledClient:
     """A client that is registered with the parties.
 
     Attributes
@@ -70,7 +70,7 @@ def commitment(session: bytes, client: str, members: Members, seed: bytes) -> by
 def session_seed(session: bytes, members: Members, master: bytes) -> bytes:
     """Derive a set's seed for one session from a long-lived master seed."""
     head = b"veilgrid mpc session seed %d:" % len(session)
-    return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
+    return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED_LENGTH]
 
 
 def is_canonical(correction: bytes) -> bool:
@@ -94,8 +94,8 @@ def submit(
     bits: Sequence[int] | npt.NDArray[np.int64],
     *,
     degree: int,
-    box_keys: Sequence[bytes],
-    signer: Signs,
+    encryption_keys: Sequence[bytes],
+    signer: SupportsSigning,
     randomness: Randomness,
 ) -> Submission:
     """Create a client's submission.
@@ -110,7 +110,7 @@ def submit(
         The elements of the input.
     degree
         Degree of the sharing.
-    box_keys
+    encryption_keys
         Public encryption key of each party, in order.
     signer
         The client's signing key.
@@ -122,7 +122,7 @@ def submit(
         client,
         bits,
         degree=degree,
-        box_keys=box_keys,
+        encryption_keys=encryption_keys,
         signer=signer,
         randomness=randomness,
     )[0]
@@ -136,44 +136,49 @@ class Seeds:
     ----------
     n, degree
         The number of parties and the degree of the sharing.
-    octets
+    data
         One seed for each set of parties, in order.
     """
 
     n: int
     degree: int
-    octets: Secret[bytes]
+    data: Secret[bytes]
 
-    def words(self, count: int, purpose: bytes = b"") -> Words:
+    def words(self, count: int, purpose: bytes = b"") -> UInt64Array:
         """Return the sum of all expanded seeds: ``count`` uniform elements for ``purpose``."""
         return words_of_each([self], [count], purpose)
 
     def _by_set(self) -> dict[Members, bytes]:
-        data, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
-        return {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(sets)}
+        data, sets = self.data.reveal_to("own message"), key_sets(self.n, self.degree)
+        return {
+            members: data[_SEED_LENGTH * k : _SEED_LENGTH * (k + 1)]
+            for k, members in enumerate(sets)
+        }
 
     def commitments(self, session: bytes, client: str) -> list[bytes]:
         """Return the commitment to each seed, in the order of the sets."""
         return [commitment(session, client, *pair) for pair in self._by_set().items()]
 
-    def of_session(self, session: bytes) -> "Seeds":
+    def for_session(self, session: bytes) -> "Seeds":
         """Derive the seeds of a later session from these."""
         later = b"".join(session_seed(session, *pair) for pair in self._by_set().items())
         return Seeds(self.n, self.degree, Secret(later))
 
-    def unpadded(self, data: bytes, purpose: bytes) -> list[int]:
+    def remove_pads(self, data: bytes, purpose: bytes) -> list[int]:
         """Remove this client's pads from publicly opened values, giving its private output."""
-        return decode(unpadded_each([self], [data], purpose))
+        return decode(remove_pads_of_each([self], [data], purpose))
 
 
-def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b"") -> Words:
+def words_of_each(
+    seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b""
+) -> UInt64Array:
     """Return the concatenated :meth:`Seeds.words` of several clients of one committee."""
     sets, by_client = (
         key_sets(seeds[0].n, seeds[0].degree),
         [client_seeds._by_set() for client_seeds in seeds],
     )
     data = bytearray().join(
-        client_octets(by_set[members], members, 2 * count, purpose)
+        client_bytes(by_set[members], members, 2 * count, purpose)
         for members in sets
         for by_set, count in zip(by_client, counts, strict=True)
     )
@@ -181,8 +186,10 @@ def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes 
     return PRIME_FIELD.combine(ones, words_of(data).reshape(len(sets), sum(counts), 2))
 
 
-def unpadded_each(seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes) -> Words:
-    """Return the concatenated :meth:`Seeds.unpadded` of several clients as field elements."""
+def remove_pads_of_each(
+    seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes
+) -> UInt64Array:
+    """Return the concatenated :meth:`Seeds.remove_pads` of several clients as field elements."""
     pads = words_of_each(seeds, [len(output) // 16 for output in opened], purpose)
     return PRIME_FIELD.subtract(PRIME_FIELD.from_words(words_of(b"".join(opened))), pads)
 
@@ -193,13 +200,13 @@ def submit_with_seeds(
     bits: Sequence[int] | npt.NDArray[np.int64],
     *,
     degree: int,
-    box_keys: Sequence[bytes],
-    signer: Signs,
+    encryption_keys: Sequence[bytes],
+    signer: SupportsSigning,
     randomness: Randomness,
 ) -> tuple[Submission, Seeds]:
     """Create a submission and also return its seeds, from which the pads derive [mpc 7.9]."""
-    sets, n = key_sets(len(box_keys), degree), len(box_keys)
-    set_seeds = [randomness.octets(_SEED) for _ in sets]
+    sets, n = key_sets(len(encryption_keys), degree), len(encryption_keys)
+    set_seeds = [randomness.random_bytes(_SEED_LENGTH) for _ in sets]
     seeds = Seeds(n, degree, Secret(b"".join(set_seeds)))
     ciphertexts = [
         SealedBox(PublicKey(key)).encrypt(
@@ -207,7 +214,7 @@ def submit_with_seeds(
                 seed for members, seed in zip(sets, set_seeds, strict=True) if party in members
             )
         )
-        for party, key in enumerate(box_keys, 1)
+        for party, key in enumerate(encryption_keys, 1)
     ]
     (correction,) = _corrections([seeds], [bits])
     return _message(session, client, correction, seeds, ciphertexts, signer), seeds
@@ -219,7 +226,7 @@ class LaterInput(NamedTuple):
     client: str
     bits: Sequence[int] | npt.NDArray[np.int64]
     first: Seeds
-    signer: Signs
+    signer: SupportsSigning
 
 
 def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission]:
@@ -230,7 +237,7 @@ def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission
     """
     if not inputs:
         return []
-    seeds = [later.first.of_session(session) for later in inputs]
+    seeds = [later.first.for_session(session) for later in inputs]
     corrections = _corrections(seeds, [later.bits for later in inputs])
     return [
         _message(session, later.client, correction, client_seeds, [], later.signer)
@@ -248,16 +255,21 @@ def _corrections(
     ]
     counts = [len(part) for part in parts]
     differences = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
-    data = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(differences)))
+    data = bytes_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(differences)))
     ends = [0, *accumulate(16 * count for count in counts)]
     return [bytes(data[first:last]) for first, last in pairwise(ends)]
 
 
 def _message(
-    session: bytes, client: str, correction: bytes, seeds: Seeds, boxes: list[bytes], signer: Signs
+    session: bytes,
+    client: str,
+    correction: bytes,
+    seeds: Seeds,
+    ciphertexts: list[bytes],
+    signer: SupportsSigning,
 ) -> Submission:
     form, commitments = f"bits {len(correction) // 16}", seeds.commitments(session, client)
-    unsigned = Submission(session, client, form, correction, commitments, boxes, b"")
+    unsigned = Submission(session, client, form, correction, commitments, ciphertexts, b"")
     return msgspec.structs.replace(unsigned, signature=signer.sign(DOMAIN, _payload(unsigned)))
 
 
@@ -291,7 +303,7 @@ class Mailbox:
 
     Attributes
     ----------
-    computing
+    computing_parties
         The numbers of the parties that compute on these inputs: all, or three of four [mpc 12].
     """
 
@@ -301,18 +313,20 @@ class Mailbox:
         n: int,
         degree: int,
         session: bytes,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes] | None,
-        lasting_key: Secret[bytes] | None = None,
+        clients: Mapping[str, EnrolledClient],
+        decryption_key: Secret[bytes] | None,
+        long_term_key: Secret[bytes] | None = None,
     ) -> None:
         self.party, self.n, self.degree, self.session = party, n, degree, session
         self.clients = dict(clients)
-        keys = [key for key in (box_key, lasting_key) if key is not None]
-        self._boxes = [SealedBox(PrivateKey(key.reveal_to("decryption"))) for key in keys]
+        keys = [key for key in (decryption_key, long_term_key) if key is not None]
+        self._decryptors = [SealedBox(PrivateKey(key.reveal_to("decryption"))) for key in keys]
         self.received: dict[str, CheckedSubmission] = {}
-        self.computing: Members = tuple(range(1, n + 1))
+        self.computing_parties: Members = tuple(range(1, n + 1))
 
-    def with_seeds(self, shares: Words, counts: Mapping[str, int], purpose: bytes = b"") -> Words:
+    def add_expanded_seeds(
+        self, shares: UInt64Array, counts: Mapping[str, int], purpose: bytes = b""
+    ) -> UInt64Array:
         """Add this party's shares of what clients' seeds expand to.
 
         ``counts`` gives the number of elements of each client, in the order of ``shares``. Added
@@ -323,19 +337,21 @@ class Mailbox:
         own_sets = [members for members in key_sets(self.n, self.degree) if self.party in members]
         seeds = {name: self.received[name].seeds for name in counts}
         expanded = b"".join(
-            client_octets(seeds[name][members], members, 2 * count, purpose)
+            client_bytes(seeds[name][members], members, 2 * count, purpose)
             for members in own_sets
             for name, count in counts.items()
         )
-        me, n = self.computing.index(self.party) + 1, len(self.computing)
-        factors = [spike(PRIME_FIELD, n, self.holders(members), me) for members in own_sets]
+        me, n = self.computing_parties.index(self.party) + 1, len(self.computing_parties)
+        factors = [
+            prss_coefficient(PRIME_FIELD, n, self.holders(members), me) for members in own_sets
+        ]
         blocks = np.concatenate([shares.reshape(-1), words_of(expanded)])
         weights = constants(PRIME_FIELD, (1, *factors))
         return PRIME_FIELD.combine(weights, blocks.reshape(len(weights), -1, 2))
 
     def holders(self, members: Members) -> Members:
         """Return the computing parties that hold a set's seed, numbered as in the computation."""
-        return tuple(k for k, party in enumerate(self.computing, 1) if party in members)
+        return tuple(k for k, party in enumerate(self.computing_parties, 1) if party in members)
 
     def accept(self, submission: Submission) -> str:
         """Store a submission; return the reason for rejecting it, or an empty string.
@@ -350,7 +366,7 @@ class Mailbox:
             return "other session"
         if not self._is_well_formed(submission) or not is_canonical(submission.correction):
             return "wrong shape"
-        digest = self.checked(submission, enrolled.verify_key)
+        digest = self.verified_digest(submission, enrolled.verify_key)
         if digest is None:
             return "forged"
         if submission.client in self.received:
@@ -359,12 +375,12 @@ class Mailbox:
         self.received[submission.client] = CheckedSubmission(submission, digest, seeds)
         return ""
 
-    def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
+    def verified_digest(self, submission: Submission, verify_key: bytes) -> bytes | None:
         """Return the digest of a submission that this key signed; None if it did not."""
         is_authentic = verify(verify_key, DOMAIN, _payload(submission), submission.signature)
         return digest_of(submission) if is_authentic else None
 
-    def accept_vouched(self, submission: Submission) -> str:
+    def accept_from_quorum(self, submission: Submission) -> str:
         """Store a submission that ``n - degree`` parties hold; return any rejection reason."""
         return self.accept(submission)
 
@@ -382,12 +398,12 @@ class Mailbox:
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self.label(submission.client)
             and [len(digest) for digest in submission.commitments] == [32] * len(sets)
-            and [len(payload) for payload in submission.boxes] == self._box_lengths()
+            and [len(payload) for payload in submission.party_payloads] == self._payload_lengths()
         )
 
-    def _box_lengths(self) -> list[int]:
+    def _payload_lengths(self) -> list[int]:
         set_count = sum(1 in members for members in key_sets(self.n, self.degree))
-        return [_SEED * set_count + 48] * self.n
+        return [_SEED_LENGTH * set_count + 48] * self.n
 
     def _valid_seeds(self, submission: Submission) -> dict[Members, bytes]:
         """Decrypt this party's seeds and return those that match their commitments."""
@@ -397,22 +413,25 @@ class Mailbox:
         }
 
     def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
-        data = self._decrypt(submission.boxes[self.party - 1])
+        data = self._decrypt(submission.party_payloads[self.party - 1])
         party_sets = [members for members in key_sets(self.n, self.degree) if self.party in members]
-        if len(data) != _SEED * len(party_sets):
+        if len(data) != _SEED_LENGTH * len(party_sets):
             return {}
-        return {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)}
+        return {
+            members: data[_SEED_LENGTH * k : _SEED_LENGTH * (k + 1)]
+            for k, members in enumerate(party_sets)
+        }
 
-    def _decrypt(self, box: bytes) -> bytes:
+    def _decrypt(self, ciphertext: bytes) -> bytes:
         """Decrypt with the first key that works; return no bytes if none does."""
-        for decryptor in self._boxes:
+        for decryptor in self._decryptors:
             try:
-                return decryptor.decrypt(box)
+                return decryptor.decrypt(ciphertext)
             except CryptoError:
                 continue
         return b""
 
-    def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
+    def forwarded_seeds(self) -> list[tuple[str, Members, bytes]]:
         """Return the seeds that this party could not read and that others have sent it."""
         forwarded = []
         for name, received in sorted(self.received.items()):
@@ -446,14 +465,14 @@ class LaterMailbox(Mailbox):
         self,
         first: Mailbox,
         session: bytes,
-        clients: Mapping[str, Enrolled],
+        clients: Mapping[str, EnrolledClient],
         first_names: Mapping[str, str],
     ) -> None:
         super().__init__(first.party, first.n, first.degree, session, clients, None)
         self._first, self._first_names = first, first_names
-        self.computing = first.computing
+        self.computing_parties = first.computing_parties
 
-    def _box_lengths(self) -> list[int]:
+    def _payload_lengths(self) -> list[int]:
         return []
 
     def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:

@@ -4,7 +4,7 @@ A gateway that holds many clients' readings, such as the reader of a file, share
 of seeds, one signature and one encryption per party. The parties treat it as a client with a long
 input: they agree on its message and forward it like any other [mpc 7]. Each client still has its
 own row, so bounds are validated individually and an invalid input is attributed to its client
-[figures 1].
+[analytics 1].
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,24 +16,24 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import Words, words_of
+from veilgrid.mpc.field.fields import UInt64Array, words_of
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
-from veilgrid.mpc.inputs.batch import Blockwise, Mask, ProgressCallback, no_progress
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox
+from veilgrid.mpc.inputs.batch import BlockwiseShares, Mask, ProgressCallback, no_progress
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.messages import Submission
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.secret import Secret
 
 ELEMENTS_MAX: Final = 1 << 18
 """Maximum number of elements in a message, of 16 bytes each."""
 
-KEPT_MAX: Final = 20_000_000
+STORED_SHARES_MAX: Final = 20_000_000
 """Maximum number of shares that a party stores; more are recomputed block by block."""
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
-class _Checked:
+class _VerifiedMessage:
     """A message whose signature has been verified, cached while a mailbox holds it."""
 
     submission: Submission
@@ -41,7 +41,7 @@ class _Checked:
     digest: bytes
 
 
-_checked: WeakValueDictionary[int, _Checked] = WeakValueDictionary()
+_verified_messages: WeakValueDictionary[int, _VerifiedMessage] = WeakValueDictionary()
 """Verified messages by object identity."""
 
 
@@ -88,17 +88,17 @@ class GatewayMailbox(Mailbox):
         n: int,
         degree: int,
         session: bytes,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
+        clients: Mapping[str, EnrolledClient],
+        decryption_key: Secret[bytes],
         *,
         names: tuple[str, ...],
         layout: Layout,
         rows: Mapping[str, Integers],
     ) -> None:
-        super().__init__(party, n, degree, session, clients, box_key)
+        super().__init__(party, n, degree, session, clients, decryption_key)
         self.names, self.layout, self.rows = names, layout, rows
-        self.told: ProgressCallback = no_progress
-        self._cache_entries: list[_Checked] = []
+        self.progress: ProgressCallback = no_progress
+        self._cache_entries: list[_VerifiedMessage] = []
 
     @cached_property
     def _size(self) -> int:
@@ -108,25 +108,25 @@ class GatewayMailbox(Mailbox):
         """Return how many elements a gateway sends."""
         return len(self.rows[client]) * self._size
 
-    def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
+    def verified_digest(self, submission: Submission, verify_key: bytes) -> bytes | None:
         """Return the digest of a message that this key signed; None if it did not.
 
         Parties in one process receive the same message object, so the result is cached for all.
         """
-        cached = _checked.get(id(submission))
+        cached = _verified_messages.get(id(submission))
         if cached is not None and cached.submission is submission and cached.key == verify_key:
             self._cache_entries.append(cached)
             return cached.digest
-        digest = super().checked(submission, verify_key)
+        digest = super().verified_digest(submission, verify_key)
         if digest is not None:
-            checked = _Checked(submission, verify_key, digest)
-            _checked[id(submission)] = checked
+            checked = _VerifiedMessage(submission, verify_key, digest)
+            _verified_messages[id(submission)] = checked
             self._cache_entries.append(checked)
         return digest
 
-    def taken(
+    def agree_on_inputs(
         self, mpc: Engine, flags: dict[str, str]
-    ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
+    ) -> MpcCoroutine[tuple[Mask, UInt64Array | BlockwiseShares, UInt64Array]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         gateway_flags: dict[str, str] = {}
         agreed = yield from agree_on_submissions(mpc, self, list(self.clients), gateway_flags)
@@ -135,7 +135,7 @@ class GatewayMailbox(Mailbox):
         for gateway in agreed:
             is_agreed[self.rows[gateway]] = True
 
-        def blocks() -> Iterator[tuple[Integers, Words]]:
+        def blocks() -> Iterator[tuple[Integers, UInt64Array]]:
             for gateway in agreed:
                 rows = self.rows[gateway]
                 shares = self._shares(gateway)
@@ -143,8 +143,8 @@ class GatewayMailbox(Mailbox):
                 yield rows, shares[: -len(rows)].reshape(len(rows), -1, 2)
 
         shape = (len(self.names), self._size, 2)
-        data: Words | Blockwise = Blockwise(blocks, shape, is_agreed)
-        if shape[0] * shape[1] <= KEPT_MAX:
+        data: UInt64Array | BlockwiseShares = BlockwiseShares(blocks, shape, is_agreed)
+        if shape[0] * shape[1] <= STORED_SHARES_MAX:
             data = np.zeros(shape, np.uint64)
             for rows, block in blocks():
                 data[rows] = block
@@ -155,9 +155,9 @@ class GatewayMailbox(Mailbox):
             flags[self.names[row]] = reasons.get(int(row), "missing")
         return is_agreed, data, pads
 
-    def _shares(self, gateway: str) -> Words:
+    def _shares(self, gateway: str) -> UInt64Array:
         """Return shares of a gateway's inputs, followed by each client's one-time pad [mpc 7.9]."""
         correction = words_of(self.received[gateway].submission.correction)
         padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
         words = np.concatenate([correction, padding])
-        return self.with_seeds(words, {gateway: words.size // 2})
+        return self.add_expanded_seeds(words, {gateway: words.size // 2})

@@ -1,4 +1,4 @@
-"""The structure of client inputs: bounded numbers, one-hot and scaled vectors [figures 1.1].
+"""The structure of client inputs: bounded numbers, one-hot and scaled vectors [analytics 1.1].
 
 An input is a vector of integers, which consists of named *parts*. It is valid if it satisfies a few
 equations, most of which are products of two linear functions of its elements. The shares of all
@@ -45,14 +45,14 @@ class Number:
             raise InputError([Finding(f"{self.name}, client {int(inverted[0])}", problem)])
 
     @property
-    def extents(self) -> Integers:
+    def range_widths(self) -> Integers:
         """The upper bound minus the lower bound, of shape (1 or client,)."""
         return np.atleast_1d(np.asarray(self.upper, np.int64) - np.asarray(self.lower, np.int64))
 
     @property
     def size(self) -> int:
         """The number of bits sent."""
-        return max(int(self.extents.max(initial=0)).bit_length(), self.bits)
+        return max(int(self.range_widths.max(initial=0)).bit_length(), self.bits)
 
     @property
     def bound(self) -> int:
@@ -67,7 +67,7 @@ class Number:
         (1 or client, bit)
             1, 2, 4, ... and a last weight that makes their sum equal the width of the range.
         """
-        widths = self.extents[:, np.newaxis]
+        widths = self.range_widths[:, np.newaxis]
         powers = np.int64(1) << np.arange(self.size, dtype=np.int64)
         # A weight is a power of two as long as the sum of the weights stays within the range.
         weights = np.where(2 * powers - 1 <= widths, powers, 0)
@@ -102,7 +102,7 @@ class Spike:
 
 
 @dataclass(frozen=True, slots=True)
-class Scaled:
+class ScaledOneHot:
     """A quantity times a one-hot vector.
 
     Attributes
@@ -117,7 +117,7 @@ class Scaled:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Equal:
+class LinearEquation:
     """A public linear equation between the parts of an input.
 
     Attributes
@@ -133,7 +133,7 @@ class Equal:
     constant: int | Integers = 0
 
 
-Part = Number | OneHot | Spike | Scaled
+LayoutPart = Number | OneHot | Spike | ScaledOneHot
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -148,8 +148,8 @@ class Layout:
         Constraints in addition to those that the parts imply.
     """
 
-    parts: tuple[Part, ...]
-    equations: tuple[Equal, ...] = ()
+    parts: tuple[LayoutPart, ...]
+    equations: tuple[LinearEquation, ...] = ()
     _starts: dict[str, int] = field(default_factory=dict, init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -157,20 +157,22 @@ class Layout:
         names = [part.name for part in self.parts]
         invariant(len(set(names)) == len(names), "the names of the parts are unique")
         for part in self.parts:
-            if isinstance(part, Spike | Scaled):
+            if isinstance(part, Spike | ScaledOneHot):
                 invariant(isinstance(self.part(part.quantity), Number), "a quantity is a number")
-            if isinstance(part, Scaled):
+            if isinstance(part, ScaledOneHot):
                 invariant(isinstance(self.part(part.one_hot), OneHot), "a scaled part is one-hot")
 
-    def part(self, name: str) -> Part:
+    def part(self, name: str) -> LayoutPart:
         """Return the part of that name."""
         matches = [part for part in self.parts if part.name == name]
         invariant(len(matches) == 1, "the layout has a part of this name")
         return matches[0]
 
-    def size_of(self, part: Part) -> int:
+    def size_of(self, part: LayoutPart) -> int:
         """Return how many elements a part has."""
-        return self.size_of(self.part(part.one_hot)) if isinstance(part, Scaled) else part.size
+        return (
+            self.size_of(self.part(part.one_hot)) if isinstance(part, ScaledOneHot) else part.size
+        )
 
     @property
     def size(self) -> int:
@@ -223,12 +225,12 @@ class Layout:
                 case Spike():
                     quantity = np.asarray(values[part.quantity], np.int64)
                     block[np.arange(count), np.asarray(values[part.name])] = quantity
-                case Scaled():
+                case ScaledOneHot():
                     quantity = np.asarray(values[part.quantity], np.int64)
                     block[np.arange(count), np.asarray(values[part.one_hot])] = quantity
         return inputs
 
-    def of_rows(self, rows: Integers) -> "Layout":
+    def for_rows(self, rows: Integers) -> "Layout":
         """Return the layout for a subset of the clients, with unchanged element positions."""
 
         def select(bound: int | Integers) -> int | Integers:

@@ -13,22 +13,22 @@ import numpy as np
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, decode, octets_of, words_of
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, UInt64Array, bytes_of, decode, words_of
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.mpc.interface import CheckFailed
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import Secret
 
-_WIDTH = 16
-WITH_PAD = frozenset({"invalid"})
+_ELEMENT_LENGTH = 16
+FLAGS_WITH_PAD = frozenset({"invalid"})
 """Rejection flags of clients whose seeds the parties hold nevertheless."""
 
 
 def open_padded(
     mpc: Mpc, batch: BulkBatch, private: Shares, public: Shares
-) -> Steps[tuple[list[int], bytes]]:
+) -> MpcCoroutine[tuple[list[int], bytes]]:
     """Reveal ``public`` to all and each element of ``private`` to its client, in one round.
 
     Everything that they depend on is verified first. A client that sent no readable input has no
@@ -36,12 +36,12 @@ def open_padded(
 
     Returns
     -------
-    public, padded
+    public, add_pads
         The public numbers, and 16 bytes per client; see :func:`read_padded`.
     """
     invariant(len(private) == len(batch.names), "there is one output for each client")
     data = private.data
-    without_pad = {name for name, reason in batch.flags.items() if reason not in WITH_PAD}
+    without_pad = {name for name, reason in batch.flags.items() if reason not in FLAGS_WITH_PAD}
     rows_without_pad = (
         [row for row, name in enumerate(batch.names) if name in without_pad] if without_pad else []
     )
@@ -59,13 +59,13 @@ def open_padded(
     return values, _to_bytes(opened[len(public) :])
 
 
-def padded(
+def add_pads(
     mpc: Engine,  # noqa: ARG001
     mailbox: Mailbox,
     clients: Sequence[str],
-    outputs: Sequence[Words],
+    outputs: Sequence[UInt64Array],
     purpose: bytes,
-) -> Words:
+) -> UInt64Array:
     """Return shares of all clients' outputs plus their own pads, of shape (number, word).
 
     ``outputs`` holds shares (number, word) of each client's output. The client's submission is in
@@ -76,20 +76,20 @@ def padded(
         return PRIME_FIELD.zeros(0)
     total = np.concatenate([np.ascontiguousarray(data) for data in outputs])
     counts = {client: len(data) for client, data in zip(clients, outputs, strict=True)}
-    return mailbox.with_seeds(total, counts, purpose)
+    return mailbox.add_expanded_seeds(total, counts, purpose)
 
 
-def mask_for_later(mpc: Engine, data: Words, purpose: bytes) -> Words:
+def mask_for_later(mpc: Engine, data: UInt64Array, purpose: bytes) -> UInt64Array:
     """Return shares (number, word) plus secret pads that derive from the parties' own keys.
 
     Once this is opened, a later session with the same keys recovers the shares with
     :func:`recover_masked`. The pads of one ``purpose`` must be used only once.
     """
-    pads = [mpc.source.lasting_words(members, data.size, purpose) for members in mpc.source.sets]
-    return mpc.source.with_known(data, pads)
+    pads = [mpc.source.long_term_words(members, data.size, purpose) for members in mpc.source.sets]
+    return mpc.source.add_known(data, pads)
 
 
-def recover_masked(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
+def recover_masked(mpc: Engine, opened: bytes, purpose: bytes) -> UInt64Array:
     """Recover shares from the opened result of :func:`mask_for_later`, without communication."""
     public = PRIME_FIELD.from_words(words_of(opened))
     return PRIME_FIELD.subtract(
@@ -97,8 +97,8 @@ def recover_masked(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
     )
 
 
-def _to_bytes(elements: Words) -> bytes:
-    return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(elements))))
+def _to_bytes(elements: UInt64Array) -> bytes:
+    return bytes(bytes_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(elements))))
 
 
 def read_padded(reports: Sequence[bytes], row: int, pad: Secret[int], degree: int) -> int:
@@ -111,9 +111,9 @@ def read_padded(reports: Sequence[bytes], row: int, pad: Secret[int], degree: in
     InputError
         No value was reported by enough parties.
     """
-    values = [data[_WIDTH * row : _WIDTH * (row + 1)] for data in reports]
+    values = [data[_ELEMENT_LENGTH * row : _ELEMENT_LENGTH * (row + 1)] for data in reports]
     for value in values:
-        if len(value) == _WIDTH and values.count(value) > degree:
+        if len(value) == _ELEMENT_LENGTH and values.count(value) > degree:
             opened = PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(value)))[0]
             output = (opened - pad.reveal_to("pad removal")) % PRIME
             return output if output <= PRIME // 2 else output - PRIME
@@ -122,7 +122,7 @@ def read_padded(reports: Sequence[bytes], row: int, pad: Secret[int], degree: in
     )
 
 
-def read_each(reports: Sequence[bytes], pads: Secret[Words], degree: int) -> list[int]:
+def read_each(reports: Sequence[bytes], pads: Secret[UInt64Array], degree: int) -> list[int]:
     """Return the private output of each client in order, like :func:`read_padded`.
 
     Raises

@@ -16,25 +16,25 @@ import numpy as np
 from veilgrid.errors import invariant
 from veilgrid.mpc.boolean import (
     bits_to_numbers,
-    dropped_error_max,
+    dropped_bits_error_max,
     generate_dabits,
     is_any_negative,
     signs_of_parts,
 )
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
 from veilgrid.mpc.field.prime import row_sums, subset_sums
 from veilgrid.mpc.prss import Stream
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
 
-DRAWS: Final = 40
+SUBSET_COUNT: Final = 40
 """Number of random subsets; an element out of range passes with probability at most 2**-40."""
 
 GROUP_MAX: Final = 1 << 10
 """Maximum size of a group; an accepted element exceeds its bound at most by twice this factor."""
 
-_DROPPED_STEP: Final = 8
+_DROPPED_BITS_MULTIPLE: Final = 8
 """Comparisons ignore a multiple of this many low bits, so that similar groups share a circuit."""
 
 
@@ -50,10 +50,10 @@ class BoundedVector:
         Pairs of a number of elements and their bound, which together cover the vector.
     """
 
-    data: Words
+    data: UInt64Array
     runs: Sequence[tuple[int, int]]
 
-    def groups(self) -> list[tuple[Words, int]]:
+    def groups(self) -> list[tuple[UInt64Array, int]]:
         """Group the elements by bound, and return each group with the bound of its sums.
 
         The groups are not scaled to a common bound, because scaling can make a large field element
@@ -76,7 +76,7 @@ class BoundedVector:
         return groups
 
 
-def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[str]]:
+def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> MpcCoroutine[list[str]]:
     """Reveal which clients sent an element out of range, and nothing else.
 
     Parameters
@@ -92,7 +92,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
     Let ``B`` bound the honest sums of a group, and let an element exceed ``2 B``. Fix the
     choices for all other elements. The sums with and without this element differ by exactly its
     value, so they are not both within ``[-B, B]``. Each is chosen with probability 1/2, so
-    one subset passes with probability at most 1/2, and :data:`DRAWS` independent ones with
+    one subset passes with probability at most 1/2, and :data:`SUBSET_COUNT` independent ones with
     ``2**-40``. Random signs in place of subsets would not work: an even number of elements near
     half the prime adds up to a small number whatever their signs.
     """
@@ -103,26 +103,30 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
     stream = Stream(seed.to_bytes(16, "little"), b"bounded")
     subsets = sorted(
         (_sum_random_subsets(mpc, stream, *group) for group in groups),
-        key=lambda sums: sums.dropped,
+        key=lambda sums: sums.dropped_bits,
     )
     batches = [
         (_slacks(mpc, list(batch), dropped_bits), dropped_bits)
-        for dropped_bits, batch in groupby(subsets, lambda sums: sums.dropped)
+        for dropped_bits, batch in groupby(subsets, lambda sums: sums.dropped_bits)
     ]
     signs = yield from signs_of_parts(mpc, batches)
     if not (yield from is_any_negative(mpc, signs)):
         return []
-    sign_shares = np.concatenate([vector.hidden for vector in signs])
+    sign_shares = np.concatenate([vector.shares for vector in signs])
     dabits = yield from generate_dabits(mpc, 1, 64 * len(sign_shares))
     negative = yield from bits_to_numbers(
         mpc, sign_shares[np.newaxis], 64 * len(sign_shares), dabits
     )
     is_used = np.concatenate(
-        [np.arange(64 * len(vector.hidden)) < len(vector.known) for vector in signs]
+        [np.arange(64 * len(vector.shares)) < len(vector.public_flags) for vector in signs]
     )
-    opened = yield from mpc.open_elements(row_sums(negative.data[is_used].reshape(-1, DRAWS, 2)))
+    opened = yield from mpc.open_elements(
+        row_sums(negative.data[is_used].reshape(-1, SUBSET_COUNT, 2))
+    )
     is_publicly_negative = (
-        np.concatenate([vector.known for vector in signs]).reshape(-1, DRAWS).any(axis=1)
+        np.concatenate([vector.public_flags for vector in signs])
+        .reshape(-1, SUBSET_COUNT)
+        .any(axis=1)
     )
     is_wrong = (is_publicly_negative | (np.array(opened) != 0)).reshape(len(subsets), 2).any(axis=1)
     return sorted({sums.client for sums in compress(subsets, is_wrong)})
@@ -132,42 +136,49 @@ class _SubsetSums(NamedTuple):
     """Shares of one group's subset sums, their bound, and the bits that comparisons drop."""
 
     client: str
-    sums: Words
-    edge: int
-    dropped: int
+    sums: UInt64Array
+    bound: int
+    dropped_bits: int
 
 
 def _sum_random_subsets(
-    mpc: Engine, stream: Stream, client: str, elements: Words, edge: int
+    mpc: Engine, stream: Stream, client: str, elements: UInt64Array, bound: int
 ) -> _SubsetSums:
-    """Sum :data:`DRAWS` random subsets.
+    """Sum :data:`SUBSET_COUNT` random subsets.
 
     Even the largest subset omits some elements, which keeps honest sums away from the bound.
     Comparisons may err inwards by that margin, and can therefore ignore the low bits.
     """
     count = len(elements)
-    words = stream.words((DRAWS * count + 63) // 64)
-    selection = np.unpackbits(words.view(np.uint8), bitorder="little")[: DRAWS * count]
-    selection = selection.reshape(DRAWS, count)
-    margin = edge // count * (count - int(selection.sum(axis=1, dtype=np.uint16).max()))
-    bits = max((2 * margin // dropped_error_max(mpc, 1)).bit_length() - 1, 0)
-    return _SubsetSums(client, subset_sums(elements, selection), edge, bits - bits % _DROPPED_STEP)
+    words = stream.words((SUBSET_COUNT * count + 63) // 64)
+    selection = np.unpackbits(words.view(np.uint8), bitorder="little")[: SUBSET_COUNT * count]
+    selection = selection.reshape(SUBSET_COUNT, count)
+    margin = bound // count * (count - int(selection.sum(axis=1, dtype=np.uint16).max()))
+    bits = max((2 * margin // dropped_bits_error_max(mpc, 1)).bit_length() - 1, 0)
+    return _SubsetSums(
+        client, subset_sums(elements, selection), bound, bits - bits % _DROPPED_BITS_MULTIPLE
+    )
 
 
-def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
+def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped_bits: int) -> Shares:
     """Return each sum's slack to both bounds less the comparison error: (group, side, subset)."""
-    bounds = mpc.constant([group.edge - dropped_error_max(mpc, dropped) // 2 for group in groups])
-    ceiling, sums = bounds.repeat(DRAWS).data, np.concatenate([group.sums for group in groups])
+    bounds = mpc.constant(
+        [group.bound - dropped_bits_error_max(mpc, dropped_bits) // 2 for group in groups]
+    )
+    ceiling, sums = (
+        bounds.repeat(SUBSET_COUNT).data,
+        np.concatenate([group.sums for group in groups]),
+    )
     sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
-    slacks = np.stack([side.reshape(-1, DRAWS, 2) for side in sides], axis=1).reshape(-1, 2)
-    return mpc.wrap(slacks, 2 * max(group.edge for group in groups))
+    slacks = np.stack([side.reshape(-1, SUBSET_COUNT, 2) for side in sides], axis=1).reshape(-1, 2)
+    return mpc.wrap(slacks, 2 * max(group.bound for group in groups))
 
 
-def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[bool]]:
+def not_negative(mpc: Engine, values: Shares, honest_max: int) -> MpcCoroutine[list[bool]]:
     """Reveal which elements are non-negative, correctly for arbitrary field elements.
 
     Honest elements stay below ``honest_max`` in magnitude. An element above about ``2**125`` counts
     as negative.
     """
-    signs = yield from mpc.signs_unbounded(values.claim(honest_max))
+    signs = yield from mpc.signs_unbounded(values.with_bound(honest_max))
     return [not bit for bit in (yield from mpc.open_signs(signs))[0]]

@@ -1,4 +1,4 @@
-"""Submissions under registered keys, which need no public-key operations [figures 1.3].
+"""Submissions under registered keys, which need no public-key operations [analytics 1.3].
 
 A client registers once, for example each morning: it encrypts a master seed for each set of ``n -
 degree`` parties and a MAC key for each party, and signs them. A submission then consists of the
@@ -19,12 +19,12 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.errors import invariant
-from veilgrid.mpc.field.fields import PRIME_FIELD, encode, octets_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, bytes_of, encode
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs.batch import BulkMailbox
 from veilgrid.mpc.inputs.client import (
     CheckedSubmission,
-    Enrolled,
+    EnrolledClient,
     commitment,
     digest_of,
     is_canonical,
@@ -34,10 +34,10 @@ from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.prss import Members, client_words
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 DOMAIN: Final = "mpc/1/registration"
-_SEED: Final = 16
+_SEED_LENGTH: Final = 16
 _MAC_LENGTH: Final = 16
 
 
@@ -48,13 +48,13 @@ class Registration(msgspec.Struct, frozen=True, tag=True):
     ----------
     scope
         The committee and period for which it is valid; any other scope is rejected.
-    boxes
+    ciphertexts
         For each party, the encrypted master seeds of its sets and its MAC key.
     """
 
     scope: bytes
     client: str
-    boxes: list[bytes]
+    ciphertexts: list[bytes] = msgspec.field(name="boxes")
     signature: bytes
 
 
@@ -62,20 +62,22 @@ class Registration(msgspec.Struct, frozen=True, tag=True):
 class ClientKeys:
     """A client's registered keys: one master seed per set and one MAC key per party, in order."""
 
-    masters: Secret[dict[Members, bytes]]
-    codes: Secret[list[bytes]]
+    master_seeds: Secret[dict[Members, bytes]]
+    mac_keys: Secret[list[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
 class PartyKeys:
     """One party's keys for one client: the master seeds of its sets and its MAC key."""
 
-    masters: Secret[dict[Members, bytes]]
-    code: Secret[bytes]
+    master_seeds: Secret[dict[Members, bytes]]
+    mac_key: Secret[bytes]
 
-    def has_masters_of(self, other: "PartyKeys") -> bool:
+    def has_same_seeds(self, other: "PartyKeys") -> bool:
         """Return whether both have the same master seeds."""
-        ours, theirs = (keys.masters.reveal_to("comparison").values() for keys in (self, other))
+        ours, theirs = (
+            keys.master_seeds.reveal_to("comparison").values() for keys in (self, other)
+        )
         return hmac.compare_digest(b"".join(ours), b"".join(theirs))
 
 
@@ -88,8 +90,8 @@ def register(
     client: str,
     *,
     degree: int,
-    box_keys: Sequence[bytes],
-    signer: Signs,
+    encryption_keys: Sequence[bytes],
+    signer: SupportsSigning,
     randomness: Randomness,
 ) -> tuple[Registration, ClientKeys]:
     """Create a client's registration and the keys that the client retains.
@@ -102,17 +104,19 @@ def register(
         The client's name.
     degree
         Degree of the sharing; fewer than half of the parties may be corrupt.
-    box_keys
+    encryption_keys
         Public encryption key of each party, in order.
     signer, randomness
         The client's signing key, and the source of the new keys.
     """
-    n = len(box_keys)
+    n = len(encryption_keys)
     invariant(2 * degree < n, "registered keys need an honest majority")
-    master_seeds = {members: randomness.octets(_SEED) for members in key_sets(n, degree)}
-    mac_keys = [randomness.octets(_MAC_LENGTH) for _ in range(n)]
+    master_seeds = {
+        members: randomness.random_bytes(_SEED_LENGTH) for members in key_sets(n, degree)
+    }
+    mac_keys = [randomness.random_bytes(_MAC_LENGTH) for _ in range(n)]
     ciphertexts = []
-    for party, key in enumerate(box_keys, 1):
+    for party, key in enumerate(encryption_keys, 1):
         party_masters = [master for members, master in master_seeds.items() if party in members]
         ciphertexts.append(
             SealedBox(PublicKey(key)).encrypt(b"".join([*party_masters, mac_keys[party - 1]]))
@@ -125,11 +129,11 @@ def register(
 def admit(
     registration: Registration,
     scope: bytes,
-    enrolled: Enrolled,
+    enrolled: EnrolledClient,
     party: int,
     n: int,
     degree: int,
-    box_key: Secret[bytes],
+    decryption_key: Secret[bytes],
 ) -> PartyKeys | None:
     """Return a party's keys for a client; None if forged, unreadable or of another scope.
 
@@ -142,24 +146,25 @@ def admit(
         The client's registration and the expected scope.
     enrolled
         The client's public signature key.
-    party, n, degree, box_key
+    party, n, degree, decryption_key
         This party's number, the number of parties, the degree, and this party's decryption key.
     """
     party_sets = [members for members in key_sets(n, degree) if party in members]
-    if registration.scope != scope or len(registration.boxes) != n or 2 * degree >= n:
+    if registration.scope != scope or len(registration.ciphertexts) != n or 2 * degree >= n:
         return None
     payload = _statement(registration)
     if not verify(enrolled.verify_key, DOMAIN, payload, registration.signature):
         return None
-    decryptor = SealedBox(PrivateKey(box_key.reveal_to("decryption")))
+    decryptor = SealedBox(PrivateKey(decryption_key.reveal_to("decryption")))
     try:
-        data = decryptor.decrypt(registration.boxes[party - 1])
+        data = decryptor.decrypt(registration.ciphertexts[party - 1])
     except CryptoError:
         return None
-    if len(data) != _SEED * len(party_sets) + _MAC_LENGTH:
+    if len(data) != _SEED_LENGTH * len(party_sets) + _MAC_LENGTH:
         return None
     master_seeds = {
-        members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)
+        members: data[_SEED_LENGTH * k : _SEED_LENGTH * (k + 1)]
+        for k, members in enumerate(party_sets)
     }
     return PartyKeys(Secret(master_seeds), Secret(data[-_MAC_LENGTH:]))
 
@@ -192,7 +197,7 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
     keys
         The keys returned by :func:`register`.
     """
-    master_seeds = keys.masters.reveal_to("session seeds")
+    master_seeds = keys.master_seeds.reveal_to("session seeds")
     seeds = {
         members: session_seed(session, members, master) for members, master in master_seeds.items()
     }
@@ -204,13 +209,13 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
         session,
         client,
         f"keyed {len(bits)}",
-        bytes(octets_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(correction))))),
+        bytes(bytes_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(correction))))),
         [commitment(session, client, members, seed) for members, seed in seeds.items()],
         [],
         b"",
     )
-    macs = [_mac(key, unsigned) for key in keys.codes.reveal_to("authentication")]
-    return msgspec.structs.replace(unsigned, boxes=macs)
+    macs = [_mac(key, unsigned) for key in keys.mac_keys.reveal_to("authentication")]
+    return msgspec.structs.replace(unsigned, party_payloads=macs)
 
 
 class KeyedMailbox(BulkMailbox):
@@ -225,7 +230,7 @@ class KeyedMailbox(BulkMailbox):
         registers, which it may do while submissions arrive.
     """
 
-    signature_octets = 0
+    signature_length = 0
 
     def __init__(
         self,
@@ -233,20 +238,20 @@ class KeyedMailbox(BulkMailbox):
         n: int,
         degree: int,
         session: bytes,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
+        clients: Mapping[str, EnrolledClient],
+        decryption_key: Secret[bytes],
         layout: Layout,
         keys: Mapping[str, PartyKeys],
         fallback: Integers | None = None,
     ) -> None:
         invariant(2 * degree < n, "registered keys need an honest majority")
-        super().__init__(party, n, degree, session, clients, box_key, layout, fallback)
+        super().__init__(party, n, degree, session, clients, decryption_key, layout, fallback)
         self._keys = keys
         self._label = f"keyed {layout.size}"
         self._sets = key_sets(n, degree)
 
     @property
-    def box_octets(self) -> int:
+    def payload_length(self) -> int:
         """The length of a MAC in bytes."""
         return _MAC_LENGTH
 
@@ -255,15 +260,15 @@ class KeyedMailbox(BulkMailbox):
         keys = self._keys.get(submission.client)
         if keys is None or submission.client not in self.clients:
             return "unknown client"
-        reason = self._refusal(submission)
+        reason = self._rejection_reason(submission)
         if reason:
             return reason
-        expected = _mac(keys.code.reveal_to("authentication"), submission)
-        if not hmac.compare_digest(expected, submission.boxes[self.party - 1]):
+        expected = _mac(keys.mac_key.reveal_to("authentication"), submission)
+        if not hmac.compare_digest(expected, submission.party_payloads[self.party - 1]):
             return "forged"
-        return self._take(submission, keys)
+        return self._store(submission, keys)
 
-    def accept_vouched(self, submission: Submission) -> str:
+    def accept_from_quorum(self, submission: Submission) -> str:
         """Store a submission that ``n - degree`` parties hold, even if this party's MAC fails.
 
         One of them is honest and has verified its own MAC, so the client did send it. Other holders
@@ -272,19 +277,19 @@ class KeyedMailbox(BulkMailbox):
         if submission.client not in self.clients:
             return "unknown client"
         keys = self._keys.get(submission.client) or PartyKeys(Secret({}), Secret(b""))
-        return self._refusal(submission) or self._take(submission, keys)
+        return self._rejection_reason(submission) or self._store(submission, keys)
 
-    def _counts_here(self, session: bytes) -> bool:
+    def _accepts_session(self, session: bytes) -> bool:
         return session == self.session
 
-    def _refusal(self, submission: Submission) -> str:
-        if not self._counts_here(submission.session):
+    def _rejection_reason(self, submission: Submission) -> str:
+        if not self._accepts_session(submission.session):
             return "other session"
         is_well_formed = (
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self._label
             and [len(digest) for digest in submission.commitments] == [32] * len(self._sets)
-            and [len(mac) for mac in submission.boxes] == [_MAC_LENGTH] * self.n
+            and [len(mac) for mac in submission.party_payloads] == [_MAC_LENGTH] * self.n
             and not submission.signature
             and is_canonical(submission.correction)
         )
@@ -292,8 +297,8 @@ class KeyedMailbox(BulkMailbox):
             return "wrong shape"
         return "repeated" if submission.client in self.received else ""
 
-    def _take(self, submission: Submission, keys: PartyKeys) -> str:
-        master_seeds = keys.masters.reveal_to("session seeds")
+    def _store(self, submission: Submission, keys: PartyKeys) -> str:
+        master_seeds = keys.master_seeds.reveal_to("session seeds")
         seeds = {
             members: seed
             for members, master in master_seeds.items()

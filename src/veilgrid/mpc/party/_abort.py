@@ -11,7 +11,7 @@ from typing import Final
 
 from veilgrid.machine import Effect, Send, SetTimer
 from veilgrid.mpc.messages import Aborted, Alarm, Receipt, party_names, statement
-from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyInterface
+from veilgrid.mpc.party.state import RETAINED_ROUNDS, PartyInterface
 
 TIMER: Final = "abort"
 """Timer for the other parties' alarms, whose receipts may prove equivocation."""
@@ -23,7 +23,7 @@ _ALARM_RECEIVED: Final = "another party reported a failed check"
 def fail(party: PartyInterface, reason: str, culprits: tuple[int, ...] = ()) -> list[Effect]:
     """Abort because a check of this party failed. ``culprits`` have provably deviated."""
     state = party.state
-    state.steps = None
+    state.coroutine = None
     state.failure = state.failure or reason
     state.culprits.update(culprits)
     return [*_send_alarm(party), *conclude(party)]
@@ -40,14 +40,14 @@ def on_alarm(party: PartyInterface, sender: int, alarm: Alarm) -> list[Effect]:
     state = party.state
     if alarm.session != party.session or sender in state.alarms:
         return []
-    receipts = alarm.receipts[: (ROUNDS_KEPT + 2) * party.n]
+    receipts = alarm.receipts[: (RETAINED_ROUNDS + 2) * party.n]
     state.alarms[sender] = Alarm(
         alarm.session, alarm.round, [receipt for receipt in receipts if _is_valid(party, receipt)]
     )
     return [*_send_alarm(party), *conclude(party)]
 
 
-def follow(party: PartyInterface, previous: PartyInterface) -> list[Effect]:
+def abort_after(party: PartyInterface, previous: PartyInterface) -> list[Effect]:
     """Abort a session because its predecessor was aborted, with the evidence found there."""
     culprits = tuple(previous.state.culprits | _equivocators(previous))
     return fail(party, EQUIVOCATION if culprits else _ALARM_RECEIVED, culprits)
@@ -77,7 +77,7 @@ def _send_alarm(party: PartyInterface) -> list[Effect]:
     state.is_aborted = True
     alarm = Alarm(party.session, state.round, _own_receipts(party))
     sends = [Send(name, alarm) for name in party.parties if name != party.me]
-    return [*sends, SetTimer(TIMER, party.patience_ns)]
+    return [*sends, SetTimer(TIMER, party.timeout_ns)]
 
 
 def _own_receipts(party: PartyInterface) -> list[Receipt]:
@@ -85,7 +85,7 @@ def _own_receipts(party: PartyInterface) -> list[Receipt]:
     receipts = [
         Receipt(number, sender, record.fingerprints[sender], message.signature)
         for number, record in (*state.rounds.items(), *state.early.items())
-        for sender, message in record.said.items()
+        for sender, message in record.messages.items()
         if sender != party.number
     ]
     return [*state.contradictions, *receipts]
@@ -93,7 +93,9 @@ def _own_receipts(party: PartyInterface) -> list[Receipt]:
 
 def _is_valid(party: PartyInterface, receipt: Receipt) -> bool:
     text = statement(party.session, receipt.round, receipt.sender, receipt.fingerprint)
-    return 1 <= receipt.sender <= party.n and party.is_by(receipt.sender, text, receipt.signature)
+    return 1 <= receipt.sender <= party.n and party.is_signed_by(
+        receipt.sender, text, receipt.signature
+    )
 
 
 def _equivocators(party: PartyInterface) -> set[int]:
@@ -114,4 +116,4 @@ def _is_evidence_pending(party: PartyInterface) -> bool:
     if len(state.alarms) < party.n - 1:
         return True
     have_all_sent = all(alarm.round >= state.round for alarm in state.alarms.values())
-    return state.steps is not None and have_all_sent
+    return state.coroutine is not None and have_all_sent

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 import numpy as np
 
 from veilgrid.mpc.engine import check_same_public
-from veilgrid.mpc.field.fields import Words, octets_of, words_of
+from veilgrid.mpc.field.fields import UInt64Array, bytes_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.prss import Keyring, Members
-from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps
+from veilgrid.mpc.rounds import EMPTY, Incoming, MpcCoroutine, Round
 from veilgrid.secret import Randomness
 
 _KEY_BYTES = 32
@@ -29,13 +29,15 @@ def groups_of(n: int, degree: int) -> list[Members]:
 
 def set_up(
     me: int, n: int, degree: int, session: bytes, randomness: Randomness, public: bytes = b""
-) -> Steps[Keyring]:
+) -> MpcCoroutine[Keyring]:
     """Return this party's keys after two rounds.
 
     ``public`` encodes the public parameters of the computation, which must be equal everywhere.
     """
     groups = groups_of(n, degree)
-    local = {k: randomness.octets(_KEY_BYTES) for k, members in enumerate(groups) if me in members}
+    local = {
+        k: randomness.random_bytes(_KEY_BYTES) for k, members in enumerate(groups) if me in members
+    }
     incoming = yield _contribute(me, n, groups, local)
     contributions = {
         party: local
@@ -85,8 +87,8 @@ def _verify_contributions(
     return contributions
 
 
-def _split(words: Words) -> list[bytes]:
-    data = bytes(octets_of(words))
+def _split(words: UInt64Array) -> list[bytes]:
+    data = bytes(bytes_of(words))
     return [data[start : start + _KEY_BYTES] for start in range(0, len(data), _KEY_BYTES)]
 
 

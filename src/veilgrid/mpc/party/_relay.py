@@ -15,18 +15,18 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.messages import (
-    AskAgain,
-    Relay,
-    Said,
-    Sealed,
+    EncryptedRetransmission,
+    RelayedBroadcast,
+    RetransmissionRequest,
+    RoundMessage,
     private_statement,
 )
 from veilgrid.mpc.party import _abort
-from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyInterface, PartyState, PendingMessage
+from veilgrid.mpc.party.state import RETAINED_ROUNDS, ForwardedRequest, PartyInterface, PartyState
 from veilgrid.secret import Secret
 
-_SIGNATURE: Final = 64
-_KEY: Final = 32
+_SIGNATURE_LENGTH: Final = 64
+_KEY_LENGTH: Final = 32
 
 LATE_TIMEOUTS: Final = 2
 """An honest party that has all its inputs is late by fewer timeouts than this.
@@ -39,7 +39,12 @@ LATE_TIMEOUTS_FIRST: Final = 4
 """The same limit for the first round, in which parties may start at different times."""
 
 
-def _signed_bytes(kind: bytes, session: bytes, message: AskAgain | Sealed, data: bytes) -> bytes:
+def _signed_bytes(
+    kind: bytes,
+    session: bytes,
+    message: RetransmissionRequest | EncryptedRetransmission,
+    data: bytes,
+) -> bytes:
     """Return the bytes that are signed for a retransmission request or its response."""
     head = b"%s %d:%s|%d|%d|%d|" % (
         kind,
@@ -47,9 +52,9 @@ def _signed_bytes(kind: bytes, session: bytes, message: AskAgain | Sealed, data:
         session,
         message.round,
         message.sender,
-        message.asker,
+        message.requester,
     )
-    return head + message.box + data
+    return head + message.encryption_key + data
 
 
 def request_missing(party: PartyInterface, missing: tuple[int, ...]) -> list[Effect]:
@@ -57,13 +62,15 @@ def request_missing(party: PartyInterface, missing: tuple[int, ...]) -> list[Eff
     state = party.state
     encryption_key = b""
     if state.current is not None and state.current.private_length:
-        if state.box is None or state.box[0] != state.round:
-            key = PrivateKey(party.randomness.octets(_KEY))
-            state.box = (state.round, Secret(key))
-        encryption_key = bytes(state.box[1].reveal_to("this party").public_key)
+        if state.relay_key is None or state.relay_key[0] != state.round:
+            key = PrivateKey(party.randomness.random_bytes(_KEY_LENGTH))
+            state.relay_key = (state.round, Secret(key))
+        encryption_key = bytes(state.relay_key[1].reveal_to("this party").public_key)
     effects: list[Effect] = []
     for number in missing:
-        request = AskAgain(party.session, state.round, number, party.number, encryption_key)
+        request = RetransmissionRequest(
+            party.session, state.round, number, party.number, encryption_key
+        )
         signature = (
             party.sign(_signed_bytes(b"ask", party.session, request, b""))
             if encryption_key
@@ -74,114 +81,147 @@ def request_missing(party: PartyInterface, missing: tuple[int, ...]) -> list[Eff
     return effects
 
 
-def on_ask(party: PartyInterface, peer: NodeId, ask: AskAgain) -> list[Effect]:
+def on_request(party: PartyInterface, peer: NodeId, request: RetransmissionRequest) -> list[Effect]:
     """Resend the requested message, and forward a request for a private payload to its sender."""
-    state, requester = party.state, ask.asker
-    if ask.session != party.session or ask.round not in state.rounds:
+    state, requester = party.state, request.requester
+    if request.session != party.session or request.round not in state.rounds:
         return []
-    if not (1 <= requester <= party.n and 1 <= ask.sender <= party.n) or requester == party.number:
+    if (
+        not (1 <= requester <= party.n and 1 <= request.sender <= party.n)
+        or requester == party.number
+    ):
         return []
     is_direct = party.parties[requester - 1] == peer
-    if ask.sender == party.number:
-        sent = state.rounds[ask.round].sent.get(requester)
+    if request.sender == party.number:
+        sent = state.rounds[request.round].sent.get(requester)
         if sent is None or is_direct:
             return [Send(peer, sent)] if sent is not None else []
-        must_respond = bool(sent.private) and _is_signed_request(party, ask)
-        return [Send(peer, _encrypt_answer(party, ask, sent))] if must_respond else []
-    broadcast = state.rounds[ask.round].said.get(ask.sender)
+        must_respond = bool(sent.private) and _is_signed_request(party, request)
+        return [Send(peer, _encrypt_response(party, request, sent))] if must_respond else []
+    broadcast = state.rounds[request.round].messages.get(request.sender)
     if broadcast is None and is_direct:
         # Remember the request and answer it when the message arrives, so that a late sender cannot
         # let some parties advance ahead of others.
-        state.rounds[ask.round].wanted.setdefault(ask.sender, set()).add(requester)
+        state.rounds[request.round].requesters.setdefault(request.sender, set()).add(requester)
     if broadcast is None or not is_direct:
         return []
-    effects: list[Effect] = [Send(peer, relay(ask.sender, broadcast))]
-    is_late = ask.round < state.round - 1
-    if is_late or not state.rounds[ask.round].is_private or not _is_signed_request(party, ask):
+    effects: list[Effect] = [Send(peer, relay(request.sender, broadcast))]
+    is_late = request.round < state.round - 1
+    if (
+        is_late
+        or not state.rounds[request.round].is_private
+        or not _is_signed_request(party, request)
+    ):
         return effects
-    forwarded = PendingMessage(ask.round, state.tick)
-    existing = state.pending.setdefault((requester, ask.sender), forwarded)
-    if existing.round != ask.round:
-        state.pending[requester, ask.sender] = forwarded
-    return [*effects, Send(party.parties[ask.sender - 1], ask)]
+    forwarded = ForwardedRequest(request.round, state.timeout_count)
+    existing = state.forwarded_requests.setdefault((requester, request.sender), forwarded)
+    if existing.round != request.round:
+        state.forwarded_requests[requester, request.sender] = forwarded
+    return [*effects, Send(party.parties[request.sender - 1], request)]
 
 
-def relay(author: int, message: Said) -> Relay:
+def relay(author: int, message: RoundMessage) -> RelayedBroadcast:
     """Return another party's broadcast without its private part, ready to be forwarded."""
-    return Relay(author, msgspec.structs.replace(message, private=b"", private_signature=b""))
+    return RelayedBroadcast(
+        author, msgspec.structs.replace(message, private=b"", private_signature=b"")
+    )
 
 
-def _is_signed_request(party: PartyInterface, ask: AskAgain) -> bool:
-    text = _signed_bytes(b"ask", party.session, ask, b"")
-    return len(ask.box) == _KEY and party.is_by(ask.asker, text, ask.signature)
+def _is_signed_request(party: PartyInterface, request: RetransmissionRequest) -> bool:
+    text = _signed_bytes(b"ask", party.session, request, b"")
+    return len(request.encryption_key) == _KEY_LENGTH and party.is_signed_by(
+        request.requester, text, request.signature
+    )
 
 
-def _encrypt_answer(party: PartyInterface, ask: AskAgain, message: Said) -> Sealed:
+def _encrypt_response(
+    party: PartyInterface, request: RetransmissionRequest, message: RoundMessage
+) -> EncryptedRetransmission:
     """Encrypt and sign this party's private payload for the party that requested it."""
     try:
-        ciphertext = SealedBox(PublicKey(ask.box)).encrypt(
+        ciphertext = SealedBox(PublicKey(request.encryption_key)).encrypt(
             message.private + message.private_signature
         )
     except CryptoError:
         ciphertext = b""  # The requester sent an invalid key.
-    unsigned = Sealed(party.session, ask.round, party.number, ask.asker, ask.box, ciphertext, b"")
+    unsigned = EncryptedRetransmission(
+        party.session,
+        request.round,
+        party.number,
+        request.requester,
+        request.encryption_key,
+        ciphertext,
+        b"",
+    )
     signature = party.sign(_signed_bytes(b"sealed", party.session, unsigned, ciphertext))
     return msgspec.structs.replace(unsigned, signature=signature)
 
 
-def on_sealed(party: PartyInterface, peer: int, sealed: Sealed) -> list[Effect]:
+def on_encrypted_response(
+    party: PartyInterface, peer: int, response: EncryptedRetransmission
+) -> list[Effect]:
     """Forward an encrypted response to its requester, or decrypt it if that is this party."""
     state = party.state
-    if not _is_by_sender(party, sealed):
+    if not _is_signed_by_sender(party, response):
         return []
-    if sealed.asker != party.number:
-        forwarded = state.pending.get((sealed.asker, sealed.sender))
-        if peer != sealed.sender or forwarded is None or forwarded.round != sealed.round:
+    if response.requester != party.number:
+        forwarded = state.forwarded_requests.get((response.requester, response.sender))
+        if peer != response.sender or forwarded is None or forwarded.round != response.round:
             return []
-        forwarded.is_done |= state.tick <= forwarded.since + 1
-        forwarded.until = state.tick if forwarded.until < 0 else forwarded.until
-        return [Send(party.parties[sealed.asker - 1], sealed)]
-    if state.box is None or state.is_over or not state.round == state.box[0] == sealed.round:
+        forwarded.is_answered_in_time |= state.timeout_count <= forwarded.requested_at + 1
+        forwarded.answered_at = (
+            state.timeout_count if forwarded.answered_at < 0 else forwarded.answered_at
+        )
+        return [Send(party.parties[response.requester - 1], response)]
+    if (
+        state.relay_key is None
+        or state.is_over
+        or not state.round == state.relay_key[0] == response.round
+    ):
         return []
-    key = state.box[1].reveal_to("this party")
-    broadcast = state.rounds[state.round].said.get(sealed.sender)
-    if sealed.box != bytes(key.public_key) or broadcast is None:
+    key = state.relay_key[1].reveal_to("this party")
+    broadcast = state.rounds[state.round].messages.get(response.sender)
+    if response.encryption_key != bytes(key.public_key) or broadcast is None:
         return []
-    private = _decrypt_answer(party, sealed, key)
+    private = _decrypt_response(party, response, key)
     if private is None:
         # No party is blamed: others could verify this only with the key, which stays secret.
         return _abort.fail(party, "a forwarded message could not be decrypted")
     complete = msgspec.structs.replace(broadcast, private=private[0], private_signature=private[1])
-    return party.on_said(sealed.sender, complete)
+    return party.on_round_message(response.sender, complete)
 
 
-def _is_by_sender(party: PartyInterface, sealed: Sealed) -> bool:
+def _is_signed_by_sender(party: PartyInterface, response: EncryptedRetransmission) -> bool:
     numbers = range(1, party.n + 1)
-    if sealed.session != party.session or not {sealed.sender, sealed.asker} <= set(numbers):
+    if response.session != party.session or not {response.sender, response.requester} <= set(
+        numbers
+    ):
         return False
-    text = _signed_bytes(b"sealed", party.session, sealed, sealed.inside)
-    return party.is_by(sealed.sender, text, sealed.signature)
+    text = _signed_bytes(b"sealed", party.session, response, response.ciphertext)
+    return party.is_signed_by(response.sender, text, response.signature)
 
 
-def _decrypt_answer(
-    party: PartyInterface, sealed: Sealed, key: PrivateKey
+def _decrypt_response(
+    party: PartyInterface, response: EncryptedRetransmission, key: PrivateKey
 ) -> tuple[bytes, bytes] | None:
     """Return the private payload and its signature, or None if the sender did not sign it."""
     try:
-        data = SealedBox(key).decrypt(sealed.inside)
+        data = SealedBox(key).decrypt(response.ciphertext)
     except (CryptoError, ValueError):
         return None
-    private, signature = data[:-_SIGNATURE], data[-_SIGNATURE:]
-    text = private_statement(party.session, sealed.round, sealed.sender, sealed.asker, private)
-    is_signed = bool(private) and party.is_by(sealed.sender, text, signature)
+    private, signature = data[:-_SIGNATURE_LENGTH], data[-_SIGNATURE_LENGTH:]
+    text = private_statement(
+        party.session, response.round, response.sender, response.requester, private
+    )
+    is_signed = bool(private) and party.is_signed_by(response.sender, text, signature)
     return (private, signature) if is_signed else None
 
 
 def find_silent(
-    pending: Mapping[tuple[int, int], PendingMessage],
+    pending: Mapping[tuple[int, int], ForwardedRequest],
     missing: tuple[int, ...],
     senders_by_round: Mapping[int, frozenset[int]],
-    tick: int,
+    timeout_count: int,
 ) -> tuple[int, ...]:
     """Return the parties to blame for the missing messages.
 
@@ -197,7 +237,7 @@ def find_silent(
         The parties whose messages have not arrived.
     senders_by_round
         The parties whose broadcast has arrived, by round.
-    tick
+    timeout_count
         This party's count of timeouts.
     """
     blamed = set()
@@ -206,8 +246,8 @@ def find_silent(
             sender
             for (requester, sender), request in pending.items()
             if requester == number
-            and not request.is_done
-            and tick > request.since
+            and not request.is_answered_in_time
+            and timeout_count > request.requested_at
             and sender in senders_by_round.get(request.round, frozenset())
         }
         blamed |= unresponsive or {number}
@@ -221,20 +261,26 @@ def at_fault(state: PartyState, accuser: int, accused: Iterable[int]) -> set[int
     that this party forwarded. If none did either, the accuser is at fault. The result is empty if
     the evidence does not decide.
     """
-    rounds = range(max(0, state.round - ROUNDS_KEPT + 1), state.round + 1)
-    recent = {key: request for key, request in state.pending.items() if request.round in rounds}
+    rounds = range(max(0, state.round - RETAINED_ROUNDS + 1), state.round + 1)
+    recent = {
+        key: request for key, request in state.forwarded_requests.items() if request.round in rounds
+    }
     guilty, is_unclear = set[int](), bool(state.failure or state.alarms)
     for number in accused:
         forwarded = recent.get((accuser, number))
         is_unresponsive = (
-            forwarded is not None and not forwarded.is_done and state.tick > forwarded.since + 1
+            forwarded is not None
+            and not forwarded.is_answered_in_time
+            and state.timeout_count > forwarded.requested_at + 1
         )
         timeouts_waited = {
-            round_number: state.rounds[round_number].late[number] for round_number in rounds
+            round_number: state.rounds[round_number].timeouts_waited[number]
+            for round_number in rounds
         }
         # A party that had to wait for a forwarded private payload may be late for that reason.
         is_excused = any(
-            requester == number and (request.until < 0 or request.until > request.since)
+            requester == number
+            and (request.answered_at < 0 or request.answered_at > request.requested_at)
             for (requester, _), request in recent.items()
         )
         is_late = any(

@@ -27,19 +27,19 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import octets_of, words_of
+from veilgrid.mpc.field.fields import bytes_of, words_of
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.messages import (
     DOMAIN,
     Aborted,
     Alarm,
-    AskAgain,
+    EncryptedRetransmission,
     Finished,
     Receipt,
-    Relay,
-    Said,
-    Sealed,
+    RelayedBroadcast,
+    RetransmissionRequest,
+    RoundMessage,
     Submission,
     fingerprint,
     party_names,
@@ -50,13 +50,13 @@ from veilgrid.mpc.messages import (
 )
 from veilgrid.mpc.party import _abort, _relay
 from veilgrid.mpc.party._key_setup import set_up
-from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyState, Program, RoundRecord
-from veilgrid.mpc.preprocessing import NO_STOCK, Stock
+from veilgrid.mpc.party.state import RETAINED_ROUNDS, PartyState, Program, RoundRecord
+from veilgrid.mpc.preprocessing import NO_PREPROCESSING, PreprocessingStore
 from veilgrid.mpc.prss import Keyring
-from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps, wrong_length_senders
+from veilgrid.mpc.rounds import EMPTY, Incoming, MpcCoroutine, Round, wrong_length_senders
 from veilgrid.mpc.shamir import check_degree
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 _ROUND: Final = "round"
 _INTAKE: Final = "intake"
@@ -86,7 +86,7 @@ class Party:
     previous_keys
         The keys of an earlier session of the same parties. Key agreement is skipped then, and
         ``program`` has to compare its public parameters itself.
-    stock
+    preprocessing
         Preprocessed comparisons that the last session with these keys left unused.
     """
 
@@ -97,17 +97,17 @@ class Party:
         degree: int,
         program: Program,
         *,
-        signer: Signs,
+        signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
         randomness: Randomness,
         mailbox: Mailbox | None = None,
         intake_ns: int = 0,
         session: bytes = b"session",
         public: bytes = b"",
-        patience_ns: int = 10_000_000_000,
-        patience_count: int = 3,
-        former: Keyring | None = None,
-        stock: Stock = NO_STOCK,
+        timeout_ns: int = 10_000_000_000,
+        retry_count: int = 3,
+        previous_keys: Keyring | None = None,
+        preprocessing: PreprocessingStore = NO_PREPROCESSING,
     ) -> None:
         check_degree(len(parties), degree)
         self.me, self.parties, self.n, self.degree = me, parties, len(parties), degree
@@ -116,19 +116,21 @@ class Party:
         self.program, self._signer, self._keys = program, signer, dict(verify_keys)
         self.randomness, self.session, self._public = randomness, session, public
         self._mailbox, self._intake_ns = mailbox, intake_ns
-        self.patience_ns, self._retry_count = patience_ns, patience_count
-        self._previous_keys, self._stock = former, stock
-        self.state = PartyState(head=hashlib.sha256(b"veilgrid mpc transcript" + session).digest())
+        self.timeout_ns, self._retry_count = timeout_ns, retry_count
+        self._previous_keys, self._preprocessing = previous_keys, preprocessing
+        self.state = PartyState(
+            transcript_hash=hashlib.sha256(b"veilgrid mpc transcript" + session).digest()
+        )
 
     # -- events ---------------------------------------------------------------------------------
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
-            case Received(sender, Said() as message) if sender in self._numbers:
-                return self.on_said(self._numbers[sender], message)
-            case Received(sender, Relay(author, message)) if sender in self._numbers:
-                return self.on_said(author, message) if not message.private else []
+            case Received(sender, RoundMessage() as message) if sender in self._numbers:
+                return self.on_round_message(self._numbers[sender], message)
+            case Received(sender, RelayedBroadcast(author, message)) if sender in self._numbers:
+                return self.on_round_message(author, message) if not message.private else []
             case Received(sender, Alarm() as alarm) if sender in self._numbers:
                 return _abort.on_alarm(self, self._numbers[sender], alarm)
             case TimerFired(_abort.TIMER):
@@ -136,28 +138,28 @@ class Party:
             case _ if self.state.is_aborted:
                 return []
             case TimerFired(name) if name in (START, _INTAKE) and self.state.round < 0:
-                return self._on_start(is_closing=name == _INTAKE)
+                return self._on_start(is_intake_over=name == _INTAKE)
             case Received(_, Submission() as submission):
                 return self._on_submission(submission)
             case TimerFired(name) if name == f"{_ROUND} {self.state.round}":
                 return self._on_timeout()
-            case Received(sender, AskAgain() as request) if sender in self._numbers:
-                return _relay.on_ask(self, sender, request)
-            case Received(sender, Sealed() as response) if sender in self._numbers:
-                return _relay.on_sealed(self, self._numbers[sender], response)
+            case Received(sender, RetransmissionRequest() as request) if sender in self._numbers:
+                return _relay.on_request(self, sender, request)
+            case Received(sender, EncryptedRetransmission() as response) if sender in self._numbers:
+                return _relay.on_encrypted_response(self, self._numbers[sender], response)
             case _:
                 return []
 
-    def _on_start(self, *, is_closing: bool) -> list[Effect]:
+    def _on_start(self, *, is_intake_over: bool) -> list[Effect]:
         """Start the program once all clients' inputs have arrived or their deadline has passed."""
         mailbox, state = self._mailbox, self.state
         if state.is_over:
             return []
         state.is_started = True
         is_waiting = mailbox is not None and len(mailbox.received) < len(mailbox.clients)
-        if is_waiting and not is_closing and self._intake_ns > 0:
+        if is_waiting and not is_intake_over and self._intake_ns > 0:
             return [SetTimer(_INTAKE, self._intake_ns)]
-        state.steps = self._run_session()
+        state.coroutine = self._run_session()
         return [*self._advance(None), *self._advance_if_complete()]
 
     def _on_submission(self, submission: Submission) -> list[Effect]:
@@ -166,9 +168,9 @@ class Party:
             return []
         mailbox.accept(submission)
         is_full = len(mailbox.received) == len(mailbox.clients)
-        return self._on_start(is_closing=True) if is_full and state.is_started else []
+        return self._on_start(is_intake_over=True) if is_full and state.is_started else []
 
-    def _run_session(self) -> Steps[Any]:
+    def _run_session(self) -> MpcCoroutine[Any]:
         """Agree on keys, or reuse those of an earlier session, and then run the program."""
         if self._previous_keys is None:
             arguments = (
@@ -184,83 +186,83 @@ class Party:
             keyring = self._previous_keys.for_session(self.session)
         # The engine must not keep the state alive: a cycle would delay freeing large arrays.
         state = weakref.proxy(self.state)
-        state.keyring, state.engine = keyring, Engine(keyring, lambda: state.head)
-        state.engine.stock = self._stock
+        state.keyring, state.engine = keyring, Engine(keyring, lambda: state.transcript_hash)
+        state.engine.preprocessing = self._preprocessing
         return (yield from self.program(state.engine))
 
     # -- sending and receiving ------------------------------------------------------------------
 
     def _advance(self, incoming: list[Incoming] | None) -> list[Effect]:
         """Run the program until its next round, and send that round's messages."""
-        state, coroutine = self.state, self.state.steps
+        state, coroutine = self.state, self.state.coroutine
         invariant(coroutine is not None and not state.is_over, "only a running party advances")
         try:
             outgoing = next(coroutine) if incoming is None else coroutine.send(incoming)  # type: ignore[union-attr,arg-type]
         except StopIteration as stop:
-            return self.decide(Finished(stop.value, state.round + 1, state.octets_sent))
+            return self.decide(Finished(stop.value, state.round + 1, state.bytes_sent))
         except CheckFailed as error:
-            return _abort.fail(self, error.what, error.cheaters)
+            return _abort.fail(self, error.reason, error.cheaters)
         except (InputError, RunAborted) as error:
             return self.decide(Aborted(str(error), [], "refused"))
         if state.is_aborted:  # The round was only checked for evidence; no further one follows.
-            state.steps = None
+            state.coroutine = None
             return _abort.conclude(self)
-        return self._speak(outgoing)
+        return self._send_round(outgoing)
 
-    def _speak(self, outgoing: Round) -> list[Effect]:
+    def _send_round(self, outgoing: Round) -> list[Effect]:
         """Sign and send the messages of the next round, and start its timeout."""
         state = self.state
-        shared = bytes(octets_of(outgoing.shared))
+        shared = bytes(bytes_of(outgoing.shared))
         state.round += 1
         state.current = replace(outgoing, shared=words_of(shared), private=None)
         state.to_self = EMPTY if outgoing.private is None else outgoing.private[self.number - 1]
         record = state.rounds[state.round] = state.early.pop(state.round, RoundRecord())
-        state.rounds.pop(state.round - ROUNDS_KEPT, None)
+        state.rounds.pop(state.round - RETAINED_ROUNDS, None)
         record.label, record.is_private = outgoing.label, outgoing.private_length > 0
-        unsigned = Said(self.session, state.round, shared, transcript=state.head)
+        unsigned = RoundMessage(self.session, state.round, shared, transcript=state.transcript_hash)
         record.fingerprints[self.number] = digest = fingerprint(unsigned)
-        record.said[self.number] = sign_broadcast(unsigned, self.number, self._signer, digest)
+        record.messages[self.number] = sign_broadcast(unsigned, self.number, self._signer, digest)
         record.sent = {
-            receiver: self._with_private(record.said[self.number], outgoing, receiver)
+            receiver: self._with_private(record.messages[self.number], outgoing, receiver)
             for receiver in range(1, self.n + 1)
             if receiver != self.number
         }
-        state.octets_sent += sum(
+        state.bytes_sent += sum(
             len(shared) + len(message.private) for message in record.sent.values()
         )
         state.retries_left = self._retry_count
         return [
             *(Send(self.parties[number - 1], message) for number, message in record.sent.items()),
-            SetTimer(f"{_ROUND} {state.round}", self.patience_ns),
+            SetTimer(f"{_ROUND} {state.round}", self.timeout_ns),
         ]
 
-    def _with_private(self, message: Said, outgoing: Round, receiver: int) -> Said:
+    def _with_private(self, message: RoundMessage, outgoing: Round, receiver: int) -> RoundMessage:
         if outgoing.private is None:
             return message
-        private = bytes(octets_of(outgoing.private[receiver - 1]))
+        private = bytes(bytes_of(outgoing.private[receiver - 1]))
         return sign_private(replace(message, private=private), self.number, receiver, self._signer)
 
     def sign(self, payload: bytes) -> bytes:
         """Sign a payload with this party's key."""
         return self._signer.sign(DOMAIN, payload)
 
-    def is_by(self, number: int, payload: bytes, signature: bytes) -> bool:
+    def is_signed_by(self, number: int, payload: bytes, signature: bytes) -> bool:
         """Return whether the party with this number signed the payload."""
         return verify(self._keys[self.parties[number - 1]], DOMAIN, payload, signature)
 
-    def _verify(self, author: int, message: Said) -> bytes | None:
+    def _verify(self, author: int, message: RoundMessage) -> bytes | None:
         """Return the fingerprint of a message if ``author`` signed it for this party."""
         digest = fingerprint(message)
-        if not self.is_by(
+        if not self.is_signed_by(
             author, statement(self.session, message.round, author, digest), message.signature
         ):
             return None
         if not message.private:
             return digest
         text = private_statement(self.session, message.round, author, self.number, message.private)
-        return digest if self.is_by(author, text, message.private_signature) else None
+        return digest if self.is_signed_by(author, text, message.private_signature) else None
 
-    def on_said(self, author: int, message: Said) -> list[Effect]:
+    def on_round_message(self, author: int, message: RoundMessage) -> list[Effect]:
         """Accept a signed message of a round, and advance once the round is complete."""
         state = self.state
         if message.session != self.session or author == self.number or not 1 <= author <= self.n:
@@ -271,7 +273,7 @@ class Party:
             record = state.rounds[message.round]
         else:
             return []
-        stored = record.said.get(author)
+        stored = record.messages.get(author)
         if stored is not None and (stored.shared, stored.transcript) != (
             message.shared,
             message.transcript,
@@ -285,8 +287,8 @@ class Party:
         is_new = stored is None or (bool(message.private) and not stored.private)
         if not is_new or (digest := self._verify(author, message)) is None:
             return []
-        record.said[author], record.fingerprints[author] = message, digest
-        requesters = set() if state.is_aborted else record.wanted.pop(author, set()) - {author}
+        record.messages[author], record.fingerprints[author] = message, digest
+        requesters = set() if state.is_aborted else record.requesters.pop(author, set()) - {author}
         relayed = [
             Send(self.parties[requester - 1], _relay.relay(author, message))
             for requester in requesters
@@ -297,20 +299,24 @@ class Party:
         """Advance for as long as the current round is complete."""
         effects: list[Effect] = []
         state = self.state
-        while state.steps is not None and not self.missing():
+        while state.coroutine is not None and not self.missing():
             record = state.rounds[state.round]
             # A party that received another transcript may be honest, so its message proves nothing.
-            if any(message.transcript != state.head for message in record.said.values()):
+            if any(
+                message.transcript != state.transcript_hash for message in record.messages.values()
+            ):
                 return [*effects, *_abort.fail(self, "the parties received different messages")]
-            if senders := wrong_length_senders(state.current, record.said, self.number):
+            if senders := wrong_length_senders(state.current, record.messages, self.number):
                 return [*effects, *_abort.fail(self, "a message has the wrong length", senders)]
             numbers = range(1, self.n + 1)
-            state.head = hashlib.sha256(b"".join(record.fingerprints[k] for k in numbers)).digest()
-            effects += self._advance([self._words(record, number) for number in numbers])
+            state.transcript_hash = hashlib.sha256(
+                b"".join(record.fingerprints[k] for k in numbers)
+            ).digest()
+            effects += self._advance([self._decode_message(record, number) for number in numbers])
         return effects
 
-    def _words(self, record: RoundRecord, number: int) -> Incoming:
-        message = record.said[number]
+    def _decode_message(self, record: RoundRecord, number: int) -> Incoming:
+        message = record.messages[number]
         private = words_of(message.private)
         if number == self.number:
             private = np.ascontiguousarray(self.state.to_self)
@@ -323,9 +329,9 @@ class Party:
         state = self.state
         if state.is_over:
             return []
-        state.tick += 1
+        state.timeout_count += 1
         missing, record = self.missing(), state.rounds[state.round]
-        record.late.update(missing)
+        record.timeouts_waited.update(missing)
         if state.retries_left == 0:
             state.is_aborted = True
             names = party_names(self.parties, self.silent())
@@ -339,17 +345,20 @@ class Party:
         return [
             *_relay.request_missing(self, missing),
             *retransmissions,
-            SetTimer(f"{_ROUND} {state.round}", self.patience_ns),
+            SetTimer(f"{_ROUND} {state.round}", self.timeout_ns),
         ]
 
     def silent(self) -> tuple[int, ...]:
         """Return the parties whose silence blocks this party."""
         senders_by_round = {
-            number: frozenset(self.state.rounds[number].said)
+            number: frozenset(self.state.rounds[number].messages)
             for number in range(max(self.state.round - 1, 0), self.state.round + 1)
         }
         return _relay.find_silent(
-            self.state.pending, self.missing(), senders_by_round, self.state.tick
+            self.state.forwarded_requests,
+            self.missing(),
+            senders_by_round,
+            self.state.timeout_count,
         )
 
     def at_fault(self, accuser: NodeId, accused: Sequence[str]) -> list[str]:
@@ -362,7 +371,7 @@ class Party:
         """Return the parties whose message of the current round has not arrived."""
         state = self.state
         messages, needs_private = (
-            state.rounds[state.round].said,
+            state.rounds[state.round].messages,
             state.rounds[state.round].is_private,
         )
         return tuple(
@@ -374,7 +383,7 @@ class Party:
 
     def abort_after(self, previous: "Party") -> list[Effect]:
         """Abort because another party aborted the previous session, which succeeded here."""
-        return _abort.follow(self, previous)
+        return _abort.abort_after(self, previous)
 
     # -- the end --------------------------------------------------------------------------------
 
@@ -382,13 +391,13 @@ class Party:
         """End the computation with an outcome, unless it has ended already."""
         if self.state.is_over:
             return []
-        self.state.is_over, self.state.steps = True, None
+        self.state.is_over, self.state.coroutine = True, None
         return [Decide(outcome)]
 
     @property
-    def stock(self) -> Stock:
+    def preprocessing(self) -> PreprocessingStore:
         """The preprocessed comparisons that are left."""
-        return self._stock if self.state.engine is None else self.state.engine.stock
+        return self._preprocessing if self.state.engine is None else self.state.engine.preprocessing
 
     @property
     def keyring(self) -> Keyring:

@@ -9,39 +9,39 @@ from nacl.public import PrivateKey
 
 from veilgrid.machine import Effect, NodeId
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import Words
-from veilgrid.mpc.messages import Aborted, Alarm, Finished, Receipt, Said
+from veilgrid.mpc.field.fields import UInt64Array
+from veilgrid.mpc.messages import Aborted, Alarm, Finished, Receipt, RoundMessage
 from veilgrid.mpc.prss import Keyring
-from veilgrid.mpc.rounds import EMPTY, Round, Steps
+from veilgrid.mpc.rounds import EMPTY, MpcCoroutine, Round
 from veilgrid.secret import Randomness, Secret
 
-Program = Callable[[Engine], Steps[Any]]
+Program = Callable[[Engine], MpcCoroutine[Any]]
 """A secure computation, written as a generator function of the engine."""
 
-ROUNDS_KEPT: Final = 3
+RETAINED_ROUNDS: Final = 3
 """Rounds whose messages are kept for retransmission. No honest party lags by more than one."""
 
 
 @dataclass(slots=True)
-class PendingMessage:
+class ForwardedRequest:
     """A request for a private payload that this party forwarded on behalf of another.
 
     Attributes
     ----------
     round
         The round of the requested payload.
-    since
+    requested_at
         This party's count of timeouts when the request first arrived.
-    is_done
+    is_answered_in_time
         Whether the response came within two timeouts.
-    until
+    answered_at
         The count of timeouts when the first response came; -1 if none did.
     """
 
     round: int
-    since: int
-    is_done: bool = False
-    until: int = -1
+    requested_at: int
+    is_answered_in_time: bool = False
+    answered_at: int = -1
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class RoundRecord:
 
     Attributes
     ----------
-    said
+    messages
         Each party's message, this party's included, by party number.
     fingerprints
         The fingerprint of each of these broadcasts.
@@ -58,19 +58,19 @@ class RoundRecord:
         This party's own message to each other party.
     label, is_private
         The purpose of the round, and whether its messages have a private part.
-    late
+    timeouts_waited
         The number of timeouts for which this party waited for each party.
-    wanted
+    requesters
         By sender: the parties that asked for its message before it arrived here.
     """
 
-    said: dict[int, Said] = field(default_factory=dict)
+    messages: dict[int, RoundMessage] = field(default_factory=dict)
     fingerprints: dict[int, bytes] = field(default_factory=dict)
-    sent: dict[int, Said] = field(default_factory=dict)
+    sent: dict[int, RoundMessage] = field(default_factory=dict)
     label: str = ""
     is_private: bool = False
-    late: Counter[int] = field(default_factory=Counter)
-    wanted: dict[int, set[int]] = field(default_factory=dict)
+    timeouts_waited: Counter[int] = field(default_factory=Counter)
+    requesters: dict[int, set[int]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -79,20 +79,20 @@ class PartyState:
 
     Attributes
     ----------
-    steps
+    coroutine
         The running program; ``None`` before it starts and after it ends.
     current, to_self
         The current round without its private payloads, and the private payload for this party
         itself.
     rounds, early
         Messages of the latest rounds, and of the next one, by round number.
-    head
+    transcript_hash
         Hash of all broadcasts of completed rounds.
-    tick
+    timeout_count
         The number of timeouts so far.
-    box
+    relay_key
         The round and the decryption key for private payloads that other parties relay.
-    pending
+    forwarded_requests
         The requests that this party forwarded, by requester and sender.
     is_aborted
         Whether this party has sent its alarm (its abort notice), after which it sends nothing.
@@ -102,20 +102,20 @@ class PartyState:
         The other parties' alarms, and receipts that contradict a message in ``rounds``.
     """
 
-    steps: Steps[Any] | None = None
+    coroutine: MpcCoroutine[Any] | None = None
     engine: Engine | None = None
     keyring: Keyring | None = None
     current: Round | None = None
-    to_self: Words = field(default_factory=EMPTY.copy)
+    to_self: UInt64Array = field(default_factory=EMPTY.copy)
     round: int = -1
     rounds: dict[int, RoundRecord] = field(default_factory=dict)
     early: dict[int, RoundRecord] = field(default_factory=dict)
-    head: bytes = b""
-    octets_sent: int = 0
+    transcript_hash: bytes = b""
+    bytes_sent: int = 0
     retries_left: int = 0
-    tick: int = 0
-    box: tuple[int, Secret[PrivateKey]] | None = None
-    pending: dict[tuple[int, int], PendingMessage] = field(default_factory=dict)
+    timeout_count: int = 0
+    relay_key: tuple[int, Secret[PrivateKey]] | None = None
+    forwarded_requests: dict[tuple[int, int], ForwardedRequest] = field(default_factory=dict)
     is_aborted: bool = False
     failure: str = ""
     culprits: set[int] = field(default_factory=set)
@@ -135,16 +135,16 @@ class PartyInterface(Protocol):
     degree: int
     session: bytes
     randomness: Randomness
-    patience_ns: int
+    timeout_ns: int
     state: PartyState
 
     def sign(self, payload: bytes) -> bytes:
         """Sign a payload with this party's key."""
 
-    def is_by(self, number: int, payload: bytes, signature: bytes) -> bool:
+    def is_signed_by(self, number: int, payload: bytes, signature: bytes) -> bool:
         """Return whether the party with this number signed the payload."""
 
-    def on_said(self, author: int, message: Said) -> list[Effect]:
+    def on_round_message(self, author: int, message: RoundMessage) -> list[Effect]:
         """Handle another party's message of a round."""
 
     def decide(self, outcome: Finished | Aborted) -> list[Effect]:

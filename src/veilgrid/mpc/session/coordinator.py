@@ -29,25 +29,25 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.session import elimination
 from veilgrid.mpc.session.messages import (
-    Call,
-    Close,
+    CloseNotice,
+    CommitteeTerms,
     Exclusion,
-    Present,
+    InputsSent,
+    PresenceNotice,
+    RoundCall,
     RoundVerdict,
-    Sent,
-    Terms,
-    faults,
     has_expired,
     is_signed,
-    refusal,
+    proven_faults,
     signed_call,
+    validate_call,
 )
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 ATTEMPT_MAX: Final = 8
 """The number of rounds that are tried for one result before the coordinator gives up."""
 
-RETURN_NS: Final = 60_000_000_000
+REJOIN_TIMEOUT_NS: Final = 60_000_000_000
 """The minimum time that a silent member is given to come back.
 
 On a busy host, a process needs tens of seconds to restart and load its kernels.
@@ -57,17 +57,17 @@ _RESEND_TIMER: Final = "again"
 _WAIT_TIMER: Final = "wait for a member"
 _ABORTS: Final = ("cheated", "silent", "left")
 
-Submissions = Callable[[Call, bytes], Sequence[Any]]
+SubmissionFactory = Callable[[RoundCall, bytes], Sequence[Any]]
 """A function that creates the submissions of a gateway's clients, given a call and its session."""
 
 
-class Called(msgspec.Struct, frozen=True, tag=True):
+class RoundCalled(msgspec.Struct, frozen=True, tag="Called"):
     """The coordinator's journal record of a round that it started."""
 
-    call: Call
+    call: RoundCall
 
 
-class Concluded(msgspec.Struct, frozen=True, tag=True):
+class RoundConcluded(msgspec.Struct, frozen=True, tag="Concluded"):
     """The coordinator's journal record of a round's outcome."""
 
     report: "RoundReport"
@@ -118,35 +118,35 @@ class Gateway:
 
     def __init__(
         self,
-        terms: Terms,
+        terms: CommitteeTerms,
         coordinator: NodeId,
-        submissions: Submissions,
+        submissions: SubmissionFactory,
         verify_keys: Mapping[NodeId, bytes],
         missing: Sequence[str] = (),
     ) -> None:
         self._missing = list(missing)
         self._terms, self._coordinator, self._submissions = terms, coordinator, submissions
         self._keys = dict(verify_keys)
-        self._last = 0
+        self._last_round = 0
 
-    def answer(self, call: Call) -> list[Effect]:
+    def respond_to_call(self, call: RoundCall) -> list[Effect]:
         """Return the clients' messages for a call, if the call is valid and new."""
-        reason, _ = refusal(call, self._terms, self._keys[self._coordinator], self._keys)
-        if reason or call.number <= self._last:
+        reason, _ = validate_call(call, self._terms, self._keys[self._coordinator], self._keys)
+        if reason or call.number <= self._last_round:
             return []
-        self._last = call.number
+        self._last_round = call.number
         session = self._terms.session(call.number, call.members, call.degree)
         names = self._terms.names(call.members)
         messages = self._submissions(call, session)
         sent: list[Effect] = [Send(name, message) for message in messages for name in names]
-        return [*sent, *(Send(name, Sent(session, self._missing)) for name in names)]
+        return [*sent, *(Send(name, InputsSent(session, self._missing)) for name in names)]
 
     def handle(self, event: Event) -> list[Effect]:
         """Answer calls when the gateway runs as a separate state machine."""
         match event:
-            case Received(sender, Call() as call) if sender == self._coordinator:
-                return self.answer(call)
-            case Received(sender, Close()) if sender == self._coordinator:
+            case Received(sender, RoundCall() as call) if sender == self._coordinator:
+                return self.respond_to_call(call)
+            case Received(sender, CloseNotice()) if sender == self._coordinator:
                 return [Decide("closed")]
             case _:
                 return []
@@ -172,7 +172,7 @@ class RoundCoordinator:
         The time after which a call is resent to members that have not answered.
     timeout_ns
         The timeout for verdicts, which must exceed that of the members. Silent members are given as
-        long to come back, but at least ``RETURN_NS``.
+        long to come back, but at least ``REJOIN_TIMEOUT_NS``.
     first_number
         Returns the lowest number that the next round may have.
     """
@@ -180,42 +180,42 @@ class RoundCoordinator:
     def __init__(
         self,
         me: NodeId,
-        terms: Terms,
+        terms: CommitteeTerms,
         task_count: int = 1,
         *,
-        signer: Signs,
+        signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
         gateways: Sequence[NodeId] = (),
         gateway: Gateway | None = None,
-        records: Sequence[Called | Concluded | Present] = (),
+        records: Sequence[RoundCalled | RoundConcluded | PresenceNotice] = (),
         resend_ns: int = 2_000_000_000,
-        patience_ns: int = 90_000_000_000,
+        timeout_ns: int = 90_000_000_000,
         first_number: Callable[[], int] = lambda: 1,
     ) -> None:
         self.me, self.terms, self._task_count = me, terms, task_count
         self._signer, self._keys = signer, dict(verify_keys)
         self._gateways, self._gateway = tuple(gateways), gateway
-        self._resend_ns, self._timeout_ticks = resend_ns, -(-patience_ns // resend_ns)
-        self._return_ticks = max(self._timeout_ticks, -(-RETURN_NS // resend_ns))
-        self.call: Call | None = None
+        self._resend_ns, self._timeout_ticks = resend_ns, -(-timeout_ns // resend_ns)
+        self._rejoin_ticks = max(self._timeout_ticks, -(-REJOIN_TIMEOUT_NS // resend_ns))
+        self.call: RoundCall | None = None
         self.rounds: list[RoundReport] = []
         self._number = 0
         self._exclusions: list[Exclusion] = []
         self._absent: dict[int, int] = {}
         self._present: dict[int, int] = {}
-        self._last_call: Call | None = None
+        self._last_call: RoundCall | None = None
         self._cheaters: set[int] = set()
         self._verdicts: dict[int, RoundVerdict] = {}
         self._ticks_left = 0
         self._is_over = False
         self._first_number = first_number
-        self._spare, self._failed_spares = elimination.FIRST_SPARE, tuple[int, ...]()
+        self._standby, self._failed_standbys = elimination.FIRST_STANDBY, tuple[int, ...]()
         for record in records:
-            if isinstance(record, Called):
+            if isinstance(record, RoundCalled):
                 self._number, self._last_call = record.call.number, record.call
                 standbys = set(range(1, len(terms.parties) + 1)) - set(record.call.members)
-                self._spare = max(standbys, default=self._spare)
-            elif isinstance(record, Present):
+                self._standby = max(standbys, default=self._standby)
+            elif isinstance(record, PresenceNotice):
                 self._mark_present(record.party_index, record.last)
             else:
                 self._apply_report(record.report)
@@ -224,14 +224,16 @@ class RoundCoordinator:
         """Advance by one event. All branching on event kind happens here."""
         match event:
             case TimerFired(name) if name == START:
-                return self._next()
+                return self._start_next_round()
             case TimerFired(name) if name == _RESEND_TIMER and self.call is not None:
                 return self._on_resend_timer(self.call)
             case TimerFired(name) if name == _WAIT_TIMER and self.call is None:
                 return self._on_wait()
             case Received(sender, RoundVerdict() as verdict) if sender in self.terms.parties:
                 return self._on_verdict(sender, verdict)
-            case Received(sender, Present(party_index, last)) if sender in self.terms.parties:
+            case Received(sender, PresenceNotice(party_index, last)) if (
+                sender in self.terms.parties
+            ):
                 return self._on_present(sender, party_index, last)
             case _:
                 return []
@@ -242,7 +244,7 @@ class RoundCoordinator:
     def _task(self) -> int:
         return sum(report.kind == "finished" for report in self.rounds)
 
-    def _next(self) -> list[Effect]:
+    def _start_next_round(self) -> list[Effect]:
         """Call the next round, wait for members, or end."""
         self.call, self._verdicts = None, {}
         task = self._task
@@ -256,7 +258,7 @@ class RoundCoordinator:
         number = max(self._number + 1, self._first_number())
         members = self._members(number)
         if not self.terms.is_possible(len(members)):
-            self._ticks_left = self._return_ticks
+            self._ticks_left = self._rejoin_ticks
             return (
                 self._on_wait() if self._absent else self._stop(self._too_few_reason(len(members)))
             )
@@ -265,7 +267,7 @@ class RoundCoordinator:
     def _members(self, number: int) -> list[int]:
         """Return the parties that compute the round with this number."""
         if self.terms.uses_triples:
-            return list(elimination.triple_without(min(self._cheaters, default=self._spare)))
+            return list(elimination.triple_without(min(self._cheaters, default=self._standby)))
         self._absent = {
             party: since for party, since in self._absent.items() if not has_expired(since, number)
         }
@@ -277,20 +279,22 @@ class RoundCoordinator:
         self._ticks_left = self._timeout_ticks
         terms, degree = self.terms, self.terms.degree_of(len(members))
         reasons = [
-            exclusion for exclusion in self._exclusions if faults(exclusion)[0] - set(members)
+            exclusion
+            for exclusion in self._exclusions
+            if proven_faults(exclusion)[0] - set(members)
         ]
-        unsigned = Call(terms.committee, self._number, task, members, degree, reasons)
+        unsigned = RoundCall(terms.committee, self._number, task, members, degree, reasons)
         self.call = self._last_call = signed_call(unsigned, self._signer)
-        submissions = self._gateway.answer(self.call) if self._gateway is not None else []
+        submissions = self._gateway.respond_to_call(self.call) if self._gateway is not None else []
         return [
-            Persist(Called(self.call)),
+            Persist(RoundCalled(self.call)),
             *self._send_call(self.call, range(1, len(terms.parties) + 1)),
             *(Send(name, self.call) for name in self._gateways),
             *submissions,
             SetTimer(_RESEND_TIMER, self._resend_ns),
         ]
 
-    def _send_call(self, call: Call, indices: Sequence[int]) -> list[Effect]:
+    def _send_call(self, call: RoundCall, indices: Sequence[int]) -> list[Effect]:
         return [Send(name, call) for name in self.terms.names(indices)]
 
     def _too_few_reason(self, count: int) -> str:
@@ -299,7 +303,7 @@ class RoundCoordinator:
         )
         return f"{count} parties are left, {needed} are needed for the agreed minimum degree"
 
-    def _on_resend_timer(self, call: Call) -> list[Effect]:
+    def _on_resend_timer(self, call: RoundCall) -> list[Effect]:
         """Resend the call to members that have not answered; conclude after the timeout."""
         self._ticks_left -= 1
         if self._ticks_left <= 0:
@@ -339,7 +343,9 @@ class RoundCoordinator:
         ):
             return []
         is_back = self._mark_present(party_index, last)
-        return self._next() if is_back and self.call is None and not self._is_over else []
+        return (
+            self._start_next_round() if is_back and self.call is None and not self._is_over else []
+        )
 
     def _mark_present(self, party_index: int, last: int) -> bool:
         """Record that a member is present after round ``last``; return whether it was absent."""
@@ -375,7 +381,7 @@ class RoundCoordinator:
                 if digests.count(digest) > call.degree:  # type: ignore[union-attr]
                     return self._report_round(kind, digest, set(), None)
         exclusion = Exclusion(call.number, call.members, call.degree, verdicts)  # type: ignore[union-attr]
-        faulty, cheated = faults(exclusion)
+        faulty, cheated = proven_faults(exclusion)
         is_complete = set(self._verdicts) | faulty >= set(call.members)  # type: ignore[union-attr]
         # Once two parties of a triple have aborted there can be no result, and no proof is needed.
         is_hopeless = (
@@ -403,7 +409,7 @@ class RoundCoordinator:
             exclusion,
         )
         self._apply_report(report)
-        return [Persist(Concluded(report)), *self._next()]
+        return [Persist(RoundConcluded(report)), *self._start_next_round()]
 
     def _apply_report(self, report: RoundReport) -> None:
         self.rounds.append(report)
@@ -411,7 +417,7 @@ class RoundCoordinator:
             self._choose_triple(report)
         if report.exclusion is None:
             return
-        faulty, cheated = faults(report.exclusion)
+        faulty, cheated = proven_faults(report.exclusion)
         self._exclusions.append(report.exclusion)
         self._cheaters |= cheated
         for party_index in faulty - cheated:
@@ -421,11 +427,11 @@ class RoundCoordinator:
     def _choose_triple(self, report: RoundReport) -> None:
         """Keep the triple that gave a result; after any other outcome, try another one."""
         if report.kind == "finished":
-            self._failed_spares = ()
+            self._failed_standbys = ()
             return
         faulty = [self.terms.parties.index(NodeId(name)) + 1 for name in report.culprits]
-        self._failed_spares = elimination.after_failure(self._failed_spares, self._spare)
-        self._spare = elimination.next_spare(self._failed_spares, min(faulty, default=None))
+        self._failed_standbys = elimination.after_failure(self._failed_standbys, self._standby)
+        self._standby = elimination.next_standby(self._failed_standbys, min(faulty, default=None))
 
     def _stop(self, reason: str) -> list[Effect]:
         if self._is_over:
@@ -433,6 +439,6 @@ class RoundCoordinator:
         self._is_over = True
         everyone = [*self.terms.parties, *self._gateways]
         return [
-            *(Send(name, Close(self.terms.committee)) for name in everyone),
+            *(Send(name, CloseNotice(self.terms.committee)) for name in everyone),
             Decide(CommitteeReport(self.rounds, reason)),
         ]

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 PARTY_COUNT: Final = 4
-FIRST_SPARE: Final = 4
+FIRST_STANDBY: Final = 4
 
 
 def is_used(party_count: int, degree: int) -> bool:
@@ -17,12 +17,12 @@ def is_used(party_count: int, degree: int) -> bool:
     return (party_count, degree) == (PARTY_COUNT, 1)
 
 
-def triple_without(spare: int) -> tuple[int, ...]:
+def triple_without(standby: int) -> tuple[int, ...]:
     """Return the parties that compute while the fourth is on standby."""
-    return tuple(party for party in range(1, PARTY_COUNT + 1) if party != spare)
+    return tuple(party for party in range(1, PARTY_COUNT + 1) if party != standby)
 
 
-def next_spare(failed: Collection[int], accused: int | None = None) -> int:
+def next_standby(failed: Collection[int], accused: int | None = None) -> int:
     """Choose the standby of the next attempt.
 
     ``failed`` holds the standbys of the attempts that failed since the rotation last began, at
@@ -33,6 +33,6 @@ def next_spare(failed: Collection[int], accused: int | None = None) -> int:
     return accused if accused in untried else untried[0]
 
 
-def after_failure(failed: tuple[int, ...], spare: int) -> tuple[int, ...]:
+def after_failure(failed: tuple[int, ...], standby: int) -> tuple[int, ...]:
     """Add a standby to the failed ones; after all four, a new rotation begins with it."""
-    return (*failed, spare) if len(failed) < PARTY_COUNT - 1 else (spare,)
+    return (*failed, standby) if len(failed) < PARTY_COUNT - 1 else (standby,)

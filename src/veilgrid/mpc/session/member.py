@@ -27,28 +27,28 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox
-from veilgrid.mpc.messages import Aborted, Finished, Relay, Said, Submission
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox
+from veilgrid.mpc.messages import Aborted, Finished, RelayedBroadcast, RoundMessage, Submission
 from veilgrid.mpc.messages import Message as PartyMessage
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.party.state import Program
 from veilgrid.mpc.session.messages import (
-    Call,
-    Close,
-    Ended,
-    Entered,
+    CloseNotice,
+    CommitteeTerms,
+    InputsSent,
     Outcome,
-    Present,
+    PresenceNotice,
     Record,
+    RoundCall,
+    RoundEnded,
+    RoundEntered,
     RoundVerdict,
-    Sent,
-    Terms,
     is_signed,
-    refusal,
     signed_verdict,
+    validate_call,
 )
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 _EARLY_MAX: Final = 64
 """The number of one peer's messages that are buffered for a round not yet called here."""
@@ -83,41 +83,41 @@ class CommitteeMember:
     def __init__(
         self,
         me: NodeId,
-        terms: Terms,
+        terms: CommitteeTerms,
         coordinator: NodeId,
         program_of: Callable[[Mailbox], Program],
         *,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
-        signer: Signs,
+        clients: Mapping[str, EnrolledClient],
+        decryption_key: Secret[bytes],
+        signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
         randomness: Randomness,
         gateways: Sequence[NodeId] | None = None,
         records: Sequence[Record] = (),
         intake_ns: int = 1_000_000_000,
-        patience_ns: int = 10_000_000_000,
-        patience_count: int = 3,
+        timeout_ns: int = 10_000_000_000,
+        retry_count: int = 3,
         mailbox_of: Callable[..., Mailbox] = Mailbox,
     ) -> None:
         invariant(me in terms.parties, "a member is one of the parties")
         self.me, self.terms, self.party_index = me, terms, terms.parties.index(me) + 1
         self._gateways = (coordinator,) if gateways is None else tuple(gateways)
         self._coordinator, self._program_of, self._clients = coordinator, program_of, dict(clients)
-        self._box_key, self._signer, self._keys = box_key, signer, dict(verify_keys)
+        self._decryption_key, self._signer, self._keys = decryption_key, signer, dict(verify_keys)
         self._randomness, self._intake_ns = randomness, intake_ns
-        self._patience_ns, self._patience_count = patience_ns, patience_count
-        self.last: Entered | None = None
+        self._timeout_ns, self._retry_count = timeout_ns, retry_count
+        self.last: RoundEntered | None = None
         self._verdict: RoundVerdict | None = None
-        self._proven: set[int] = set()
+        self._proven_cheaters: set[int] = set()
         for record in records:
-            if isinstance(record, Entered):
+            if isinstance(record, RoundEntered):
                 self.last, self._verdict = record, None
-                self._proven |= set(record.proven)
+                self._proven_cheaters |= set(record.proven_cheaters)
             else:
                 self._verdict = record.verdict
         self.parties: dict[bytes, Party] = {}
         self._early: dict[NodeId, deque[Received]] = {}
-        self._call: Call | None = None
+        self._call: RoundCall | None = None
         self._mailbox: Mailbox | None = None
         self._mailbox_of = mailbox_of
         self._missing: dict[bytes, set[str]] = {}
@@ -126,23 +126,23 @@ class CommitteeMember:
         """Advance by one event. All branching on event kind happens here."""
         match event:
             # Nearly all events are of this kind, so it is tested first.
-            case Received(_, Said() as message):
-                return self._on_inner(event, message)
+            case Received(_, RoundMessage() as message):
+                return self._on_party_message(event, message)
             case TimerFired(name) if name == START:
                 return self._on_start()
             case TimerFired(name):
                 return self._on_timer(name)
-            case Received(sender, Call() as call) if sender == self._coordinator:
+            case Received(sender, RoundCall() as call) if sender == self._coordinator:
                 return self._on_call(call)
-            case Received(sender, Sent(session, missing)) if sender in self._gateways:
+            case Received(sender, InputsSent(session, missing)) if sender in self._gateways:
                 self._missing.setdefault(session, set()).update(missing)
                 return self._close_intake_if_complete(session)
             case Received(_, RoundVerdict() as verdict):
-                return self._on_left(verdict)
-            case Received(sender, Close(committee)) if sender == self._coordinator:
+                return self._on_member_left(verdict)
+            case Received(sender, CloseNotice(committee)) if sender == self._coordinator:
                 return self._on_close(committee)
             case Received(_, message) if isinstance(message, PartyMessage):
-                return self._on_inner(event, message)
+                return self._on_party_message(event, message)
             case _:
                 return []
 
@@ -157,34 +157,34 @@ class CommitteeMember:
             left = self._sign_verdict(self.last, "left", b"", [])
             self._verdict = left
             others = [name for name in self.terms.names(self.last.members) if name != self.me]
-            effects = [Persist(Ended(left)), *(Send(other, left) for other in others)]
-        return [*effects, Send(self._coordinator, self._verdict), self._present()]
+            effects = [Persist(RoundEnded(left)), *(Send(other, left) for other in others)]
+        return [*effects, Send(self._coordinator, self._verdict), self._presence_notice()]
 
-    def _present(self) -> Send:
+    def _presence_notice(self) -> Send:
         last = self.last.number if self.last is not None else 0
-        return Send(self._coordinator, Present(self.party_index, last))
+        return Send(self._coordinator, PresenceNotice(self.party_index, last))
 
-    def _on_call(self, call: Call) -> list[Effect]:
+    def _on_call(self, call: RoundCall) -> list[Effect]:
         key = self._keys[self._coordinator]
-        reason, proven_cheaters = refusal(call, self.terms, key, self._keys)
+        reason, proven_cheaters = validate_call(call, self.terms, key, self._keys)
         last = self.last.number if self.last is not None else 0
-        if reason or self._proven & set(call.members):
+        if reason or self._proven_cheaters & set(call.members):
             return []
         if call.number <= last:
             if self._verdict is None:
                 return []
-            return [Send(self._coordinator, self._verdict), self._present()]
+            return [Send(self._coordinator, self._verdict), self._presence_notice()]
         if self.party_index not in call.members:
             # Answer even if this member missed the earlier call; otherwise it would stay excluded.
-            return [Send(self._coordinator, Present(self.party_index, call.number))]
+            return [Send(self._coordinator, PresenceNotice(self.party_index, call.number))]
         return self._enter(call, proven_cheaters)
 
-    def _enter(self, call: Call, proven: set[int]) -> list[Effect]:
+    def _enter(self, call: RoundCall, proven_cheaters: set[int]) -> list[Effect]:
         """Join a round, and persist that before sending anything in it."""
         session = self.terms.session(call.number, call.members, call.degree)
         self._missing = {key: clients for key, clients in self._missing.items() if key == session}
-        self._proven |= proven
-        self.last = Entered(call.number, session, call.members, sorted(self._proven))
+        self._proven_cheaters |= proven_cheaters
+        self.last = RoundEntered(call.number, session, call.members, sorted(self._proven_cheaters))
         self._verdict, self._call = None, call
         party = self._party(call, session)
         # A member that lags behind may still request messages of the previous round.
@@ -198,7 +198,7 @@ class CommitteeMember:
                 effects += self._step(session, event)
         return [*effects, *self._close_intake_if_complete(session)]
 
-    def _party(self, call: Call, session: bytes) -> Party:
+    def _party(self, call: RoundCall, session: bytes) -> Party:
         names = self.terms.names(call.members)
         self._mailbox = self._mailbox_of(
             names.index(self.me) + 1,
@@ -206,7 +206,7 @@ class CommitteeMember:
             call.degree,
             session,
             self._clients,
-            self._box_key,
+            self._decryption_key,
         )
         return Party(
             self.me,
@@ -219,13 +219,13 @@ class CommitteeMember:
             mailbox=self._mailbox,
             intake_ns=self._intake_ns,
             session=session,
-            patience_ns=self._patience_ns,
-            patience_count=self._patience_count,
+            timeout_ns=self._timeout_ns,
+            retry_count=self._retry_count,
         )
 
     # -- within a round ---------------------------------------------------------------------------
 
-    def _on_inner(self, event: Received, message: Any) -> list[Effect]:
+    def _on_party_message(self, event: Received, message: Any) -> list[Effect]:
         session = _session_of(message)
         if session in self.parties:
             effects = self._step(session, event)
@@ -302,18 +302,18 @@ class CommitteeMember:
             call.degree,  # type: ignore[union-attr]
         )
         return [
-            Persist(Ended(self._verdict)),
+            Persist(RoundEnded(self._verdict)),
             Send(self._coordinator, self._verdict),
             Decide(report),
         ]
 
     def _sign_verdict(
-        self, last: Entered, kind: str, digest: bytes, culprits: list[int]
+        self, last: RoundEntered, kind: str, digest: bytes, culprits: list[int]
     ) -> RoundVerdict:
         verdict = RoundVerdict(last.session, last.number, self.party_index, kind, digest, culprits)
         return signed_verdict(verdict, self._signer)
 
-    def _on_left(self, verdict: RoundVerdict) -> list[Effect]:
+    def _on_member_left(self, verdict: RoundVerdict) -> list[Effect]:
         """End the round at once when one of its members reports that it restarted."""
         last = self.last
         if last is None or verdict.session != last.session or verdict.kind != "left":
@@ -337,5 +337,7 @@ def digest_of_result(result: Any) -> bytes:
 
 
 def _session_of(message: Any) -> bytes:
-    session: bytes = message.said.session if isinstance(message, Relay) else message.session
+    session: bytes = (
+        message.broadcast.session if isinstance(message, RelayedBroadcast) else message.session
+    )
     return session

@@ -16,7 +16,7 @@ import msgspec
 from veilgrid.machine import NodeId
 from veilgrid.mpc.messages import Message as PartyMessage
 from veilgrid.mpc.session import elimination, threshold
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 CALL_DOMAIN: Final = "mpc/1/call"
 VERDICT_DOMAIN: Final = "mpc/1/verdict"
@@ -60,7 +60,7 @@ class Exclusion(msgspec.Struct, frozen=True, tag=True):
     verdicts: list[RoundVerdict]
 
 
-class Call(msgspec.Struct, frozen=True, tag=True):
+class RoundCall(msgspec.Struct, frozen=True, tag="Call"):
     """The coordinator's signed request to run a round.
 
     Attributes
@@ -86,45 +86,45 @@ class Call(msgspec.Struct, frozen=True, tag=True):
     signature: bytes = b""
 
 
-class Sent(msgspec.Struct, frozen=True, tag=True):
+class InputsSent(msgspec.Struct, frozen=True, tag="Sent"):
     """A gateway's notice that it has sent all inputs of a round; ``missing`` have none."""
 
     session: bytes
     missing: list[str]
 
 
-class Present(msgspec.Struct, frozen=True, tag=True, rename=_STORED_NAMES):
+class PresenceNotice(msgspec.Struct, frozen=True, tag="Present", rename=_STORED_NAMES):
     """An excluded or restarted member's notice that it is available after round ``last``."""
 
     party_index: int
     last: int
 
 
-class Close(msgspec.Struct, frozen=True, tag=True):
+class CloseNotice(msgspec.Struct, frozen=True, tag="Close"):
     """The coordinator's notice that it will start no more rounds."""
 
     committee: bytes
 
 
-Message = PartyMessage | Call | RoundVerdict | Sent | Present | Close
+Message = PartyMessage | RoundCall | RoundVerdict | InputsSent | PresenceNotice | CloseNotice
 
 
-class Entered(msgspec.Struct, frozen=True, tag=True):
+class RoundEntered(msgspec.Struct, frozen=True, tag="Entered"):
     """A member's journal record that bars it from entering any round up to ``number`` again."""
 
     number: int
     session: bytes
     members: list[int]
-    proven: list[int]
+    proven_cheaters: list[int] = msgspec.field(name="proven")
 
 
-class Ended(msgspec.Struct, frozen=True, tag=True):
+class RoundEnded(msgspec.Struct, frozen=True, tag="Ended"):
     """A member's journal record of its verdict on a round."""
 
     verdict: RoundVerdict
 
 
-Record = Entered | Ended
+Record = RoundEntered | RoundEnded
 
 
 class Outcome(msgspec.Struct, frozen=True, tag=True):
@@ -151,7 +151,7 @@ class Outcome(msgspec.Struct, frozen=True, tag=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class CommitteeTerms:
     """The parameters on which a committee agrees before its first round.
 
     Attributes
@@ -206,12 +206,12 @@ class Terms:
         return tuple(self.parties[party_index - 1] for party_index in members)
 
 
-def signed_call(call: Call, signer: Signs) -> Call:
+def signed_call(call: RoundCall, signer: SupportsSigning) -> RoundCall:
     """Return the call with the coordinator's signature."""
     return msgspec.structs.replace(call, signature=signer.sign(CALL_DOMAIN, _unsigned(call)))
 
 
-def signed_verdict(verdict: RoundVerdict, signer: Signs) -> RoundVerdict:
+def signed_verdict(verdict: RoundVerdict, signer: SupportsSigning) -> RoundVerdict:
     """Return the verdict with the member's signature."""
     signature = signer.sign(VERDICT_DOMAIN, _unsigned(verdict))
     return msgspec.structs.replace(verdict, signature=signature)
@@ -222,7 +222,7 @@ def is_signed(verdict: RoundVerdict, key: bytes) -> bool:
     return verify(key, VERDICT_DOMAIN, _unsigned(verdict), verdict.signature)
 
 
-def _unsigned(message: Call | RoundVerdict) -> bytes:
+def _unsigned(message: RoundCall | RoundVerdict) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(message, signature=b""))
 
 
@@ -257,7 +257,7 @@ def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> se
     return edges
 
 
-def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
+def proven_faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
     """Return the faulty members of a round, and those of them that provably cheated."""
     members, degree, verdicts = exclusion.members, exclusion.degree, exclusion.verdicts
     faulty = provably_faulty(members, degree, accusations_of(verdicts, ("cheated", "silent")))
@@ -270,7 +270,7 @@ def has_expired(silent_in: int, number: int) -> bool:
     return number - silent_in > SILENCE_ROUNDS
 
 
-def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes]) -> bool:
+def is_authentic(exclusion: Exclusion, terms: CommitteeTerms, keys: Mapping[NodeId, bytes]) -> bool:
     """Return whether every verdict belongs to this round and is signed by one of its members."""
     indices = [verdict.party_index for verdict in exclusion.verdicts]
     if len(set(indices)) != len(indices) or not set(indices) <= set(exclusion.members):
@@ -285,8 +285,8 @@ def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes])
     )
 
 
-def refusal(
-    call: Call, terms: Terms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
+def validate_call(
+    call: RoundCall, terms: CommitteeTerms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
 ) -> tuple[str, set[int]]:
     """Return the reason for rejecting a call (empty if it is valid), and the proved cheaters."""
     everyone = set(range(1, len(terms.parties) + 1))
@@ -306,9 +306,9 @@ def refusal(
             return "the evidence for an exclusion is invalid", set()
         if exclusion.degree != terms.degree_of(len(exclusion.members)):
             return "the evidence for an exclusion is invalid", set()
-        if not is_genuine(exclusion, terms, keys):
+        if not is_authentic(exclusion, terms, keys):
             return "the evidence for an exclusion is invalid", set()
-        faulty, cheated = faults(exclusion)
+        faulty, cheated = proven_faults(exclusion)
         excludable |= cheated if has_expired(exclusion.number, call.number) else faulty
         proven_cheaters |= cheated
     # Any three of four parties are secure with degree 1, so the choice needs no proof.

@@ -17,32 +17,39 @@ from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc import Program
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
-from veilgrid.mpc.inputs.client import Enrolled, Mailbox, Seeds, submit_with_seeds
+from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox, Seeds, submit_with_seeds
 from veilgrid.mpc.inputs.gateways import GatewayMailbox
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.session.coordinator import (
-    Called,
     CommitteeReport,
-    Concluded,
     Gateway,
+    RoundCalled,
+    RoundConcluded,
     RoundCoordinator,
     RoundReport,
 )
 from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
-from veilgrid.mpc.session.messages import MEMBERS_MIN, Call, Message, Outcome, Record, Terms
+from veilgrid.mpc.session.messages import (
+    MEMBERS_MIN,
+    CommitteeTerms,
+    Message,
+    Outcome,
+    Record,
+    RoundCall,
+)
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.in_process import run_machines
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
 from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
-from veilgrid.signature import Signer, Signs
+from veilgrid.signature import Signer, SupportsSigning
 
 COORDINATOR: Final = NodeId("coordinator")
 IN_PROCESS: Final = "one process"
 PROCESSES: Final = "processes with mutual TLS on this machine"
 
-RoundCoordinatorRecord = Called | Concluded
+RoundCoordinatorRecord = RoundCalled | RoundConcluded
 
 Input = Sequence[int] | Integers | Callable[[], Integers]
 """A client's input as elements, or a function that encodes it when it is needed."""
@@ -73,7 +80,7 @@ class Committee:
     def fresh(cls, count: int, degree: int, purpose: bytes, seed: int | None) -> "Committee":
         """Return a committee with a new session; a ``seed`` makes the run reproducible."""
         randomness: Randomness = SystemRandomness() if seed is None else SeededRandomness(seed)
-        return cls(count, degree, purpose + randomness.octets(16), randomness)
+        return cls(count, degree, purpose + randomness.random_bytes(16), randomness)
 
     @property
     def names(self) -> tuple[NodeId, ...]:
@@ -90,23 +97,23 @@ class NamedProgram:
     function
         Builds the program from the query and a party's mailbox. Its first parameter must be
         annotated with the query's type.
-    question
+    query
         The query, which can be any value that msgspec can encode.
     mailbox_of
         Returns the mailbox factory, given the query.
     """
 
     function: Callable[[Any, Mailbox], Program]
-    question: Any
+    query: Any
     mailbox_of: Callable[[Any], Callable[..., Mailbox]]
 
     def __call__(self, mailbox: Mailbox) -> Program:
         """Return the program of one party."""
-        return self.function(self.question, mailbox)
+        return self.function(self.query, mailbox)
 
     def mailboxes(self) -> Callable[..., Mailbox]:
         """Return the factory of the parties' mailboxes."""
-        return self.mailbox_of(self.question)
+        return self.mailbox_of(self.query)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +126,7 @@ class SecureResult:
         A description of where the parties ran.
     rounds
         The report of every round; there are several if a party failed and was excluded.
-    told
+    party_results
         The result as each party reports it.
     seeds, client_seconds
         The seeds and time of :class:`SimulatedClients`, if the clients ran in this process.
@@ -130,12 +137,12 @@ class SecureResult:
     sent: Mapping[NodeId, int]
     mode: str = IN_PROCESS
     rounds: Sequence[RoundReport] = field(default=())
-    told: Sequence[dict[str, Any]] = ()
+    party_results: Sequence[dict[str, Any]] = ()
     seeds: Mapping[str, Seeds] = field(default_factory=dict)
     client_seconds: float = 0.0
 
     @property
-    def octets(self) -> int:
+    def bytes_sent(self) -> int:
         """The total number of bytes sent."""
         return sum(self.sent.values())
 
@@ -150,25 +157,25 @@ class SecureResult:
         return sorted({name for report in self.rounds for name in report.culprits})
 
 
-class Timing(msgspec.Struct, frozen=True):
+class RoundTimeouts(msgspec.Struct, frozen=True):
     """The timeouts of the members, from which that of the coordinator follows.
 
     Attributes
     ----------
     intake_ns
         How long a member waits for the clients' submissions.
-    patience_ns, patience_count
+    timeout_ns, retry_count
         The timeout before a missing message is requested again, and the number of requests.
     """
 
     intake_ns: int = 5_000_000_000
-    patience_ns: int = 10_000_000_000
-    patience_count: int = 3
+    timeout_ns: int = msgspec.field(default=10_000_000_000, name="patience_ns")
+    retry_count: int = msgspec.field(default=3, name="patience_count")
 
     @property
     def verdicts_ns(self) -> int:
         """The coordinator's timeout, longer than a member takes to abort on a silent party."""
-        return self.intake_ns + (self.patience_count + 4) * self.patience_ns
+        return self.intake_ns + (self.retry_count + 4) * self.timeout_ns
 
 
 def secure_round(
@@ -178,9 +185,9 @@ def secure_round(
     task: NamedProgram,
     *,
     processes: bool = False,
-    timing: Timing | None = None,
+    timing: RoundTimeouts | None = None,
     timeout_s: float = 600.0,
-    told: ProgressCallback = no_progress,
+    progress: ProgressCallback = no_progress,
 ) -> SecureResult:
     """Secret-share the clients' inputs and run one program on them.
 
@@ -204,7 +211,7 @@ def secure_round(
         The parties' timeouts.
     timeout_s
         The time limit for all rounds together, if they run as processes.
-    told
+    progress
         Receives progress messages during a long round, unless it runs as processes.
 
     Raises
@@ -214,10 +221,10 @@ def secure_round(
     InputError
         A seeded run was requested with processes, which use only system randomness.
     """
-    timeouts = timing or Timing()
+    timeouts = timing or RoundTimeouts()
     if processes:
         return _run_processes(committee, names, inputs, task, timeouts, timeout_s)
-    machines, clients = _build_machines(committee, names, inputs, task, timeouts, told)
+    machines, clients = _build_machines(committee, names, inputs, task, timeouts, progress)
     last: list[Any] = [None, b""]
     codecs = {name: _PassThroughCodec(last) for name in machines}
     started = time.perf_counter()
@@ -290,7 +297,7 @@ def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> Secu
     ]
     for result in party_results:
         if digest_of_result(result) == last.digest:
-            sent = {process.node: process.octets_sent for process in results}
+            sent = {process.node: process.bytes_sent for process in results}
             return SecureResult(result, seconds, sent, mode, report.rounds, party_results)
     raise RunAborted("no party returned the result that the others agreed on")
 
@@ -298,9 +305,9 @@ def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> Secu
 # -- keys and machines ----------------------------------------------------------------------------
 
 
-def _terms(committee: Committee) -> Terms:
+def _terms(committee: Committee) -> CommitteeTerms:
     is_linear = 2 * committee.degree >= committee.count
-    return Terms(committee.session, committee.names, committee.degree, is_linear=is_linear)
+    return CommitteeTerms(committee.session, committee.names, committee.degree, is_linear=is_linear)
 
 
 def _client_signer(master: bytes, client: str) -> Signer:
@@ -309,8 +316,8 @@ def _client_signer(master: bytes, client: str) -> Signer:
     )
 
 
-def _enrolled(master: bytes, names: Sequence[str]) -> dict[str, Enrolled]:
-    return {name: Enrolled(_client_signer(master, name).verify_key) for name in names}
+def _enrolled(master: bytes, names: Sequence[str]) -> dict[str, EnrolledClient]:
+    return {name: EnrolledClient(_client_signer(master, name).verify_key) for name in names}
 
 
 @dataclass(slots=True)
@@ -327,12 +334,12 @@ class SimulatedClients:
 
     master: bytes = field(repr=False)
     inputs: Mapping[str, Input | None] = field(repr=False)
-    box_keys: Sequence[bytes]
+    encryption_keys: Sequence[bytes]
     randomness: Randomness
     seeds: dict[str, Seeds] = field(default_factory=dict)
     seconds: float = 0.0
 
-    def __call__(self, call: Call, session: bytes) -> list[Submission]:
+    def __call__(self, call: RoundCall, session: bytes) -> list[Submission]:
         """Return the clients' submissions, with fresh shares for each round."""
         started_s, submissions = time.perf_counter(), []
         for client, numbers in self.inputs.items():
@@ -342,7 +349,9 @@ class SimulatedClients:
                     client,
                     numbers() if callable(numbers) else numbers,
                     degree=call.degree,
-                    box_keys=[self.box_keys[party_index - 1] for party_index in call.members],
+                    encryption_keys=[
+                        self.encryption_keys[party_index - 1] for party_index in call.members
+                    ],
                     signer=_client_signer(self.master, client),
                     randomness=self.randomness,
                 )
@@ -360,12 +369,12 @@ def _build_machines(
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    timeouts: Timing,
+    timeouts: RoundTimeouts,
     progress: ProgressCallback,
 ) -> tuple[dict[NodeId, Machine], SimulatedClients]:
     from nacl.public import PrivateKey
 
-    random_bytes = committee.randomness.octets
+    random_bytes = committee.randomness.random_bytes
     terms, master = _terms(committee), random_bytes(32)
     private_keys = [PrivateKey(random_bytes(32)) for _ in committee.names]
     signers = {name: Signer(Secret(random_bytes(32))) for name in (*committee.names, COORDINATOR)}
@@ -380,7 +389,7 @@ def _build_machines(
     def mailbox_of(party: int, *arguments: Any) -> Mailbox:
         mailbox = factory(party, *arguments)
         if party == 1 and isinstance(mailbox, GatewayMailbox):
-            mailbox.told = progress
+            mailbox.progress = progress
         return mailbox
 
     machines: dict[NodeId, Machine] = {
@@ -390,13 +399,13 @@ def _build_machines(
             COORDINATOR,
             task,
             clients=clients,
-            box_key=Secret(bytes(private_key)),
+            decryption_key=Secret(bytes(private_key)),
             signer=signers[name],
             verify_keys=keys,
             randomness=committee.randomness,
             intake_ns=timeouts.intake_ns,
-            patience_ns=timeouts.patience_ns,
-            patience_count=timeouts.patience_count,
+            timeout_ns=timeouts.timeout_ns,
+            retry_count=timeouts.retry_count,
             mailbox_of=mailbox_of,
         )
         for name, private_key in zip(committee.names, private_keys, strict=True)
@@ -407,7 +416,7 @@ def _build_machines(
         signer=signers[COORDINATOR],
         verify_keys=keys,
         gateway=Gateway(terms, COORDINATOR, simulated, keys, _silent(names, inputs)),
-        patience_ns=timeouts.verdicts_ns,
+        timeout_ns=timeouts.verdicts_ns,
     )
     return machines, simulated
 
@@ -418,23 +427,23 @@ def _build_machines(
 class MemberArguments(msgspec.Struct, frozen=True):
     """The startup arguments of a party's process."""
 
-    terms: Terms
+    terms: CommitteeTerms
     task: str
-    question: msgspec.Raw
+    query: msgspec.Raw = msgspec.field(name="question")
     clients: dict[str, bytes]
-    box_key: bytes
-    timing: Timing
+    decryption_key: bytes = msgspec.field(name="box_key")
+    timing: RoundTimeouts
     mailbox: str
 
 
 class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
     """The startup arguments of the process that runs the coordinator and all clients."""
 
-    terms: Terms
+    terms: CommitteeTerms
     master: bytes
     inputs: dict[str, bytes | None]
-    box_keys: list[bytes]
-    timing: Timing
+    encryption_keys: list[bytes] = msgspec.field(name="box_keys")
+    timing: RoundTimeouts
 
 
 def build_member(
@@ -442,7 +451,7 @@ def build_member(
     arguments: MemberArguments,
     records: Sequence[Record],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> CommitteeMember:
     """Build one party. The process supervisor calls this factory."""
@@ -452,8 +461,8 @@ def build_member(
     warm_up()
     function = load_name(arguments.task)
     hints = [hint for name, hint in typing.get_type_hints(function).items() if name != "return"]
-    query = msgspec.msgpack.decode(arguments.question, type=hints[0])
-    clients = {name: Enrolled(key) for name, key in arguments.clients.items()}
+    query = msgspec.msgpack.decode(arguments.query, type=hints[0])
+    clients = {name: EnrolledClient(key) for name, key in arguments.clients.items()}
     task = NamedProgram(function, query, load_name(arguments.mailbox))
     return CommitteeMember(
         me,
@@ -461,14 +470,14 @@ def build_member(
         COORDINATOR,
         task,
         clients=clients,
-        box_key=Secret(arguments.box_key),
+        decryption_key=Secret(arguments.decryption_key),
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
         records=records,
         intake_ns=arguments.timing.intake_ns,
-        patience_ns=arguments.timing.patience_ns,
-        patience_count=arguments.timing.patience_count,
+        timeout_ns=arguments.timing.timeout_ns,
+        retry_count=arguments.timing.retry_count,
         mailbox_of=task.mailboxes(),
     )
 
@@ -478,7 +487,7 @@ def build_coordinator(
     arguments: RoundCoordinatorArguments,
     records: Sequence[RoundCoordinatorRecord],
     randomness: Randomness,
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> RoundCoordinator:
     """Build the coordinator with all clients. The process supervisor calls this factory."""
@@ -487,7 +496,7 @@ def build_coordinator(
         name: None if data is None else np.frombuffer(data, np.int64)
         for name, data in arguments.inputs.items()
     }
-    clients = SimulatedClients(arguments.master, inputs, arguments.box_keys, randomness)
+    clients = SimulatedClients(arguments.master, inputs, arguments.encryption_keys, randomness)
     return RoundCoordinator(
         me,
         terms,
@@ -495,7 +504,7 @@ def build_coordinator(
         verify_keys=verify_keys,
         gateway=Gateway(terms, me, clients, verify_keys, _silent(inputs, inputs)),
         records=records,
-        patience_ns=arguments.timing.verdicts_ns,
+        timeout_ns=arguments.timing.verdicts_ns,
     )
 
 
@@ -508,16 +517,16 @@ def round_specs(
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    timeouts: Timing,
+    timeouts: RoundTimeouts,
 ) -> list[ProcessSpec]:
     """Return the processes of a computation: the parties, and the coordinator with the clients."""
     from nacl.public import PrivateKey
 
-    random_bytes, terms = committee.randomness.octets, _terms(committee)
+    random_bytes, terms = committee.randomness.random_bytes, _terms(committee)
     master = random_bytes(32)
     private_keys = [PrivateKey(random_bytes(32)) for _ in committee.names]
     clients = {name: enrolled.verify_key for name, enrolled in _enrolled(master, names).items()}
-    query = msgspec.Raw(msgspec.msgpack.encode(task.question))
+    query = msgspec.Raw(msgspec.msgpack.encode(task.query))
     name = _path(task.function)
     mailbox = _path(task.mailbox_of)
     specs = [
@@ -556,7 +565,7 @@ def _run_processes(
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    timeouts: Timing,
+    timeouts: RoundTimeouts,
     timeout_s: float,
 ) -> SecureResult:
     if committee.randomness.is_deterministic:

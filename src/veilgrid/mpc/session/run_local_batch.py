@@ -8,11 +8,11 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.inputs.batch import BulkBatch, ProgressCallback, bulk_intake, no_progress
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
+from veilgrid.mpc.inputs.batch import BulkBatch, ProgressCallback, no_progress, receive_batch
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.inputs.layout import Integers, Layout
-from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.session.run_local import COORDINATOR, Committee, NamedProgram, secure_round
 from veilgrid.secret import Secret
 
@@ -30,11 +30,11 @@ class BulkResult:
         The program's result, which is the same at all parties.
     flags
         The reason for each client that was excluded.
-    seconds, octets
+    seconds, bytes_sent
         The committee's time from its start to the last output, and the bytes that all parties sent.
     intake_seconds
         The time spent on creating all clients' submissions in this process.
-    told
+    party_results
         The result as each party reports it.
     pads : (client, 2)
         The one-time pads that mask the clients' private outputs; see
@@ -44,10 +44,10 @@ class BulkResult:
     result: Any
     flags: dict[str, str]
     seconds: float
-    octets: int
+    bytes_sent: int
     intake_seconds: float
-    told: list[Any]
-    pads: Secret[Words]
+    party_results: list[Any]
+    pads: Secret[UInt64Array]
     degree: int = DEGREE
 
     def pad(self, row: int) -> Secret[int]:
@@ -61,11 +61,11 @@ def bulk_round(
     layout: Layout,
     names: list[str],
     inputs: Integers | Callable[[Integers], Integers],
-    program: Callable[[Engine, BulkBatch], Steps[Any]],
+    program: Callable[[Engine, BulkBatch], MpcCoroutine[Any]],
     *,
     seed: int | None = None,
     count_min: int = 1,
-    told: ProgressCallback = no_progress,
+    progress: ProgressCallback = no_progress,
 ) -> BulkResult:
     """Secret-share and validate the clients' inputs, and run one program on them.
 
@@ -80,11 +80,11 @@ def bulk_round(
     gateways = gateways_of(len(names), layout.size)
 
     def encode_rows(rows: Integers) -> Integers:
-        told(f"{rows[0]:,} of {len(names):,} inputs shared")
+        progress(f"{rows[0]:,} of {len(names):,} inputs shared")
         return (inputs(rows) if callable(inputs) else inputs[rows]).reshape(-1)
 
-    def run_program(mailbox: Any, mpc: Engine) -> Steps[dict[str, Any]]:
-        batch = yield from bulk_intake(mpc, mailbox, count_min)
+    def run_program(mailbox: Any, mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
+        batch = yield from receive_batch(mpc, mailbox, count_min)
         return {"answer": (yield from program(mpc, batch)), "flags": batch.flags}
 
     mailbox_of = partial(GatewayMailbox, names=tuple(names), layout=layout, rows=gateways)
@@ -93,7 +93,7 @@ def bulk_round(
         list(gateways),
         {name: partial(encode_rows, rows) for name, rows in gateways.items()},
         NamedProgram(lambda _, mailbox: partial(run_program, mailbox), None, lambda _: mailbox_of),
-        told=told,
+        progress=progress,
     )
     pads = np.zeros((len(names), 2), np.uint64)
     for name, rows in gateways.items():
@@ -102,8 +102,8 @@ def bulk_round(
         run.result["answer"],
         run.result["flags"],
         run.seconds - run.client_seconds,
-        run.octets - run.sent[COORDINATOR],
+        run.bytes_sent - run.sent[COORDINATOR],
         run.client_seconds,
-        [result["answer"] for result in run.told],
+        [result["answer"] for result in run.party_results],
         Secret(pads),
     )

@@ -6,10 +6,10 @@ from typing import Final
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.shamir import check_degree
 
-LINEAR: Final = frozenset({"sum", "mean", "weighted-sum"})
-QUADRATIC: Final = frozenset({"variance"})
+LINEAR_FUNCTIONS: Final = frozenset({"sum", "mean", "weighted-sum"})
+QUADRATIC_FUNCTIONS: Final = frozenset({"variance"})
 PARTIES_MAX: Final = 7
-COMPARING: Final = frozenset({"median", "quantile", "sort", "clip"})
+COMPARISON_FUNCTIONS: Final = frozenset({"median", "quantile", "sort", "clip"})
 
 
 def linear_degree(n: int) -> int:
@@ -24,7 +24,7 @@ def product_degree(n: int) -> int:
 
 def default_degree(n: int, function: str, checked_inputs: bool = True) -> int:
     """Return the degree that is used for a function if none is given."""
-    is_linear = function in LINEAR and not checked_inputs
+    is_linear = function in LINEAR_FUNCTIONS and not checked_inputs
     return linear_degree(n) if is_linear else product_degree(n)
 
 
@@ -56,9 +56,9 @@ def check(
     """
     check_degree(n, degree)
     findings = []
-    multiplies = function in QUADRATIC or checked_inputs
+    multiplies = function in QUADRATIC_FUNCTIONS or checked_inputs
     largest = product_degree(n)
-    if function in COMPARING and degree > largest:
+    if function in COMPARISON_FUNCTIONS and degree > largest:
         findings.append(
             Finding(
                 where("degree"),
@@ -68,7 +68,9 @@ def check(
             )
         )
     elif multiplies and degree > largest:
-        subject = "validated inputs" if function in LINEAR else f"the squares of {function}"
+        subject = (
+            "validated inputs" if function in LINEAR_FUNCTIONS else f"the squares of {function}"
+        )
         findings.append(
             Finding(
                 where("degree"),

@@ -13,22 +13,22 @@ from veilgrid.mpc import gate_check
 from veilgrid.mpc.boolean import decompose, is_negative, truncate
 from veilgrid.mpc.comparison import sort
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words, words_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode_words, words_of
 from veilgrid.mpc.field.prime import add_rows, apply_matrix, normalise, subset_sums, sums_by_index
-from veilgrid.mpc.messages import Finished, Said
+from veilgrid.mpc.messages import Finished, RoundMessage
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.party.state import Program
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.rounds import Incoming, Round, Steps, together
+from veilgrid.mpc.rounds import Incoming, MpcCoroutine, Round, run_concurrently
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import Randomness
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
 BITS: Final = 40
 _BOUND: Final = 2**BITS - 1
 _TOUCHED_MIB: Final = 12
-_WORK: Final = b"workload"
-_NEXT: Final = "next"
+_WORKLOAD_SESSION: Final = b"workload"
+_NEXT_SESSION_TIMER: Final = "next"
 
 
 class Workload(msgspec.Struct, frozen=True):
@@ -61,7 +61,7 @@ def numbers_of(workload: Workload, salt: int = 0) -> np.ndarray[tuple[int], np.d
     return generator.integers(-_BOUND, _BOUND + 1, workload.count, dtype=np.int64)
 
 
-def expected(workload: Workload) -> list[str]:
+def expected_outputs(workload: Workload) -> list[str]:
     """Return the outputs that the computation must reveal."""
     x, y = numbers_of(workload), numbers_of(workload, 1)
     match workload.kind:
@@ -77,12 +77,14 @@ def expected(workload: Workload) -> list[str]:
             return [str(sum(a * (k % 1000 + 1) for k, a in enumerate(x.tolist())))]
 
 
-def shares_of(values: np.ndarray[tuple[int], np.dtype[np.int64]], party: int, degree: int) -> Words:
+def shares_of(
+    values: np.ndarray[tuple[int], np.dtype[np.int64]], party: int, degree: int
+) -> UInt64Array:
     """Return one party's shares of public test inputs, from polynomials with a public seed."""
     return shares_of_words(encode_words(values), party, degree)
 
 
-def shares_of_words(values: Words, party: int, degree: int) -> Words:
+def shares_of_words(values: UInt64Array, party: int, degree: int) -> UInt64Array:
     """Return one party's shares of public field elements, like :func:`shares_of`."""
     generator = np.random.Generator(np.random.PCG64(7))
     blocks = [values]
@@ -93,32 +95,32 @@ def shares_of_words(values: Words, party: int, degree: int) -> Words:
     return PRIME_FIELD.combine(powers, np.stack(blocks))
 
 
-def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
+def _comparisons(mpc: Engine, x: Shares, y: Shares) -> MpcCoroutine[list[str]]:
     below = yield from mpc.is_negative(x - y)
     opened = yield from mpc.open(below)
     return [bytes(opened).hex()]
 
 
-def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
+def _multiplications(mpc: Engine, x: Shares, y: Shares) -> MpcCoroutine[list[str]]:
     products = yield from mpc.multiply(x, y)
     opened = yield from mpc.open(products.sum())
     return list(map(str, opened))
 
 
-def _sort(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
+def _sort(mpc: Engine, x: Shares, _: Shares) -> MpcCoroutine[list[str]]:
     ordered = yield from sort(mpc, x)
     opened = yield from mpc.open(ordered)
     return list(map(str, opened))
 
 
-def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
+def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> MpcCoroutine[list[str]]:
     weights = np.arange(len(x), dtype=np.int64) % 1000 + 1
     opened = yield from mpc.open(x.weighted_sum(weights))
     return list(map(str, opened))
 
 
-def _broadcasting(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
-    def program(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
+def _broadcasting(words: int) -> Callable[[Engine, Shares, Shares], MpcCoroutine[list[str]]]:
+    def program(_: Engine, x: Shares, __: Shares) -> MpcCoroutine[list[str]]:
         for _round in range(len(x)):
             yield Round(np.zeros(words, np.uint64))
         return []
@@ -126,7 +128,7 @@ def _broadcasting(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[s
     return program
 
 
-KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]] = {
+KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], MpcCoroutine[list[str]]]]] = {
     "comparisons": _comparisons,
     "multiplications": _multiplications,
     "sort": _sort,
@@ -141,9 +143,11 @@ def program_of(workload: Workload, party: int) -> Program:
     x = shares_of(numbers_of(workload), party, workload.degree)
     y = shares_of(numbers_of(workload, 1), party, workload.degree)
 
-    def program(mpc: Engine) -> Steps[list[str]]:
+    def program(mpc: Engine) -> MpcCoroutine[list[str]]:
         if workload.is_continued:
-            yield from together(mpc.same(msgspec.msgpack.encode(workload)), mpc.agree())
+            yield from run_concurrently(
+                mpc.check_same_public(msgspec.msgpack.encode(workload)), mpc.verify_and_agree()
+            )
         return (yield from KINDS[workload.kind](mpc, mpc.wrap(x, _BOUND), mpc.wrap(y, _BOUND)))
 
     return program
@@ -159,7 +163,7 @@ def warm_up() -> None:
     del touched
     keys = derive_keys(3, 1, b"warm")
 
-    def use_all_kernels(mpc: Engine) -> Steps[None]:
+    def use_all_kernels(mpc: Engine) -> MpcCoroutine[None]:
         x = mpc.constant([5, -3, 2])
         yield from is_negative(mpc, x)
         yield from truncate(mpc, x, 2)
@@ -177,17 +181,17 @@ def warm_up() -> None:
     add_rows(shares[np.newaxis], index, index)
     # Received arrays are read-only, which needs another compiled variant.
     normalise(words_of(bytes(16)).reshape(1, 2))
-    gate_check.joined(np.zeros((1, 3), np.uint64), np.zeros((8, 3, 256), np.uint64))
+    gate_check.fold_blocks_and_bytes(np.zeros((1, 3), np.uint64), np.zeros((8, 3, 256), np.uint64))
 
 
-def lockstep(steps: list[Steps[object]]) -> list[object]:
+def lockstep(coroutines: list[MpcCoroutine[object]]) -> list[object]:
     """Run all parties' programs in lockstep in this process, without messages or signatures."""
-    results: list[object] = [None] * len(steps)
-    rounds: list[Round] = [next(program) for program in steps]
+    results: list[object] = [None] * len(coroutines)
+    rounds: list[Round] = [next(program) for program in coroutines]
     while True:
         ended = 0
         next_rounds: list[Round] = []
-        for index, program in enumerate(steps):
+        for index, program in enumerate(coroutines):
             incoming = [
                 Incoming(
                     outgoing.shared,
@@ -201,7 +205,7 @@ def lockstep(steps: list[Steps[object]]) -> list[object]:
                 results[index] = stop.value
                 ended += 1
         if ended:
-            invariant(ended == len(steps), "all parties end in the same round")
+            invariant(ended == len(coroutines), "all parties end in the same round")
             return results
         rounds = next_rounds
 
@@ -210,8 +214,8 @@ class ContinuedParty:
     """A party that agrees on keys in one session and computes in the next."""
 
     def __init__(self, party: Callable[..., Party], program: Program) -> None:
-        self._next = partial(party, program, session=_WORK)
-        self._first = party(Engine.agree, session=b"keys")
+        self._next = partial(party, program, session=_WORKLOAD_SESSION)
+        self._first = party(Engine.verify_and_agree, session=b"keys")
         self._second: Party | None = None
         self._early: list[Event] = []
 
@@ -220,14 +224,14 @@ class ContinuedParty:
         message = event.message if isinstance(event, Received) else None
         if self._second is not None:
             return self._second.handle(event)
-        if event == TimerFired(_NEXT):
-            second = self._second = self._next(former=self._first.keyring)
+        if event == TimerFired(_NEXT_SESSION_TIMER):
+            second = self._second = self._next(previous_keys=self._first.keyring)
             return [
                 effect
                 for early in (TimerFired(START), *self._early)
                 for effect in second.handle(early)
             ]
-        if isinstance(message, Said) and message.session == _WORK:
+        if isinstance(message, RoundMessage) and message.session == _WORKLOAD_SESSION:
             self._early.append(event)
             return []
         effects = self._first.handle(event)
@@ -236,7 +240,7 @@ class ContinuedParty:
             for effect in effects
         ):
             # Use a timer, so that the first step follows this outcome, from which it is timed.
-            effects.append(SetTimer(_NEXT, 0))
+            effects.append(SetTimer(_NEXT_SESSION_TIMER, 0))
         return effects
 
 
@@ -245,7 +249,7 @@ def build_party(
     arguments: Workload,
     randomness: Randomness,
     peers: list[NodeId],
-    signer: Signs,
+    signer: SupportsSigning,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Party | ContinuedParty:
     """Build a party for a workload. The process supervisor calls this factory."""
@@ -260,8 +264,10 @@ def build_party(
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
-        patience_ns=60_000_000_000,
+        timeout_ns=60_000_000_000,
     )
     return (
-        ContinuedParty(party, program) if arguments.is_continued else party(program, session=_WORK)
+        ContinuedParty(party, program)
+        if arguments.is_continued
+        else party(program, session=_WORKLOAD_SESSION)
     )

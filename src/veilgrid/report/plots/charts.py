@@ -10,30 +10,30 @@ import pandas as pd
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import batteries_of
 from veilgrid.plan.schemes import uses_mpc
-from veilgrid.plan.tables import bare_substation, pays_more
-from veilgrid.report.plots.feeder_layout import reading_order
+from veilgrid.plan.tables import is_worse_off, passive_substation
+from veilgrid.report.plots.feeder_layout import depth_first_order
 from veilgrid.report.plots.style import (
     CELLS_MAX,
-    Picture,
-    View,
+    Chart,
+    PlotData,
     axis,
     colour_bar,
+    column_values,
+    escape_label,
     extremes,
-    fixed,
+    format_fixed,
+    json_numbers,
     layout,
-    level,
+    limit_line,
     names_axis,
-    numbers,
-    packed,
-    plain,
+    pack_array,
     rows_axis,
-    safe,
-    short,
+    sample_intervals,
+    short_label,
     step_line,
-    thinned,
     time_axis,
 )
-from veilgrid.report.units import SITE, Units
+from veilgrid.report.units import SITE_UNITS, Units
 
 INJECTING = {"pv": "solar", "wind": "wind", "generator": "generators", "battery": "battery"}
 CONSUMING = {
@@ -48,7 +48,7 @@ NEGLIGIBLE_MONEY = 1e-9
 HALF_A_CENT = 0.005
 
 
-def dispatch(view: View) -> Picture | None:
+def plot_dispatch(view: PlotData) -> Chart | None:
     """Plot generation and consumption by kind of device, the load, and the grid exchange."""
     if not view.has_plan:
         return None
@@ -56,25 +56,29 @@ def dispatch(view: View) -> Picture | None:
     load = view.by_bus("load_mw")
     total = np.zeros(view.day.interval_count) if load is None else load.sum(axis=0)
     total = total * view.units.factor
-    exchange = numbers(view.tables.substation["exchange_mw"]) * view.units.factor
-    above, below = _stacks(view)
+    exchange = column_values(view.tables.substation["exchange_mw"]) * view.units.factor
+    above, below = _stacked_series(view)
     above.append(("import from the grid", "exchange", np.maximum(exchange, 0.0)))
     below.append(("export to the grid", "exchange", np.minimum(exchange, 0.0)))
     data = []
     for group, stack in (("above", above), ("below", below)):
         for name, colour, values in stack:
             if np.abs(values).max() > NEGLIGIBLE:
-                data.append(_area(view, group, name, colour, values))
-    data.append(step_line(view, total, "load", "@ink", hovertemplate=_power(view.units, "load")))
+                data.append(_area_trace(view, group, name, colour, values))
+    data.append(
+        step_line(
+            view, total, "load", "@ink", hovertemplate=_power_hover_template(view.units, "load")
+        )
+    )
     data.extend(_exchange_lines(view, exchange))
     chart_layout = layout(
         xaxis=time_axis(view, anchor="y2", domain=[0, 1]),
         yaxis=axis(f"power ({power})", domain=[0.38, 1], zeroline=True),
         yaxis2=axis(f"exchange ({power})", domain=[0, 0.27], zeroline=True, anchor="x"),
     )
-    return Picture(
+    return Chart(
         name="dispatch",
-        title=_dispatch_message(view, exchange, above),
+        title=_dispatch_title(view, exchange, above),
         caption=(
             "Injections are stacked above zero, and consumption other than the fixed load (line) "
             "below. Lower panel: exchange with the upstream grid, import positive, as planned "
@@ -85,12 +89,14 @@ def dispatch(view: View) -> Picture | None:
     )
 
 
-def _power(units: Units, name: str) -> str:
+def _power_hover_template(units: Units, name: str) -> str:
     digits = 3 if units.factor == 1.0 else 2
     return f"{name}: %{{y:.{digits}f}} {units.power}<extra></extra>"
 
 
-def _area(view: View, group: str, name: str, colour: str, values: Floats) -> dict[str, Any]:
+def _area_trace(
+    view: PlotData, group: str, name: str, colour: str, values: Floats
+) -> dict[str, Any]:
     opacity = "" if group == "above" else "/0.55"
     return step_line(
         view,
@@ -99,12 +105,14 @@ def _area(view: View, group: str, name: str, colour: str, values: Floats) -> dic
         f"@{colour}",
         stackgroup=group,
         fillcolor=f"@{colour}{opacity}",
-        hovertemplate=_power(view.units, name),
+        hovertemplate=_power_hover_template(view.units, name),
         line={"width": 0},
     )
 
 
-def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, str, Floats]]]:
+def _stacked_series(
+    view: PlotData,
+) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, str, Floats]]]:
     """Return the positive and the negative injections by kind, as (name, colour, series)."""
     devices = view.tables.devices
     count = view.day.interval_count
@@ -112,7 +120,7 @@ def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, 
     below: list[tuple[str, str, Floats]] = []
     for kind, name in {**INJECTING, **CONSUMING}.items():
         of_kind = (
-            numbers(devices.loc[devices["kind"] == kind, "p_mw"]).reshape(-1, count)
+            column_values(devices.loc[devices["kind"] == kind, "p_mw"]).reshape(-1, count)
             * view.units.factor
         )
         injected, consumed = (
@@ -125,26 +133,28 @@ def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, 
     return above, below
 
 
-def _exchange_lines(view: View, exchange: Floats) -> list[dict[str, Any]]:
+def _exchange_lines(view: PlotData, exchange: Floats) -> list[dict[str, Any]]:
     lines = []
-    uncoordinated = numbers(view.tables.substation["exchange_uncontrolled_mw"]) * view.units.factor
+    uncoordinated = (
+        column_values(view.tables.substation["exchange_uncontrolled_mw"]) * view.units.factor
+    )
     for values, name, colour, dash in (
         (uncoordinated, "exchange without coordination", "@uncontrolled", "dot"),
         (exchange, "exchange planned", "@plan", "solid"),
     ):
         if np.isfinite(values).any():
             options = {"yaxis": "y2", "showlegend": False, "line": {"dash": dash}}
-            hover = _power(view.units, name)
+            hover = _power_hover_template(view.units, name)
             lines.append(step_line(view, values, name, colour, hovertemplate=hover, **options))
     return lines
 
 
-def _dispatch_message(view: View, exchange: Floats, above: list[tuple[str, str, Floats]]) -> str:
+def _dispatch_title(view: PlotData, exchange: Floats, above: list[tuple[str, str, Floats]]) -> str:
     hours, units = view.day.horizon.hours, view.units
     generated = (
         sum(float(values.sum()) for _, colour, values in above if colour != "exchange") * hours
     )
-    peak = _peak(exchange)
+    peak = _peak_start(exchange)
     if exchange[peak] <= NEGLIGIBLE:
         return f"The feeder never imports; its devices feed in {generated:,.1f} {units.energy}"
     bought = float(np.maximum(exchange, 0.0).sum()) * hours
@@ -155,11 +165,11 @@ def _dispatch_message(view: View, exchange: Floats, above: list[tuple[str, str, 
             else "The"
         )
         + f" upstream grid supplies {bought:,.1f} {units.energy}; "
-        f"import peaks at {exchange[peak]:.2f} {units.power} at {view.clock(peak)}"
+        f"import peaks at {exchange[peak]:.2f} {units.power} at {view.format_time(peak)}"
     )
 
 
-def _peak(values: Floats) -> int:
+def _peak_start(values: Floats) -> int:
     """Return the first index of the longest plateau at the maximum."""
     is_high = values >= values.max() - 1e-4 * abs(values.max())
     edges = np.flatnonzero(np.diff(np.concatenate([[False], is_high, [False]]).astype(int)))
@@ -167,18 +177,24 @@ def _peak(values: Floats) -> int:
     return int(begins[(ends - begins).argmax()])
 
 
-def site_schedule(view: View, schedule: pd.DataFrame) -> Picture:
+def plot_site_schedule(view: PlotData, schedule: pd.DataFrame) -> Chart:
     """Plot the power of each device of a site, and the site's load."""
-    suffix = f"_{SITE.power.lower()}"
+    suffix = f"_{SITE_UNITS.power.lower()}"
     columns = [name for name in schedule if str(name).endswith(suffix)]
     data = []
     for position, column in enumerate(columns):
-        name = safe(str(column).removesuffix(suffix).replace("_", " "))
+        name = escape_label(str(column).removesuffix(suffix).replace("_", " "))
         colour = "@ink" if name == "load" else f"@line{position % 6}"
-        values = numbers(schedule[column])
-        data.append(step_line(view, values, name, colour, hovertemplate=_power(SITE, name)))
-    chart_layout = layout(xaxis=time_axis(view), yaxis=axis(f"power ({SITE.power})", zeroline=True))
-    return Picture(
+        values = column_values(schedule[column])
+        data.append(
+            step_line(
+                view, values, name, colour, hovertemplate=_power_hover_template(SITE_UNITS, name)
+            )
+        )
+    chart_layout = layout(
+        xaxis=time_axis(view), yaxis=axis(f"power ({SITE_UNITS.power})", zeroline=True)
+    )
+    return Chart(
         name="schedule",
         title="Power of each device over time",
         caption="Devices above zero feed in, below zero they draw. Net demand is what the site "
@@ -188,13 +204,13 @@ def site_schedule(view: View, schedule: pd.DataFrame) -> Picture:
     )
 
 
-def prices(view: View) -> Picture | None:
+def plot_prices(view: PlotData) -> Chart | None:
     """Plot the locational marginal price at each bus and interval, with the tariff."""
     values = view.by_bus("price") if view.has_plan else None
     if values is None:
         return None
     values = values / view.units.factor
-    order = reading_order(view.day.network.tree)
+    order = depth_first_order(view.day.network.tree)
     names = [view.day.network.buses[bus].name for bus in order]
     unit = view.price_unit
     chart_layout = layout(
@@ -204,7 +220,7 @@ def prices(view: View) -> Picture | None:
         yaxis=rows_axis("bus, along the feeder", names, domain=[0.4, 1]),
         yaxis2=axis(unit, domain=[0, 0.32]),
     )
-    intervals = thinned(view)
+    intervals = sample_intervals(view)
     caption = (
         f"Locational marginal price per {view.units.energy}, with the buses in order along the "
         "feeder. Lower panel: tariff for buying (solid) and for selling (dashed), and the range of "
@@ -212,25 +228,28 @@ def prices(view: View) -> Picture | None:
     )
     if len(intervals) < view.day.interval_count:
         caption += f" The map shows {len(intervals)} of the intervals."
-    data = [_price_map(view, values[order], names, intervals, unit), *_tariff(view, values, unit)]
-    return Picture(
+    data = [
+        _price_heatmap(view, values[order], names, intervals, unit),
+        *_tariff_traces(view, values, unit),
+    ]
+    return Chart(
         name="prices",
-        title=_price_message(view, values),
+        title=_price_title(view, values),
         caption=caption,
         figure={"data": data, "layout": chart_layout},
         height=580,
     )
 
 
-def _price_map(
-    view: View, values: Floats, names: Sequence[str], chosen: list[int], unit: str
+def _price_heatmap(
+    view: PlotData, values: Floats, names: Sequence[str], intervals: list[int], unit: str
 ) -> dict[str, Any]:
     """Return a heat map of prices (bus, interval), with the buses in the order of ``names``."""
     heatmap = {
         "type": "heatmap",
-        "x": [view.times[interval] for interval in (*chosen, len(view.times) - 1)],
-        "y": [safe(name) for name in names],
-        "z": packed(values[:, chosen]),
+        "x": [view.times[interval] for interval in (*intervals, len(view.times) - 1)],
+        "y": [escape_label(name) for name in names],
+        "z": pack_array(values[:, intervals]),
         "colorscale": "Cividis",
         "colorbar": colour_bar(unit),
         "hovertemplate": "bus %{y}<br>%{x}: %{z:.4g} " + unit + "<extra></extra>",
@@ -242,7 +261,7 @@ def _price_map(
     return heatmap
 
 
-def _tariff(view: View, values: Floats, unit: str) -> list[dict[str, Any]]:
+def _tariff_traces(view: PlotData, values: Floats, unit: str) -> list[dict[str, Any]]:
     """Return traces of the tariff and of the range of all buses' prices."""
     low, high = extremes(values)
     edge = {"yaxis": "y2", "line": {"width": 0.5}, "hoverinfo": "skip"}
@@ -256,7 +275,7 @@ def _tariff(view: View, values: Floats, unit: str) -> list[dict[str, Any]]:
         lines.append(
             step_line(
                 view,
-                numbers(view.tables.substation[column]) / view.units.factor,
+                column_values(view.tables.substation[column]) / view.units.factor,
                 column,
                 f"@{column}",
                 yaxis="y2",
@@ -267,27 +286,31 @@ def _tariff(view: View, values: Floats, unit: str) -> list[dict[str, Any]]:
     return lines
 
 
-def _price_message(view: View, values: Floats) -> str:
+def _price_title(view: PlotData, values: Floats) -> str:
     digits = 1 if view.units.factor == 1.0 else 3
     low, high = extremes(values)
     spread = float(np.nanmax(high - low))
     unit = f"{view.day.currency}/{view.units.energy}"
-    span = f"{fixed(np.nanmin(values), digits)} to {fixed(np.nanmax(values), digits)} {unit}"
+    span = (
+        f"{format_fixed(np.nanmin(values), digits)} to "
+        f"{format_fixed(np.nanmax(values), digits)} {unit}"
+    )
     if spread < 0.1**digits:
         return f"Prices range from {span}, in each interval the same at every bus"
-    when = view.clock(int(np.nanargmax(high - low)))
+    when = view.format_time(int(np.nanargmax(high - low)))
     return (
-        f"Prices range from {span}; at {when} they differ by {fixed(spread, digits)} between buses"
+        f"Prices range from {span}; at {when} they differ by "
+        f"{format_fixed(spread, digits)} between buses"
     )
 
 
-def convergence(view: View) -> Picture | None:
+def plot_convergence(view: PlotData) -> Chart | None:
     """Plot residuals and cost by iteration; ``None`` if there was only one iteration."""
     table = view.tables.iterations
     count = len(table)
     if count < 2:
         return None
-    currency = safe(view.day.currency)
+    currency = escape_label(view.day.currency)
     names = ("primal (pu)", f"dual ({currency}/pu)")
     is_sealed = uses_mpc(view.scheme)
     if is_sealed:  # Residuals stay secret; only the step length and the duality gap are revealed.
@@ -302,18 +325,22 @@ def convergence(view: View) -> Picture | None:
         ("dual_residual", names[1], "@uncontrolled", "2", [0.36, 0.64]),
         ("cost", f"cost ({currency})", "@ink", "3", [0, 0.28]),
     ):
-        values = numbers(table[column])
+        values = column_values(table[column])
         axis_options: dict[str, Any] = {}
         if column != "cost":
             values = np.where(values > 0.0, values, np.nan)
-            axis_options = {"type": "log", "exponentformat": "power", "dtick": _decades(values)}
+            axis_options = {
+                "type": "log",
+                "exponentformat": "power",
+                "dtick": _decades_per_tick(values),
+            }
         chart_layout[f"yaxis{number}"] = axis(title, domain=domain, **axis_options)
         data.append(
             {
                 "type": "scatter",
                 "mode": "lines+markers" if count <= 60 else "lines",
                 "x": table["iteration"].tolist(),
-                "y": plain(values, 9),
+                "y": json_numbers(values, 9),
                 "line": {"color": colour, "width": 2},
                 "yaxis": f"y{number}",
                 "name": title,
@@ -321,7 +348,7 @@ def convergence(view: View) -> Picture | None:
             }
         )
     title = f"{count} iterations"
-    last = numbers(table["primal_residual"])[-1]
+    last = column_values(table["primal_residual"])[-1]
     caption = (
         "The primal and dual residuals measure how far ADMM is from convergence. The cost is "
         "that of the balanced plan."
@@ -333,7 +360,7 @@ def convergence(view: View) -> Picture | None:
         )
     elif math.isfinite(last):
         title += f", ending with a primal residual of {last:.1e} pu"
-    return Picture(
+    return Chart(
         name="convergence",
         title=title,
         caption=caption,
@@ -342,7 +369,7 @@ def convergence(view: View) -> Picture | None:
     )
 
 
-def _decades(values: Floats) -> int | None:
+def _decades_per_tick(values: Floats) -> int | None:
     """Return the number of decades between axis labels that keeps them apart."""
     finite = values[np.isfinite(values)]
     if len(finite) < 2:
@@ -350,19 +377,19 @@ def _decades(values: Floats) -> int | None:
     return max(1, math.ceil(math.log10(float(finite.max() / finite.min()) + 1.0) / 4))
 
 
-def savings(view: View) -> Picture | None:
+def plot_savings(view: PlotData) -> Chart | None:
     """Plot each site's saving against planning alone, sorted, without an empty substation bus."""
     table = view.tables.settlement
-    empty_substation = bare_substation(view.day)
+    empty_substation = passive_substation(view.day)
     active = table[(table[["payment", "cost", "cost_alone"]].abs() > NEGLIGIBLE_MONEY).any(axis=1)]
     active = active[active["site"] != empty_substation]
     if len(active) == 0:
         return None
     active = active.sort_values("saving", ascending=False, kind="stable")
-    saving, worse = numbers(active["saving"]), pays_more(active).to_numpy()
+    saving, worse = column_values(active["saving"]), is_worse_off(active).to_numpy()
     if np.abs(saving).max() < HALF_A_CENT:
         return None
-    currency = safe(view.day.currency)
+    currency = escape_label(view.day.currency)
     chart_layout = layout(
         hovermode="closest",
         xaxis=names_axis("site, sorted", active["site"].tolist(), tickangle=-45),
@@ -374,8 +401,8 @@ def savings(view: View) -> Picture | None:
         {
             "type": "bar",
             "x": list(range(len(active))),
-            "y": plain(saving, 9),
-            "customdata": [[safe(site), alone, cost] for site, alone, cost in hover],
+            "y": json_numbers(saving, 9),
+            "customdata": [[escape_label(site), alone, cost] for site, alone, cost in hover],
             "marker": {"color": ["@loss" if is_worse else "@gain" for is_worse in worse]},
             "hovertemplate": (
                 "site %{customdata[0]}<br>saves %{y:,.2f} " + currency + "<br>alone "
@@ -385,7 +412,7 @@ def savings(view: View) -> Picture | None:
     ]
     gaining = int((saving > HALF_A_CENT).sum())
     losing = f"{worse.sum()} pay more" if worse.any() else "none pays more"
-    return Picture(
+    return Chart(
         name="savings",
         title=f"{gaining} of {len(active)} sites pay less than alone, {losing}",
         caption="Saving = cost alone minus cost together, payments included. Buses without load "
@@ -394,7 +421,7 @@ def savings(view: View) -> Picture | None:
     )
 
 
-def batteries(view: View) -> Picture | None:
+def plot_batteries(view: PlotData) -> Chart | None:
     """Plot the states of charge, as a heat map if there are many, and the total stored energy."""
     stores = [store for site in view.day.sites for store in batteries_of(site)]
     table, count = view.tables.devices, view.day.interval_count
@@ -406,31 +433,33 @@ def batteries(view: View) -> Picture | None:
     scale = view.day.network.base_mva * factor
     initial_energy = np.array([[store.initial * scale] for store in stores])
     energy = np.hstack(
-        [initial_energy, numbers(battery_rows["energy_mwh"]).reshape(-1, count) * factor]
+        [initial_energy, column_values(battery_rows["energy_mwh"]).reshape(-1, count) * factor]
     )
     capacities = np.array([store.capacity * scale for store in stores])
     soc_percent = 100.0 * energy / capacities[:, np.newaxis]
     total, unit = energy.sum(axis=0), view.units.energy
-    data = [_line(view, total, "stored in all batteries", "@ink", "y2") | {"showlegend": False}]
+    data = [
+        _line_trace(view, total, "stored in all batteries", "@ink", "y2") | {"showlegend": False}
+    ]
     if len(names) <= BATTERY_LINES_MAX:
         data += _battery_lines(view, names, soc_percent)
         upper = axis("state of charge (%)", range=[-3, 103], domain=[0.42, 1])
     else:
-        data.append(_battery_map(view, names, soc_percent))
+        data.append(_battery_heatmap(view, names, soc_percent))
         upper = rows_axis("battery", names, domain=[0.42, 1])
     chart_layout = layout(
         xaxis=time_axis(view, anchor="y2"),
         yaxis=upper,
         yaxis2=axis(f"stored ({unit})", domain=[0, 0.3], rangemode="tozero"),
-        shapes=[level(float(capacities.sum()), "y2")],
+        shapes=[limit_line(float(capacities.sum()), "y2")],
         hovermode="closest",
     )
     plural = "ies hold" if len(names) > 1 else "y holds"
-    when = view.clock(int(total.argmax()))
-    span = f"{fixed(total.min())} to {fixed(total.max())} {unit}; fullest at {when}"
-    if fixed(total.min()) == fixed(total.max()):
-        span = f"{fixed(total.max())} {unit} all the time"
-    return Picture(
+    when = view.format_time(int(total.argmax()))
+    span = f"{format_fixed(total.min())} to {format_fixed(total.max())} {unit}; fullest at {when}"
+    if format_fixed(total.min()) == format_fixed(total.max()):
+        span = f"{format_fixed(total.max())} {unit} all the time"
+    return Chart(
         name="batteries",
         title=f"{len(names)} batter{plural} {span}",
         caption=f"Dashed: all batteries full ({capacities.sum():.2f} {unit}).",
@@ -439,13 +468,15 @@ def batteries(view: View) -> Picture | None:
     )
 
 
-def _line(view: View, values: Floats, name: str, colour: str, yaxis: str) -> dict[str, Any]:
+def _line_trace(
+    view: PlotData, values: Floats, name: str, colour: str, yaxis: str
+) -> dict[str, Any]:
     """Return a trace that joins the values at the interval boundaries by straight lines."""
     return {
         "type": "scatter",
         "mode": "lines",
         "x": list(view.times),
-        "y": plain(values),
+        "y": json_numbers(values),
         "yaxis": yaxis,
         "name": name,
         "line": {"color": colour, "width": 2},
@@ -453,46 +484,50 @@ def _line(view: View, values: Floats, name: str, colour: str, yaxis: str) -> dic
     }
 
 
-def _battery_lines(view: View, names: list[str], share: Floats) -> list[dict[str, Any]]:
+def _battery_lines(view: PlotData, names: list[str], soc_percent: Floats) -> list[dict[str, Any]]:
     lines = []
-    for position, (name, values) in enumerate(zip(names, share, strict=True)):
-        line = _line(view, values, short(name), f"@line{position % BATTERY_LINES_MAX}", "y")
+    for position, (name, values) in enumerate(zip(names, soc_percent, strict=True)):
+        line = _line_trace(
+            view, values, short_label(name), f"@line{position % BATTERY_LINES_MAX}", "y"
+        )
         lines.append(line | {"hovertemplate": "%{x}: %{y:.1f} %<extra></extra>"})
     return lines
 
 
-def _battery_map(view: View, names: list[str], share: Floats) -> dict[str, Any]:
+def _battery_heatmap(view: PlotData, names: list[str], soc_percent: Floats) -> dict[str, Any]:
     columns_max = max(2, CELLS_MAX // len(names))
-    last = share.shape[1] - 1
+    last = soc_percent.shape[1] - 1
     columns = np.unique(np.linspace(0, last, min(columns_max, last + 1)).round().astype(int))
     return {
         "type": "heatmap",
         "x": [view.times[column] for column in columns],
-        "z": packed(share[:, columns]),
+        "z": pack_array(soc_percent[:, columns]),
         "zmin": 0,
         "zmax": 100,
         "colorscale": "Viridis",
         "colorbar": colour_bar("state of charge (%)"),
-        "y": [safe(name) for name in names],
+        "y": [escape_label(name) for name in names],
         "hovertemplate": "%{y}<br>%{x}: %{z:.1f} %<extra></extra>",
         "showlegend": False,
     }
 
 
-def loading(view: View) -> Picture | None:
+def plot_loading(view: PlotData) -> Chart | None:
     """Plot the most loaded branches that have a rating."""
     rated = view.tables.branches.dropna(subset=["loading"])
     if len(rated) == 0:
         return None
-    values = pd.DataFrame({"to_bus": rated["to_bus"], "loading": numbers(rated["loading"]) * 100.0})
+    values = pd.DataFrame(
+        {"to_bus": rated["to_bus"], "loading": column_values(rated["loading"]) * 100.0}
+    )
     worst = rated.loc[values.groupby("to_bus", sort=False)["loading"].idxmax()]
     worst = worst.sort_values("loading", ascending=False, kind="stable")
     plotted = worst.head(BRANCHES_MAX)
-    percent = numbers(plotted["loading"]) * 100.0
+    percent = column_values(plotted["loading"]) * 100.0
     positions = list(range(len(plotted)))
     labels = [f"→ {bus}" for bus in plotted["to_bus"]]
     hover_data = [
-        [safe(a), safe(b), view.clock(int(interval))]
+        [escape_label(a), escape_label(b), view.format_time(int(interval))]
         for a, b, interval in zip(
             plotted["from_bus"], plotted["to_bus"], plotted["interval"], strict=True
         )
@@ -501,7 +536,7 @@ def loading(view: View) -> Picture | None:
     data = {
         "type": "bar",
         "x": positions,
-        "y": plain(percent),
+        "y": json_numbers(percent),
         "customdata": hover_data,
         "marker": {"color": ["@plan" if value <= 100.0 + 1e-4 else "@loss" for value in percent]},
         "hovertemplate": "%{customdata[0]} → %{customdata[1]}<br>%{y:.1f} % at %{customdata[2]}"
@@ -511,16 +546,16 @@ def loading(view: View) -> Picture | None:
         hovermode="closest",
         xaxis=names_axis("branch, sorted", labels, tickangle=-45),
         yaxis=axis("highest loading (% of rating)", range=[0, top]),
-        shapes=[level(100.0)],
+        shapes=[limit_line(100.0)],
     )
     first = plotted.iloc[0]
-    where = f"{first['from_bus']} → {first['to_bus']} at {view.clock(int(first['interval']))}"
+    where = f"{first['from_bus']} → {first['to_bus']} at {view.format_time(int(first['interval']))}"
     verdict = "Every rating is kept" if percent[0] <= 100.0 + 1e-4 else "A rating is exceeded"
     omitted_count = len(worst) - len(plotted)
     caption = "The highest planned loading of each branch."
     if omitted_count:
         caption += f" {omitted_count} less loaded branches are not shown."
-    return Picture(
+    return Chart(
         name="loading",
         title=f"{verdict}: the highest loading is {percent[0]:.0f} %, {where}",
         caption=caption,

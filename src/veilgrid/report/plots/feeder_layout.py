@@ -15,23 +15,23 @@ from numpy.typing import NDArray
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
 from veilgrid.report.plots.style import (
-    Picture,
-    View,
+    Chart,
+    PlotData,
     axis,
     colour_bar,
     extremes,
+    json_numbers,
     layout,
-    level,
-    packed,
-    plain,
-    short,
+    limit_line,
+    pack_array,
+    sample_intervals,
+    short_label,
     step_line,
-    thinned,
     time_axis,
 )
-from veilgrid.report.units import SITE
+from veilgrid.report.units import SITE_UNITS
 
-NAMED_MAX = 30
+LABELLED_BUSES_MAX = 30
 """The maximum number of buses that are labelled; with more, names appear only on hover."""
 
 COLOURS = [
@@ -45,7 +45,7 @@ COLOURS = [
 
 
 @dataclass
-class _Shape:
+class _SubtreeLayout:
     """A laid-out subtree: the rows of its buses relative to its first bus, and its contour.
 
     ``top`` and ``bottom`` give the extreme rows at each depth.
@@ -55,30 +55,30 @@ class _Shape:
     top: dict[int, int] = field(default_factory=dict)
     bottom: dict[int, int] = field(default_factory=dict)
 
-    def cover(self, depth: int, row: int) -> None:
+    def extend_contour(self, depth: int, row: int) -> None:
         self.top[depth] = max(row, self.top.get(depth, row))
         self.bottom[depth] = min(row, self.bottom.get(depth, row))
 
-    def room_above(self, other: "_Shape") -> int:
+    def free_row_above(self, other: "_SubtreeLayout") -> int:
         """Return the lowest row > 0 at which ``other`` fits above this shape."""
         shared = [self.top[d] + 1 - other.bottom[d] for d in other.bottom if d in self.top]
         return max([1, *shared])
 
-    def room_below(self, other: "_Shape") -> int:
+    def free_row_below(self, other: "_SubtreeLayout") -> int:
         """Return the highest row < 0 at which ``other`` fits below this shape."""
         shared = [self.bottom[d] - 1 - other.top[d] for d in other.top if d in self.bottom]
         return min([-1, *shared])
 
-    def add(self, other: "_Shape", row: int) -> None:
+    def add(self, other: "_SubtreeLayout", row: int) -> None:
         for bus, relative_row in other.rows.items():
             self.rows[bus] = relative_row + row
         for depth, relative_row in other.top.items():
-            self.cover(depth, relative_row + row)
+            self.extend_contour(depth, relative_row + row)
         for depth, relative_row in other.bottom.items():
-            self.cover(depth, relative_row + row)
+            self.extend_contour(depth, relative_row + row)
 
 
-def place(tree: Tree) -> tuple[Integers, Integers]:
+def lay_out_tree(tree: Tree) -> tuple[Integers, Integers]:
     """Place every bus of a radial network.
 
     Returns
@@ -96,31 +96,31 @@ def place(tree: Tree) -> tuple[Integers, Integers]:
             subtree_depth[bus] = max(subtree_depth[bus], subtree_depth[child])
     for siblings in children:
         siblings.sort(key=lambda child: (-int(subtree_depth[child]), child))
-    shapes: dict[int, _Shape] = {}
+    shapes: dict[int, _SubtreeLayout] = {}
     for bus in tree.order[::-1]:
         parent = int(tree.parent[bus])
         if parent < 0 or children[parent][0] != bus:
-            shapes[int(bus)] = _shape(int(bus), children, tree.depth, shapes)
+            shapes[int(bus)] = _lay_out_subtree(int(bus), children, tree.depth, shapes)
     rows = shapes[tree.root].rows
     invariant(len(rows) == len(tree), "every bus has a place")
     return tree.depth, np.array([rows[bus] for bus in range(len(tree))], dtype=np.int64)
 
 
-def _shape(
-    first: int, children: list[list[int]], depth: Integers, shapes: dict[int, _Shape]
-) -> _Shape:
+def _lay_out_subtree(
+    first: int, children: list[list[int]], depth: Integers, shapes: dict[int, _SubtreeLayout]
+) -> _SubtreeLayout:
     """Lay out the subtree of ``first``, with its longest path straight and the others around it."""
     main_path = [first]
     while children[main_path[-1]]:
         main_path.append(children[main_path[-1]][0])
-    shape = _Shape()
+    shape = _SubtreeLayout()
     for bus in main_path:
         shape.rows[bus] = 0
-        shape.cover(int(depth[bus]), 0)
+        shape.extend_contour(int(depth[bus]), 0)
     for bus in reversed(main_path):
         for child in reversed(children[bus][1:]):
             lateral = shapes.pop(child)
-            above, below = shape.room_above(lateral), shape.room_below(lateral)
+            above, below = shape.free_row_above(lateral), shape.free_row_below(lateral)
             shape.add(lateral, above if above <= -below else below)
     return shape
 
@@ -130,7 +130,7 @@ def electrical_distance(tree: Tree) -> Floats:
     return np.asarray(tree.path @ np.hypot(tree.resistance_pu, tree.reactance_pu))
 
 
-def reading_order(tree: Tree) -> Integers:
+def depth_first_order(tree: Tree) -> Integers:
     """Return the buses in depth-first order, (bus,), which keeps neighbours together."""
     children: list[list[int]] = [[] for _ in range(len(tree))]
     for bus in tree.order[1:]:
@@ -144,7 +144,7 @@ def reading_order(tree: Tree) -> Integers:
     return np.array(order, dtype=np.int64)
 
 
-def feeder(view: View) -> Picture | None:
+def plot_feeder(view: PlotData) -> Chart | None:
     """Plot the feeder as a tree coloured by voltage, with a slider over intervals."""
     plan, uncoordinated = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
     voltages = plan if plan is not None else uncoordinated
@@ -152,31 +152,31 @@ def feeder(view: View) -> Picture | None:
         return None
     network = view.day.network
     tree = network.tree
-    depth, row = place(tree)
-    worst = _worst(voltages, network)
-    intervals = thinned(view, (worst[1],))
+    depth, row = lay_out_tree(tree)
+    worst = _worst_voltage(voltages, network)
+    intervals = sample_intervals(view, (worst[1],))
     height = int(np.clip(150 + 30 * (row.max() - row.min() + 1), 300, 900))
     demand = view.by_bus("net_demand_mw")
-    markers = _marks(
+    markers = _bus_trace(
         view, voltages[:, worst[1]], depth, row, _colour_range(network, plan, uncoordinated)
     )
-    markers["marker"]["size"] = _sizes(tree, row, height)
+    markers["marker"]["size"] = _marker_sizes(tree, row, height)
     figure = {
-        "data": [_lines(tree, depth, row), markers],
-        "layout": _paper(depth, row),
+        "data": [_branch_trace(tree, depth, row), markers],
+        "layout": _feeder_layout(depth, row),
         "feeder": {
-            "names": view.names,
-            "times": [view.clock(interval) for interval in intervals],
+            "names": view.bus_labels,
+            "times": [view.format_time(interval) for interval in intervals],
             "first": intervals.index(worst[1]),
-            "plan": None if plan is None else packed(plan[:, intervals]),
-            "before": None if uncoordinated is None else packed(uncoordinated[:, intervals]),
-            "demand": None if demand is None else packed(demand[:, intervals]),
-            "distance": plain(electrical_distance(tree), 3),
-            "unit": SITE.power,
-            "factor": SITE.factor,
+            "plan": None if plan is None else pack_array(plan[:, intervals]),
+            "before": None if uncoordinated is None else pack_array(uncoordinated[:, intervals]),
+            "demand": None if demand is None else pack_array(demand[:, intervals]),
+            "distance": json_numbers(electrical_distance(tree), 3),
+            "unit": SITE_UNITS.power,
+            "factor": SITE_UNITS.factor,
             "root": tree.root,
-            "low": _plain_limits(network, 0),
-            "high": _plain_limits(network, 1),
+            "low": _limits_for_json(network, 0),
+            "high": _limits_for_json(network, 1),
             "size": markers["marker"]["size"],
         },
     }
@@ -188,16 +188,16 @@ def feeder(view: View) -> Picture | None:
             if limit is not None
         ]
         caption += f"A ring marks a bus outside {', '.join(labels) or 'its own limits'}. "
-    return Picture(
+    return Chart(
         name="feeder",
-        title=_message(view, voltages, worst, plan is not None),
+        title=_feeder_title(view, voltages, worst, plan is not None),
         caption=caption + "Point at a bus for its values.",
         figure=figure,
         height=height,
     )
 
 
-def _paper(depth: Integers, row: Integers) -> dict[str, Any]:
+def _feeder_layout(depth: Integers, row: Integers) -> dict[str, Any]:
     """Lay out the chart with depth on the horizontal axis and no axis for the rows."""
     return layout(
         hovermode="closest",
@@ -219,7 +219,7 @@ def _paper(depth: Integers, row: Integers) -> dict[str, Any]:
     )
 
 
-def _sizes(tree: Tree, row: Integers, height: int) -> list[float]:
+def _marker_sizes(tree: Tree, row: Integers, height: int) -> list[float]:
     """Choose marker sizes in px, so that neighbours in a column stay apart where they can."""
     count = len(tree)
     size = 20.0 if count <= 20 else 14.0 if count <= 100 else 9.0 if count <= 300 else 6.0
@@ -228,11 +228,11 @@ def _sizes(tree: Tree, row: Integers, height: int) -> list[float]:
 
 
 def _colour_range(
-    network: Network, plan: Floats | None, before: Floats | None
+    network: Network, plan: Floats | None, uncoordinated: Floats | None
 ) -> tuple[float, float]:
     """Return the colour scale's range: the voltage limits, or else the largest deviation."""
     nominal = network.slack_voltage_pu
-    available = [values for values in (plan, before) if values is not None]
+    available = [values for values in (plan, uncoordinated) if values is not None]
     deviation = max(0.005, *(float(np.nanmax(np.abs(values - nominal))) for values in available))
     low, high = common_limits(network)
     bottom = nominal - deviation if low is None else low
@@ -240,7 +240,7 @@ def _colour_range(
     return (bottom, top) if bottom < top else (bottom - deviation, bottom + deviation)
 
 
-def _worst(values: Floats, network: Network) -> tuple[int, int]:
+def _worst_voltage(values: Floats, network: Network) -> tuple[int, int]:
     """Find the bus and interval nearest to or beyond a limit, else farthest from nominal."""
     low, high = network.voltage_limits_pu
     severity = _excess(values, network)
@@ -278,12 +278,12 @@ def _excess(values: Floats, network: Network) -> Floats:
     return excess
 
 
-def _plain_limits(network: Network, side: int) -> list[float | None] | None:
+def _limits_for_json(network: Network, side: int) -> list[float | None] | None:
     limits = network.voltage_limits_pu[side]
-    return None if limits is None else plain(limits)
+    return None if limits is None else json_numbers(limits)
 
 
-def _lines(tree: Tree, depth: Integers, row: Integers) -> dict[str, Any]:
+def _branch_trace(tree: Tree, depth: Integers, row: Integers) -> dict[str, Any]:
     """Return the branches as one trace with gaps."""
     x: list[float | None] = []
     y: list[float | None] = []
@@ -301,11 +301,11 @@ def _lines(tree: Tree, depth: Integers, row: Integers) -> dict[str, Any]:
     }
 
 
-def _marks(
-    view: View, first: Floats, depth: Integers, row: Integers, span: tuple[float, float]
+def _bus_trace(
+    view: PlotData, voltages: Floats, depth: Integers, row: Integers, span: tuple[float, float]
 ) -> dict[str, Any]:
     """Return the buses as a trace of markers that are coloured by voltage."""
-    count, root = len(view.names), view.day.network.tree.root
+    count, root = len(view.bus_labels), view.day.network.tree.root
     markers: dict[str, Any] = {
         "type": "scatter",
         "mode": "markers",
@@ -315,7 +315,7 @@ def _marks(
         "marker": {
             "opacity": 1,
             "symbol": ["square" if bus == root else "circle" for bus in range(count)],
-            "color": plain(first, 5),
+            "color": json_numbers(voltages, 5),
             "cmin": span[0],
             "cmax": span[1],
             "colorscale": COLOURS,
@@ -324,14 +324,14 @@ def _marks(
         },
         "hoverinfo": "text",
     }
-    if count <= NAMED_MAX:
-        names = [short(bus.name) for bus in view.day.network.buses]
+    if count <= LABELLED_BUSES_MAX:
+        names = [short_label(bus.name) for bus in view.day.network.buses]
         markers |= {"mode": "markers+text", "text": names, "textposition": "top center"}
         markers |= {"textfont": {"size": 11}}
     return markers
 
 
-def _message(view: View, values: Floats, worst: tuple[int, int], is_plan: bool) -> str:
+def _feeder_title(view: PlotData, values: Floats, worst: tuple[int, int], is_plan: bool) -> str:
     bus, interval = worst
     network = view.day.network
     name = network.buses[bus].name
@@ -340,16 +340,16 @@ def _message(view: View, values: Floats, worst: tuple[int, int], is_plan: bool) 
     extreme = "highest" if values[bus, interval] > network.slack_voltage_pu else "lowest"
     return (
         f"{label}, the {extreme} voltage is {values[bus, interval]:.3f} pu "
-        f"at {where}, {view.clock(interval)}"
+        f"at {where}, {view.format_time(interval)}"
     )
 
 
-def voltage_band(view: View) -> Picture | None:
+def plot_voltage_band(view: PlotData) -> Chart | None:
     """Plot the range of all bus voltages over time, with and without coordination."""
     plan, uncoordinated = view.by_bus("voltage_pu"), view.by_bus("voltage_uncontrolled_pu")
     if plan is None and uncoordinated is None:
         return None
-    others = np.arange(len(view.names)) != view.day.network.tree.root
+    others = np.arange(len(view.bus_labels)) != view.day.network.tree.root
     if not others.any():
         others[:] = True
     data: list[dict[str, Any]] = []
@@ -376,9 +376,9 @@ def voltage_band(view: View) -> Picture | None:
         (common_limits(network)[0], "lower limit", "top"),
     ):
         if limit is not None:
-            shapes.append(level(limit))
-            annotations.append(_note(f"{label} {limit:g} pu", limit, anchor))
-    title = _band_message(plan, uncoordinated, network, others)
+            shapes.append(limit_line(limit))
+            annotations.append(_limit_annotation(f"{label} {limit:g} pu", limit, anchor))
+    title = _band_title(plan, uncoordinated, network, others)
     caption = "Lowest and highest voltage of all buses but the substation, from an AC power flow."
     if not _has_limits(network):
         caption += " This scenario sets no voltage limits."
@@ -388,7 +388,7 @@ def voltage_band(view: View) -> Picture | None:
         shapes=shapes,
         annotations=annotations,
     )
-    return Picture(
+    return Chart(
         name="voltage",
         title=title,
         caption=caption,
@@ -397,7 +397,7 @@ def voltage_band(view: View) -> Picture | None:
     )
 
 
-def _note(text: str, value: float, anchor: str) -> dict[str, Any]:
+def _limit_annotation(text: str, value: float, anchor: str) -> dict[str, Any]:
     """Return a label for the right end of a horizontal line."""
     return {
         "text": text,
@@ -412,8 +412,8 @@ def _note(text: str, value: float, anchor: str) -> dict[str, Any]:
     }
 
 
-def _band_message(
-    plan: Floats | None, before: Floats | None, network: Network, others: NDArray[np.bool_]
+def _band_title(
+    plan: Floats | None, uncoordinated: Floats | None, network: Network, others: NDArray[np.bool_]
 ) -> str:
     def span(values: Floats) -> str:
         return f"{np.nanmin(values[others]):.3f} to {np.nanmax(values[others]):.3f} pu"
@@ -421,14 +421,18 @@ def _band_message(
     def outside(values: Floats) -> bool:
         return bool((_excess(values, network)[others] > 1e-6).any())
 
-    if plan is None or before is None:
-        voltages = plan if plan is not None else before
+    if plan is None or uncoordinated is None:
+        voltages = plan if plan is not None else uncoordinated
         label = "Planned voltages" if plan is not None else "Voltages without coordination"
         return f"{label} range from {span(voltages)}" if voltages is not None else ""
     if not _has_limits(network):
-        return f"Planned voltages range from {span(plan)}; without coordination {span(before)}"
+        return (
+            f"Planned voltages range from {span(plan)}; without coordination {span(uncoordinated)}"
+        )
     if outside(plan):
         return f"The plan violates the voltage limits: {span(plan)}"
-    if outside(before):
-        return f"The plan keeps the limits ({span(plan)}); without coordination {span(before)}"
+    if outside(uncoordinated):
+        return (
+            f"The plan keeps the limits ({span(plan)}); without coordination {span(uncoordinated)}"
+        )
     return f"Voltages keep the limits, planned ({span(plan)}) and without coordination"

@@ -13,8 +13,8 @@ import plotly.graph_objects as go
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.plan.tables import Tables
-from veilgrid.report.page import asset, run_pictures
-from veilgrid.report.plots.style import MISSING, View
+from veilgrid.report.page import read_asset, run_charts
+from veilgrid.report.plots.style import MISSING_CODE, PlotData
 
 
 def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name: str) -> go.Figure:
@@ -25,36 +25,34 @@ def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name:
     InputError
         This plan has no such chart.
     """
-    view = View.of(day, Tables(**tables), scheme)
-    charts = {chart.name: chart for chart in run_pictures(view)}
+    view = PlotData.of(day, Tables(**tables), scheme)
+    charts = {chart.name: chart for chart in run_charts(view)}
     if name not in charts:
         advice = f"one of {', '.join(charts)}" if charts else "there is no plan to draw"
         raise InputError(
             [Finding("picture", f"is {name!r}, but this plan has no such chart", advice)]
         )
     chart = charts[name]
-    figure = go.Figure(
-        data=_resolved(chart.figure["data"]), layout=_resolved(chart.figure["layout"])
-    )
+    figure = go.Figure(data=_resolve(chart.figure["data"]), layout=_resolve(chart.figure["layout"]))
     title = {"text": chart.title, "x": 0, "xref": "paper", "font": {"size": 15}}
     return figure.update_layout(title=title, height=chart.height + 60, margin={"t": 90})
 
 
-def _resolved(value: Any, key: str = "") -> Any:
+def _resolve(value: Any, key: str = "") -> Any:
     """Resolve colour names and unpack arrays, as the page's script does."""
     if isinstance(value, dict):
         if "packed" in value:
-            return _unpacked(value)
-        return {name: _resolved(entry, name) for name, entry in value.items()}
+            return _unpack_array(value)
+        return {name: _resolve(entry, name) for name, entry in value.items()}
     if isinstance(value, list):
-        return [_resolved(entry, key) for entry in value]
+        return [_resolve(entry, key) for entry in value]
     is_colour = isinstance(value, str) and key.endswith("color") and value.startswith("@")
     return _colour(value[1:]) if is_colour else value
 
 
-def _unpacked(entry: dict[str, Any]) -> Any:
+def _unpack_array(entry: dict[str, Any]) -> Any:
     codes = np.frombuffer(base64.b64decode(entry["packed"]), "<u2").reshape(entry["shape"])
-    return np.where(codes == MISSING, np.nan, entry["low"] + entry["step"] * codes)
+    return np.where(codes == MISSING_CODE, np.nan, entry["low"] + entry["step"] * codes)
 
 
 def _colour(name: str) -> str:
@@ -72,5 +70,5 @@ def _colour(name: str) -> str:
 @cache
 def _palette() -> dict[str, str]:
     """Read the colours of the light theme, which is the first rule of the style sheet."""
-    light = asset("page.css").split("}", 1)[0]
+    light = read_asset("page.css").split("}", 1)[0]
     return dict(re.findall(r"--([\w-]+):\s*(#[0-9a-f]{6})", light))

@@ -18,10 +18,10 @@ import pandas as pd
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.plan.tables import Tables
-from veilgrid.report.time_format import clock
+from veilgrid.report.time_format import format_local_time
 from veilgrid.report.units import Units
 
-MISSING = 65535
+MISSING_CODE = 65535
 """The 16-bit code of a missing value in a packed array."""
 LABELS_MAX = 20
 ROW_LABELS_MAX = 8
@@ -31,7 +31,7 @@ CELLS_MAX = 80_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Picture:
+class Chart:
     """A chart: a plotly figure with its title and caption.
 
     Attributes
@@ -55,7 +55,7 @@ class Picture:
 
 
 @dataclass(frozen=True, kw_only=True)
-class View:
+class PlotData:
     """The data of a run in the form that the charts use.
 
     Attributes
@@ -76,7 +76,7 @@ class View:
     scheme: str = ""
 
     @classmethod
-    def of(cls, day: Day, tables: Tables, scheme: str = "") -> "View":
+    def of(cls, day: Day, tables: Tables, scheme: str = "") -> "PlotData":
         horizon = day.horizon
         moments = (*horizon.local_times(), horizon.local_time(horizon.interval_count))
         texts = [moment.isoformat() for moment in moments]
@@ -91,7 +91,7 @@ class View:
         )
 
     @property
-    def are_clocks_changed(self) -> bool:
+    def has_dst_change(self) -> bool:
         """True if daylight saving time changes, so that times need their UTC offset."""
         return len(self.times[0]) > len("2016-07-18T21:00:00")
 
@@ -103,7 +103,7 @@ class View:
     @property
     def price_unit(self) -> str:
         """The unit of energy prices, escaped for display."""
-        return f"{safe(self.day.currency)}/{self.units.energy}"
+        return f"{escape_label(self.day.currency)}/{self.units.energy}"
 
     @property
     def has_plan(self) -> bool:
@@ -112,22 +112,22 @@ class View:
 
     def by_bus(self, column: str) -> Floats | None:
         """Return a column of ``buses`` as (bus, interval); ``None`` if it is empty."""
-        values = numbers(self.tables.buses[column])
+        values = column_values(self.tables.buses[column])
         if not np.isfinite(values).any():
             return None
         return values.reshape(len(self.day.network.buses), -1)
 
-    def clock(self, interval: int) -> str:
+    def format_time(self, interval: int) -> str:
         """Return the local time of an interval's start."""
-        return clock(self.day.horizon, interval)
+        return format_local_time(self.day.horizon, interval)
 
     @property
-    def names(self) -> list[str]:
+    def bus_labels(self) -> list[str]:
         """The names of the buses, escaped for display."""
-        return [safe(bus.name) for bus in self.day.network.buses]
+        return [escape_label(bus.name) for bus in self.day.network.buses]
 
 
-def numbers(column: "pd.Series[Any]") -> Floats:
+def column_values(column: "pd.Series[Any]") -> Floats:
     """Return the values of a column, with NaN where it is empty."""
     return np.asarray(column.to_numpy(dtype=np.float64, na_value=np.nan))
 
@@ -140,49 +140,49 @@ def extremes(values: Floats) -> tuple[Floats, Floats]:
     return np.where(np.isfinite(low), low, np.nan), np.where(np.isfinite(high), high, np.nan)
 
 
-def fixed(value: float, digits: int = 2) -> str:
+def format_fixed(value: float, digits: int = 2) -> str:
     """Format a number with fixed decimals and without a negative zero."""
     return f"{round(float(value), digits) + 0.0:,.{digits}f}"
 
 
-def safe(text: object) -> str:
+def escape_label(text: object) -> str:
     """Escape a name for plotly, which reads tags in texts."""
     return html.escape(str(text), quote=False)
 
 
-def short(text: object) -> str:
+def short_label(text: object) -> str:
     """Shorten a name for an axis and escape it."""
     full = str(text)
     shortened = full if len(full) <= LABEL_LENGTH_MAX else full[: LABEL_LENGTH_MAX - 1] + "…"
-    return safe(shortened)
+    return escape_label(shortened)
 
 
-def plain(values: Floats, digits: int = 6) -> list[float | None]:
+def json_numbers(values: Floats, digits: int = 6) -> list[float | None]:
     """Return numbers for JSON, with ``digits`` significant digits and ``None`` for NaN."""
     return [float(f"{v:.{digits}g}") if math.isfinite(v) else None for v in values.tolist()]
 
 
-def packed(values: Floats) -> dict[str, Any]:
+def pack_array(values: Floats) -> dict[str, Any]:
     """Quantise a 2-D array to 16 bits per value over its range, and encode it as base64."""
     finite = values[np.isfinite(values)]
     low, high = (float(finite.min()), float(finite.max())) if len(finite) else (0.0, 0.0)
-    step = (high - low) / (MISSING - 1) or 1.0
-    scaled = np.where(np.isfinite(values), np.rint((values - low) / step), MISSING)
+    step = (high - low) / (MISSING_CODE - 1) or 1.0
+    scaled = np.where(np.isfinite(values), np.rint((values - low) / step), MISSING_CODE)
     encoded = base64.b64encode(scaled.astype("<u2").tobytes()).decode()
     return {"packed": encoded, "low": low, "step": step, "shape": list(values.shape)}
 
 
-def thinned(view: View, always: tuple[int, ...] = ()) -> list[int]:
+def sample_intervals(view: PlotData, required: tuple[int, ...] = ()) -> list[int]:
     """Return the intervals whose (bus, interval) values go into the page; all if they fit."""
     count, intervals = len(view.day.network.buses), view.day.interval_count
     intervals_max = max(2, CELLS_MAX // count)
     if intervals <= intervals_max:
         return list(range(intervals))
     regular = np.linspace(0, intervals - 1, intervals_max).round().astype(int).tolist()
-    return sorted({*regular, *always})
+    return sorted({*regular, *required})
 
 
-def axis(title: str, **more: Any) -> dict[str, Any]:
+def axis(title: str, **options: Any) -> dict[str, Any]:
     """Return the plotly settings of an axis, whose title should include its unit."""
     return {
         "title": {"text": title, "standoff": 8, "font": {"size": 13}},
@@ -191,17 +191,17 @@ def axis(title: str, **more: Any) -> dict[str, Any]:
         "linecolor": "@grid",
         "zerolinecolor": "@axis",
         "tickcolor": "@grid",
-        **more,
+        **options,
     }
 
 
-def time_axis(view: View, **more: Any) -> dict[str, Any]:
+def time_axis(view: PlotData, **options: Any) -> dict[str, Any]:
     """Return an axis of local time, which is categorical if daylight saving time changes."""
     title = f"local time ({view.zone})"
-    if not view.are_clocks_changed:
+    if not view.has_dst_change:
         tick_format, span = "%H:%M\n%-d %b %Y", [view.times[0], view.times[-1]]
         return axis(
-            title, type="date", tickformat=tick_format, hoverformat="%H:%M", range=span, **more
+            title, type="date", tickformat=tick_format, hoverformat="%H:%M", range=span, **options
         )
     hours = [time for time in view.times if time[14:19] == "00:00" and int(time[11:13]) % 4 == 0]
     return axis(
@@ -213,26 +213,26 @@ def time_axis(view: View, **more: Any) -> dict[str, Any]:
         tickvals=hours,
         ticktext=[time[11:16] for time in hours],
         range=[0, len(view.times) - 1],
-        **more,
+        **options,
     )
 
 
-def names_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
+def names_axis(title: str, names: Sequence[str], **options: Any) -> dict[str, Any]:
     """Return an axis of positions 0, 1, 2 ... labelled with as many names as can be read."""
     positions = list(range(0, len(names), max(1, math.ceil(len(names) / LABELS_MAX))))
     return axis(
         title,
         tickmode="array",
         tickvals=positions,
-        ticktext=[short(names[position]) for position in positions],
+        ticktext=[short_label(names[position]) for position in positions],
         range=[-0.5, len(names) - 0.5],
         showgrid=False,
         zeroline=False,
-        **more,
+        **options,
     )
 
 
-def rows_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
+def rows_axis(title: str, names: Sequence[str], **options: Any) -> dict[str, Any]:
     """Return the axis of a heat map whose rows are ``names``, the first one on top.
 
     The rows are categories, so that hovering shows their names. Ticks are located by category,
@@ -243,16 +243,16 @@ def rows_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
         title,
         type="category",
         tickmode="array",
-        tickvals=[safe(names[position]) for position in positions],
-        ticktext=[short(names[position]) for position in positions],
+        tickvals=[escape_label(names[position]) for position in positions],
+        ticktext=[short_label(names[position]) for position in positions],
         range=[len(names) - 0.5, -0.5],
         showgrid=False,
         zeroline=False,
-        **more,
+        **options,
     )
 
 
-def layout(**more: Any) -> dict[str, Any]:
+def layout(**options: Any) -> dict[str, Any]:
     """Return a layout with the settings that all charts share."""
     return {
         "font": {"family": "system-ui, sans-serif", "size": 13, "color": "@ink"},
@@ -270,30 +270,32 @@ def layout(**more: Any) -> dict[str, Any]:
             "yanchor": "bottom",
         },
         "hovermode": "x unified",
-        **more,
+        **options,
     }
 
 
-def steps(values: Floats) -> Floats:
+def _repeat_last(values: Floats) -> Floats:
     """Repeat the last value, so that a stepped line reaches the end of the last interval."""
     return np.append(values, values[-1:])
 
 
-def step_line(view: View, values: Floats, name: str, colour: str, **more: Any) -> dict[str, Any]:
+def step_line(
+    view: PlotData, values: Floats, name: str, colour: str, **options: Any
+) -> dict[str, Any]:
     """Return the trace of a stepped line over time."""
-    line = {"color": colour, "width": 2, "shape": "hv", **more.pop("line", {})}
+    line = {"color": colour, "width": 2, "shape": "hv", **options.pop("line", {})}
     return {
         "type": "scatter",
         "mode": "lines",
         "x": list(view.times),
-        "y": plain(steps(values)),
+        "y": json_numbers(_repeat_last(values)),
         "name": name,
         "line": line,
-        **more,
+        **options,
     }
 
 
-def level(value: float, yref: str = "y") -> dict[str, Any]:
+def limit_line(value: float, yref: str = "y") -> dict[str, Any]:
     """Return a horizontal line across the whole chart."""
     return {
         "type": "line",
@@ -307,7 +309,7 @@ def level(value: float, yref: str = "y") -> dict[str, Any]:
     }
 
 
-def colour_bar(title: str, **more: Any) -> dict[str, Any]:
+def colour_bar(title: str, **options: Any) -> dict[str, Any]:
     """Return the settings of a colour bar above the chart."""
     return {
         "title": {"text": title, "side": "top", "font": {"size": 13}},
@@ -319,5 +321,5 @@ def colour_bar(title: str, **more: Any) -> dict[str, Any]:
         "y": 1.0,
         "yanchor": "bottom",
         "outlinewidth": 0,
-        **more,
+        **options,
     }

@@ -1,12 +1,12 @@
 """Deterministic simulation of state machines under network faults and crashes [runtime 8]."""
 
 from veilgrid.runtime.simulator.adversaries import (
+    Equivocating,
     Replaying,
     Rushing,
     Silent,
     Tampering,
     Twins,
-    TwoFaced,
     tampered,
 )
 from veilgrid.runtime.simulator.checker import (
@@ -15,15 +15,17 @@ from veilgrid.runtime.simulator.checker import (
     NoSecretOnWire,
     SameOutcomes,
     Violation,
-    canary_forms,
+    canary_encodings,
 )
 from veilgrid.runtime.simulator.sweep import SweepReport, replay_command, sweep
-from veilgrid.runtime.simulator.world import CALM, Weather, World
+from veilgrid.runtime.simulator.world import NO_FAULTS, FaultModel, World
 
 __all__ = [
-    "CALM",
+    "NO_FAULTS",
     "Checker",
     "Durability",
+    "Equivocating",
+    "FaultModel",
     "NoSecretOnWire",
     "Replaying",
     "Rushing",
@@ -32,11 +34,9 @@ __all__ = [
     "SweepReport",
     "Tampering",
     "Twins",
-    "TwoFaced",
     "Violation",
-    "Weather",
     "World",
-    "canary_forms",
+    "canary_encodings",
     "replay_command",
     "sweep",
     "tampered",

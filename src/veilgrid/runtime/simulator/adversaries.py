@@ -36,13 +36,13 @@ class Silent:
     """Behave honestly for ``honest_steps`` events, then stop sending."""
 
     def __init__(self, machine: Machine, honest_steps: int = 0) -> None:
-        self._machine, self._left = machine, honest_steps
+        self._machine, self._honest_steps_left = machine, honest_steps
 
     def handle(self, event: Event) -> list[Effect]:
         """Drop every message once the honest steps are used up."""
         effects = self._machine.handle(event)
-        if self._left > 0:
-            self._left -= 1
+        if self._honest_steps_left > 0:
+            self._honest_steps_left -= 1
             return effects
         return [effect for effect in effects if type(effect) is not Send]
 
@@ -95,24 +95,24 @@ class Tampering:
         self._machine, self._rng, self._probability = machine, rng, probability
         self._kinds = tuple(kinds)
         self._mutate = mutate or tampered
-        self.lie_count = 0
+        self.tamper_count = 0
 
     def handle(self, event: Event) -> list[Effect]:
         """Pass the event on and modify the resulting messages."""
-        return [self._lie(effect) for effect in self._machine.handle(event)]
+        return [self._tamper(effect) for effect in self._machine.handle(event)]
 
-    def _lie(self, effect: Effect) -> Effect:
+    def _tamper(self, effect: Effect) -> Effect:
         if not isinstance(effect, Send):
             return effect
         if self._kinds and not isinstance(effect.message, self._kinds):
             return effect
         if self._rng.random() >= self._probability:
             return effect
-        self.lie_count += 1
+        self.tamper_count += 1
         return Send(effect.to, self._mutate(self._rng, effect.message))
 
 
-class TwoFaced:
+class Equivocating:
     """Equivocate: send the true message to some peers and one modified version to the rest.
 
     Parameters
@@ -125,12 +125,12 @@ class TwoFaced:
         self,
         machine: Machine,
         rng: random.Random,
-        fooled: Collection[NodeId],
+        deceived: Collection[NodeId],
         kinds: Collection[type] = (),
         mutate: Mutate | None = None,
     ) -> None:
         self._machine, self._rng = machine, rng
-        self._fooled = frozenset(fooled)
+        self._deceived = frozenset(deceived)
         self._kinds = tuple(kinds)
         self._mutate = mutate or tampered
 
@@ -141,7 +141,7 @@ class TwoFaced:
         for effect in self._machine.handle(event):
             if (
                 isinstance(effect, Send)
-                and effect.to in self._fooled
+                and effect.to in self._deceived
                 and (not self._kinds or isinstance(effect.message, self._kinds))
             ):
                 key = id(effect.message)
@@ -187,18 +187,18 @@ class Twins:
                 return self._step_twin(copy_index, Computed(job, value))
         return [*self._step_twin(0, event), *self._step_twin(1, event)]
 
-    def _step_twin(self, which: int, event: Event) -> list[Effect]:
+    def _step_twin(self, copy_index: int, event: Event) -> list[Effect]:
         effects: list[Effect] = []
-        for effect in self._copies[which].handle(event):
+        for effect in self._copies[copy_index].handle(event):
             match effect:
                 case Send(to):
-                    if to in self._sides[which]:
+                    if to in self._sides[copy_index]:
                         effects.append(effect)
                 case SetTimer(name, delay_ns):
-                    effects.append(SetTimer(f"{which}:{name}", delay_ns))
+                    effects.append(SetTimer(f"{copy_index}:{name}", delay_ns))
                 case Compute(job, kernel, arguments):
-                    effects.append(Compute((which, job), kernel, arguments))
-                case Persist() if which == 1:
+                    effects.append(Compute((copy_index, job), kernel, arguments))
+                case Persist() if copy_index == 1:
                     pass
                 case _:
                     effects.append(effect)
@@ -214,10 +214,10 @@ class Rushing:
         The timeout after which it sends them anyway.
     """
 
-    def __init__(self, machine: Machine, peers: Iterable[NodeId], patience_ns: int) -> None:
-        self._machine, self._patience_ns = machine, patience_ns
+    def __init__(self, machine: Machine, peers: Iterable[NodeId], timeout_ns: int) -> None:
+        self._machine, self._timeout_ns = machine, timeout_ns
         self._peers = frozenset(peers)
-        self._heard: set[NodeId] = set()
+        self._senders: set[NodeId] = set()
         self._held: list[Effect] = []
 
     def handle(self, event: Event) -> list[Effect]:
@@ -226,19 +226,19 @@ class Rushing:
             return self._release()
         effects: list[Effect] = []
         if isinstance(event, Received):
-            self._heard.add(event.sender)
+            self._senders.add(event.sender)
         was_holding = bool(self._held)
         for effect in self._machine.handle(event):
             (self._held if type(effect) is Send else effects).append(effect)
-        if self._held and self._heard >= self._peers:
+        if self._held and self._senders >= self._peers:
             return [*effects, *self._release()]
         if self._held and not was_holding:
-            effects.append(SetTimer("rushing", self._patience_ns))
+            effects.append(SetTimer("rushing", self._timeout_ns))
         return effects
 
     def _release(self) -> list[Effect]:
         withheld, self._held = self._held, []
-        self._heard.clear()
+        self._senders.clear()
         return withheld
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from veilgrid.errors import invariant
 from veilgrid.machine import NodeId
 
-_FORM_LENGTH_MIN: Final = 4
+_ENCODING_LENGTH_MIN: Final = 4
 _BITS_MIN: Final = 24
 
 
@@ -58,7 +58,7 @@ class SameOutcomes(Checker):
     ) -> None:
         self._key, self._value = key, value
         self._honest = frozenset(honest) if honest is not None else None
-        self.chosen: dict[Hashable, tuple[NodeId, Any]] = {}
+        self.first_decisions: dict[Hashable, tuple[NodeId, Any]] = {}
 
     def decided(self, node: NodeId, outcome: Any) -> None:
         """Compare the outcome with the first decision on the same subject."""
@@ -68,7 +68,7 @@ class SameOutcomes(Checker):
         if key is None:
             return
         value = self._value(outcome)
-        first_node, first_value = self.chosen.setdefault(key, (node, value))
+        first_node, first_value = self.first_decisions.setdefault(key, (node, value))
         if first_value != value:
             raise Violation(f"{first_node} and {node} decided differently about {key!r}")
 
@@ -122,22 +122,24 @@ class NoSecretOnWire(Checker):
     """
 
     def __init__(self, canaries: Mapping[str, int | float | str | bytes]) -> None:
-        self._forms = [
-            (name, encoding) for name, value in canaries.items() for encoding in canary_forms(value)
+        self._encodings = [
+            (name, encoding)
+            for name, value in canaries.items()
+            for encoding in canary_encodings(value)
         ]
         self.frame_count = 0
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:
         """Scan the frame."""
         self.frame_count += 1
-        for name, encoding in self._forms:
+        for name, encoding in self._encodings:
             if encoding in frame:
                 raise Violation(
                     f"canary {name} left {sender} for {to} in a {type(message).__name__}"
                 )
 
 
-def canary_forms(value: float | str | bytes) -> list[bytes]:
+def canary_encodings(value: float | str | bytes) -> list[bytes]:
     """Return the encodings that would reveal ``value``: raw, text, hex and base64.
 
     A canary must have at least four bytes, or 24 bits if it is an integer, because shorter ones
@@ -146,7 +148,7 @@ def canary_forms(value: float | str | bytes) -> list[bytes]:
     if isinstance(value, int):
         is_long = value.bit_length() >= _BITS_MIN
     else:
-        is_long = isinstance(value, float) or len(value) >= _FORM_LENGTH_MIN
+        is_long = isinstance(value, float) or len(value) >= _ENCODING_LENGTH_MIN
     invariant(is_long, "a canary is too long to occur by chance")
     raw: list[bytes] = []
     texts: list[str] = []
@@ -169,4 +171,6 @@ def canary_forms(value: float | str | bytes) -> list[bytes]:
     encodings = [*raw, *(text.encode() for text in texts)]
     for data in raw:
         encodings += [data.hex().encode(), base64.b64encode(data).rstrip(b"=")]
-    return [encoding for encoding in dict.fromkeys(encodings) if len(encoding) >= _FORM_LENGTH_MIN]
+    return [
+        encoding for encoding in dict.fromkeys(encodings) if len(encoding) >= _ENCODING_LENGTH_MIN
+    ]

@@ -33,15 +33,15 @@ from veilgrid.machine import (
 from veilgrid.runtime.simulator.checker import Checker
 
 MILLISECOND_NS: Final = 1_000_000
-_STAMP: Final = struct.Struct("<qq").pack
-_ANY_INCARNATION: Final = -1
+_pack_time_and_number: Final = struct.Struct("<qq").pack
+_ANY_RESTART_COUNT: Final = -1
 
-Build = Callable[[Sequence[Any]], Machine]
+MachineFactory = Callable[[Sequence[Any]], Machine]
 """A function that builds a machine from its journal's records, oldest first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Weather:
+class FaultModel:
     """The fault model: network faults, clock drift and crashes.
 
     Attributes
@@ -83,7 +83,7 @@ class Weather:
     down_max_ns: int = 1000 * MILLISECOND_NS
 
     @classmethod
-    def draw(cls, rng: random.Random, *, crashed_max: int = 1) -> "Weather":
+    def sample(cls, rng: random.Random, *, crashed_max: int = 1) -> "FaultModel":
         """Sample a fault model. Each kind of fault is absent in about a third of the samples."""
 
         def zero_or_up_to(high: float) -> float:
@@ -102,7 +102,7 @@ class Weather:
         )
 
 
-CALM: Final = Weather()
+NO_FAULTS: Final = FaultModel()
 """The fault model without losses and crashes."""
 
 
@@ -117,11 +117,11 @@ class _PartitionEvent:
 @dataclass(slots=True)
 class _Node:
     name: NodeId
-    octets: bytes
-    build: Build
+    encoded_name: bytes
+    build: MachineFactory
     machine: Machine | None
     records: list[Any] = field(default_factory=list)
-    incarnation: int = 0
+    restart_count: int = 0
     clock_rate: float = 1.0
     timers: dict[str, int] = field(default_factory=dict)
     persist_count: int = 0
@@ -153,25 +153,25 @@ class World:
         Virtual time.
     step_count
         Events handled so far.
-    octets_sent, frames_sent
+    bytes_sent, frames_sent
         The bytes and frames sent, including those that were lost.
     """
 
     def __init__(
         self,
-        builds: Mapping[NodeId, Build],
+        builds: Mapping[NodeId, MachineFactory],
         seed: int,
-        weather: Weather = CALM,
+        fault_model: FaultModel = NO_FAULTS,
         *,
         messages: Any = None,
         checkers: Iterable[Checker] = (),
         crash_points: Mapping[NodeId, Collection[int]] | None = None,
     ) -> None:
         self.seed = seed
-        self.weather = weather
+        self.fault_model = fault_model
         self.now_ns = 0
         self.step_count = 0
-        self.octets_sent = 0
+        self.bytes_sent = 0
         self.frames_sent = 0
         self.crash_count = 0
         self.checkers = tuple(checkers)
@@ -186,18 +186,18 @@ class World:
         self._queue: list[tuple[int, int, str, int, Any, bytes]] = []
         self._number = 0
         self._crash_points = {node: set(points) for node, points in (crash_points or {}).items()}
-        self._down = 0
-        self._side: dict[NodeId, int] = {}
+        self._down_count = 0
+        self._partition_of: dict[NodeId, int] = {}
         self._core: frozenset[NodeId] | None = None
         self._nodes: dict[str, _Node] = {}
         for name, build in builds.items():
             node = _Node(name, name.encode(), build, build(()))
-            skew = weather.clock_skew
+            skew = fault_model.clock_skew
             node.clock_rate = 1.0 + (2 * self._rng.random() - 1) * skew if skew else 1.0
             self._nodes[name] = node
             self.post(name, TimerFired(START))
-        if weather.partition_probability:
-            self._push(0, "", _ANY_INCARNATION, _PartitionEvent(), b"")
+        if fault_model.partition_probability:
+            self._push(0, "", _ANY_RESTART_COUNT, _PartitionEvent(), b"")
 
     def _hooks(self, name: str) -> list[Callable[..., None]]:
         return [
@@ -234,7 +234,7 @@ class World:
     def post(self, node: NodeId, event: Event, delay_ns: int = 0) -> None:
         """Queue ``event`` for ``node``, bypassing network faults."""
         body = self._encode(event.message) if isinstance(event, Received) else _encode_event(event)
-        self._push(delay_ns, node, _ANY_INCARNATION, event, body)
+        self._push(delay_ns, node, _ANY_RESTART_COUNT, event, body)
 
     def crash(self, name: NodeId, down_ns: int | None = None) -> None:
         """Stop ``name`` at once; it restarts after ``down_ns``, or when :meth:`heal` is called."""
@@ -242,36 +242,36 @@ class World:
         if node.machine is None:
             return
         node.machine = None
-        node.incarnation += 1
+        node.restart_count += 1
         node.timers.clear()
-        self._down += 1
+        self._down_count += 1
         self.crash_count += 1
         if down_ns is not None:
-            self._push(down_ns, name, node.incarnation, _Restart(), b"")
+            self._push(down_ns, name, node.restart_count, _Restart(), b"")
 
     def restart(self, name: NodeId) -> None:
         """Start ``name`` again from its journal."""
         node = self._nodes[name]
         invariant(node.machine is None, "only a node that is down is started")
-        self._down -= 1
+        self._down_count -= 1
         records = tuple(node.records)
         for hook in self._restarted_hooks:
             hook(name, records)
         node.machine = node.build(records)
-        self._push(0, name, node.incarnation, TimerFired(START), START.encode())
+        self._push(0, name, node.restart_count, TimerFired(START), START.encode())
         node.timers[START] = self._number
 
     def partition(self, *sides: Iterable[NodeId]) -> None:
         """Partition the network into these sides. Without sides, remove the partition."""
-        self._side = {node: number for number, side in enumerate(sides) for node in side}
+        self._partition_of = {node: number for number, side in enumerate(sides) for node in side}
 
     def heal(self, core: Iterable[NodeId] | None = None) -> None:
         """End the safety phase: stop all faults for ``core`` and keep the other nodes cut off.
 
         Messages in flight still arrive. Continue with a step budget to check liveness.
         """
-        self.weather = replace(CALM, clock_skew=self.weather.clock_skew)
-        self._side = {}
+        self.fault_model = replace(NO_FAULTS, clock_skew=self.fault_model.clock_skew)
+        self._partition_of = {}
         self._crash_points = {}
         self._core = frozenset(core) if core is not None else None
         for name in list(self._nodes):
@@ -310,7 +310,7 @@ class World:
             self._sample_partition()
             return
         node = self._nodes[name]
-        if restart_count not in (_ANY_INCARNATION, node.incarnation):
+        if restart_count not in (_ANY_RESTART_COUNT, node.restart_count):
             return
         machine = node.machine
         if type(event) is _Restart:
@@ -319,21 +319,21 @@ class World:
             return
         if machine is None:
             return
-        if type(event) is TimerFired and restart_count != _ANY_INCARNATION:
+        if type(event) is TimerFired and restart_count != _ANY_RESTART_COUNT:
             if node.timers.get(event.name) != number:
                 return
             del node.timers[event.name]
         self.step_count += 1
-        self._digest.update(_STAMP(when, number) + node.octets + body)
+        self._digest.update(_pack_time_and_number(when, number) + node.encoded_name + body)
         for effect in machine.handle(event):
-            self._carry_out(node, effect)
+            self._execute(node, effect)
             if node.machine is None:
                 return
-        probability = self.weather.step_crash_probability
+        probability = self.fault_model.step_crash_probability
         if probability and self._rng.random() < probability and self._may_crash():
             self.crash(node.name, self._downtime())
 
-    def _carry_out(self, node: _Node, effect: Effect) -> None:
+    def _execute(self, node: _Node, effect: Effect) -> None:
         kind = type(effect)
         if kind is Send:
             self._send(node, effect.to, effect.message)  # type: ignore[union-attr]
@@ -343,7 +343,7 @@ class World:
                 self._push(
                     int(delay_ns * node.clock_rate),
                     node.name,
-                    node.incarnation,
+                    node.restart_count,
                     TimerFired(name),
                     name.encode(),
                 )
@@ -353,7 +353,7 @@ class World:
             case Compute(job, kernel, arguments):
                 computed = Computed(job, kernel(*arguments))
                 self._push(
-                    self._delay(), node.name, node.incarnation, computed, _encode_event(computed)
+                    self._delay(), node.name, node.restart_count, computed, _encode_event(computed)
                 )
             case Decide(outcome):
                 node.decided.append(outcome)
@@ -366,7 +366,7 @@ class World:
         point = 2 * node.persist_count
         node.persist_count += 1
         planned = self._crash_points.get(node.name, ())
-        probability = self.weather.crash_probability
+        probability = self.fault_model.crash_probability
         crash_point = -1
         if probability and self._rng.random() < probability and self._may_crash():
             crash_point = point + self._rng.randrange(2)
@@ -383,14 +383,16 @@ class World:
     def _send(self, node: _Node, to: NodeId, message: Any) -> None:
         body = self._encode(message)
         self.frames_sent += 1
-        self.octets_sent += len(body)
+        self.bytes_sent += len(body)
         for hook in self._sent_hooks:
             hook(node.name, to, message, body)
         if to not in self._nodes:
             return
-        faults, random_ = self.weather, self._rng.random
+        faults, random_ = self.fault_model, self._rng.random
         if to != node.name:
-            if self._side and self._side.get(to) != self._side.get(node.name):
+            if self._partition_of and self._partition_of.get(to) != self._partition_of.get(
+                node.name
+            ):
                 return
             if self._core is not None and not (to in self._core and node.name in self._core):
                 return
@@ -404,32 +406,34 @@ class World:
             if faults.reorder_probability and random_() < faults.reorder_probability:
                 delay += int(random_() * faults.reorder_delay_max_ns)
             received = self._decode(body) if self._decode is not None else message
-            self._push(delay, to, _ANY_INCARNATION, Received(node.name, received), body)
+            self._push(delay, to, _ANY_RESTART_COUNT, Received(node.name, received), body)
 
-    def _push(self, delay_ns: int, name: str, incarnation: int, event: Any, body: bytes) -> None:
+    def _push(self, delay_ns: int, name: str, restart_count: int, event: Any, body: bytes) -> None:
         self._number += 1
-        entry = (self.now_ns + delay_ns, self._number, name, incarnation, event, body)
+        entry = (self.now_ns + delay_ns, self._number, name, restart_count, event, body)
         heapq.heappush(self._queue, entry)
 
     def _delay(self) -> int:
-        low, high = self.weather.delay_min_ns, self.weather.delay_max_ns
+        low, high = self.fault_model.delay_min_ns, self.fault_model.delay_max_ns
         return low + int(self._rng.random() * (high - low))
 
     def _downtime(self) -> int:
-        return 1 + int(self._rng.random() * self.weather.down_max_ns)
+        return 1 + int(self._rng.random() * self.fault_model.down_max_ns)
 
     def _may_crash(self) -> bool:
-        return self._down < self.weather.crashed_max
+        return self._down_count < self.fault_model.crashed_max
 
     def _sample_partition(self) -> None:
-        faults = self.weather
+        faults = self.fault_model
         if not faults.partition_probability:
             return
-        self._side = {}
+        self._partition_of = {}
         if self._rng.random() < faults.partition_probability:
-            self._side = {node.name: self._rng.randrange(2) for node in self._nodes.values()}
+            self._partition_of = {
+                node.name: self._rng.randrange(2) for node in self._nodes.values()
+            }
         if self._queue:
-            self._push(faults.partition_interval_ns, "", _ANY_INCARNATION, _PartitionEvent(), b"")
+            self._push(faults.partition_interval_ns, "", _ANY_RESTART_COUNT, _PartitionEvent(), b"")
 
 
 def _encode_event(event: TimerFired | Computed) -> bytes:

@@ -27,21 +27,26 @@ from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import LinkLimits
-from veilgrid.runtime.node import NodeProcess, alarm, freeze_garbage_collector, until_fatal
+from veilgrid.runtime.node import (
+    NodeProcess,
+    freeze_garbage_collector,
+    log_audit_failure,
+    until_fatal,
+)
 from veilgrid.runtime.supervisor.control import (
     CONNECT_TIMEOUT_S,
     LENGTH,
     SUPERVISOR,
     Address,
-    Begin,
+    Configure,
     Decided,
-    Directory,
-    Go,
     Listening,
+    PeerAddresses,
     Post,
     ProcessFinished,
     Ready,
     Rotate,
+    StartMachine,
     Stop,
     ToProcess,
     build_machine,
@@ -88,7 +93,7 @@ async def _serve(control: socket.socket) -> int:
         writer.write(frame(message))
 
     config = await receive()
-    if not isinstance(config, Begin):
+    if not isinstance(config, Configure):
         return 0
     process = _Process(config, report)
     try:
@@ -115,50 +120,50 @@ def _remove(folder: Path, node: str) -> None:
 class _Process:
     """Apply the supervisor's commands to the node."""
 
-    def __init__(self, begin: Begin, report: Callable[[Any], None]) -> None:
-        self._begin = begin
+    def __init__(self, config: Configure, report: Callable[[Any], None]) -> None:
+        self._config = config
         self._report = report
         self._started_s = 0.0
-        self._codec = Codec(load_name(begin.messages))
+        self._codec = Codec(load_name(config.messages))
         self._addresses: list[Address] = []
         self._encode = msgspec.msgpack.Encoder().encode
-        load_name(begin.factory)  # Import now, while the others do the same.
+        load_name(config.factory)  # Import now, while the others do the same.
         journal = None
-        if begin.records is not None:
-            records = Codec(load_name(begin.records))
-            key = Secret(begin.journal_key) if begin.journal_key else None
-            journal = Journal.open(Path(begin.journal), records, key)
-        folder = Path(begin.folder)
+        if config.records is not None:
+            records = Codec(load_name(config.records))
+            key = Secret(config.journal_key) if config.journal_key else None
+            journal = Journal.open(Path(config.journal), records, key)
+        folder = Path(config.folder)
         self.node_process = NodeProcess(
-            NodeId(begin.node),
+            NodeId(config.node),
             codec=self._codec,
             credentials=Credentials(
-                folder / f"{begin.node}.pem",
-                folder / f"{begin.node}.key",
-                folder / f"{begin.node}.ca.pem",
+                folder / f"{config.node}.pem",
+                folder / f"{config.node}.key",
+                folder / f"{config.node}.ca.pem",
             ),
-            signer=load_signer(folder / f"{begin.node}.seed"),
+            signer=load_signer(folder / f"{config.node}.seed"),
             build=self._build,
             on_decide=self._on_outcome,
             journal=journal,
-            audit=AuditLog(Path(begin.audit), alarm) if begin.audit else None,
-            limits=LinkLimits(frame_length_max=begin.frame_length_max),
-            compute_threads=begin.compute_threads,
+            audit=AuditLog(Path(config.audit), log_audit_failure) if config.audit else None,
+            limits=LinkLimits(frame_length_max=config.frame_length_max),
+            compute_threads=config.compute_threads,
         )
 
     async def run(self, receive: Receive) -> int:
         node_process = self.node_process
         while True:
             match await receive():
-                case Directory() as peer_addresses:
+                case PeerAddresses() as peer_addresses:
                     self._update_peers(peer_addresses)
                     if not node_process.is_built:
                         awaited = [NodeId(node) for node in peer_addresses.awaited]
-                        await node_process.connected(CONNECT_TIMEOUT_S, awaited)
+                        await node_process.wait_connected(CONNECT_TIMEOUT_S, awaited)
                         node_process.build()
                         freeze_garbage_collector()
                         self._report(Ready())
-                case Go() if node_process.is_built:
+                case StartMachine() if node_process.is_built:
                     break
                 case Stop():
                     return 0
@@ -170,8 +175,8 @@ class _Process:
             commands.cancel()
         return 0
 
-    def _update_peers(self, directory: Directory) -> None:
-        self._addresses = directory.addresses
+    def _update_peers(self, peer_addresses: PeerAddresses) -> None:
+        self._addresses = peer_addresses.addresses
         self.node_process.update_peers(
             Peer(
                 node=NodeId(address.node),
@@ -180,14 +185,14 @@ class _Process:
                 port=address.port,
                 verify_key=address.verify_key,
             )
-            for address in directory.addresses
+            for address in peer_addresses.addresses
         )
 
     async def _follow_commands(self, receive: Receive) -> None:
         try:
             while True:
                 match await receive():
-                    case Directory() as peer_addresses:
+                    case PeerAddresses() as peer_addresses:
                         self._update_peers(peer_addresses)
                     case Rotate():
                         self.node_process.rotate()
@@ -200,7 +205,7 @@ class _Process:
             self.node_process.fail(error)
 
     def _build(self, records: Sequence[Any]) -> Machine:
-        config = self._begin
+        config = self._config
         keys = {NodeId(address.node): address.verify_key for address in self._addresses}
         return build_machine(
             config.factory,

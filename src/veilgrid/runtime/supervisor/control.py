@@ -21,7 +21,7 @@ LENGTH: Final = struct.Struct(">I")
 _PARAMETERS: Final = "me, arguments, records, randomness, peers, signer, verify_keys"
 
 
-class Begin(msgspec.Struct, frozen=True, tag=True):
+class Configure(msgspec.Struct, frozen=True, tag="Begin"):
     """The first command to a child, with its configuration.
 
     Most fields are those of :class:`~veilgrid.runtime.supervisor.spec.ProcessSpec`. ``folder``
@@ -55,14 +55,14 @@ class Address(msgspec.Struct, frozen=True):
     verify_key: bytes
 
 
-class Directory(msgspec.Struct, frozen=True, tag=True):
+class PeerAddresses(msgspec.Struct, frozen=True, tag="Directory"):
     """The addresses of all processes, and the peers to wait for before building the machine."""
 
     addresses: list[Address]
     awaited: list[str]
 
 
-class Go(msgspec.Struct, frozen=True, tag=True):
+class StartMachine(msgspec.Struct, frozen=True, tag="Go"):
     """The command to start the state machine."""
 
 
@@ -100,13 +100,13 @@ class Decided(msgspec.Struct, frozen=True, tag=True):
 class ProcessFinished(msgspec.Struct, frozen=True, tag="Finished"):
     """A child's last report, with its traffic and its peak memory use."""
 
-    octets_sent: int
-    octets_received: int
+    bytes_sent: int = msgspec.field(name="octets_sent")
+    bytes_received: int = msgspec.field(name="octets_received")
     frames_sent: int
-    peak_memory_octets: int
+    peak_memory_bytes: int = msgspec.field(name="peak_memory_octets")
 
 
-ToProcess = Begin | Directory | Go | Post | Rotate | Stop
+ToProcess = Configure | PeerAddresses | StartMachine | Post | Rotate | Stop
 ToSupervisor = Listening | Ready | Decided | ProcessFinished
 encode: Final = msgspec.msgpack.Encoder().encode
 

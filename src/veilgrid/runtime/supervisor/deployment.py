@@ -30,15 +30,15 @@ from veilgrid.runtime.supervisor import fork_server
 from veilgrid.runtime.supervisor.control import (
     LENGTH,
     Address,
-    Begin,
+    Configure,
     Decided,
-    Directory,
-    Go,
     Listening,
+    PeerAddresses,
     Post,
     ProcessFinished,
     Ready,
     Rotate,
+    StartMachine,
     Stop,
     ToProcess,
     ToSupervisor,
@@ -144,7 +144,7 @@ class Deployment:
         self._await(members, lambda member: member.is_ready, deadline, "connect")
         self._is_started = True
         for member in members:
-            member.send(Go())
+            member.send(StartMachine())
 
     def keep_running(self, on_exit: Callable[[ProcessExit], None]) -> None:
         """Apply the restart rule from now on, and report each unrequested exit to ``on_exit``.
@@ -269,7 +269,7 @@ class Deployment:
         key = spec.journal_key or (None if spec.journal else self._journal_key)
         journal = spec.journal or self.folder / f"{spec.node}.journal"
         member.send(
-            Begin(
+            Configure(
                 node=spec.node,
                 role=spec.role,
                 factory=spec.factory,
@@ -299,7 +299,7 @@ class Deployment:
     def _exec(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int:
         """Start a process that imports everything itself, and return its pid."""
         program = "from veilgrid.runtime.supervisor.child import main; main()"
-        with self._wiring.inside(spec.node):
+        with self._wiring.launch_context(spec.node):
             return spawn_python(
                 ["-c", program, str(control.fileno())],
                 stdout=stderr,
@@ -317,18 +317,18 @@ class Deployment:
             Address(
                 node,
                 member.spec.role,
-                *self._wiring.reached(node, member.port),
+                *self._wiring.dial_address(node, member.port),
                 self._verify_keys[node],
             )
             for node, member in self._members.items()
         ]
         running = [str(node) for node in self._members if self.is_running(node)]
-        self._broadcast(Directory(addresses, running))
+        self._broadcast(PeerAddresses(addresses, running))
 
     def _await(
         self,
         members: Sequence[_Member],
-        is_there: Callable[[_Member], bool],
+        has_reached_stage: Callable[[_Member], bool],
         deadline: float,
         stage: str,
     ) -> None:
@@ -338,7 +338,8 @@ class Deployment:
             return [member.spec.node for member in members if not self.is_running(member.spec.node)]
 
         is_in_time = self.wait_until(
-            lambda: bool(ended()) or all(map(is_there, members)), deadline - time.monotonic()
+            lambda: bool(ended()) or all(map(has_reached_stage, members)),
+            deadline - time.monotonic(),
         )
         if nodes := ended():
             process_exit, stderr = self._exit_of(nodes[0]), self._stderr(nodes[0])
@@ -367,7 +368,7 @@ class Deployment:
             case Ready():
                 member.is_ready = True
                 if self._is_started:
-                    member.send(Go())
+                    member.send(StartMachine())
             case Decided(body, seconds):
                 member.outcomes.append(body)
                 member.outcome_seconds.append(seconds)
@@ -392,10 +393,10 @@ class Deployment:
             outcomes=self.outcomes(node, outcomes),
             exit_code=process_exit.code,
             seconds=self.seconds(node),
-            octets_sent=finished.octets_sent,
-            octets_received=finished.octets_received,
+            bytes_sent=finished.bytes_sent,
+            bytes_received=finished.bytes_received,
             frames_sent=finished.frames_sent,
-            peak_memory_octets=finished.peak_memory_octets,
+            peak_memory_bytes=finished.peak_memory_bytes,
             processor_seconds=process_exit.processor_seconds,
             stderr=self._stderr(node),
             outcome_seconds=tuple(member.outcome_seconds),

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from veilgrid.machine import Machine, NodeId
 from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.runtime.supervisor.control import build_machine, encode, load_name
 from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
 from veilgrid.secret import SystemRandomness
@@ -64,7 +64,7 @@ def run_machines(
         If given, messages are encoded and decoded as between processes, and counted. Otherwise the
         receiver gets the sender's object.
     """
-    counts, memory = outcome_counts or {}, InMemory(machines, codecs)
+    counts, memory = outcome_counts or {}, InMemoryRunner(machines, codecs)
 
     def is_undecided() -> bool:
         return any(
@@ -78,8 +78,8 @@ def run_machines(
             outcomes=memory.outcomes[node],
             exit_code=0,
             seconds=memory.seconds[node],
-            octets_sent=memory.sent[node],
-            octets_received=memory.received[node],
+            bytes_sent=memory.sent[node],
+            bytes_received=memory.received[node],
             frames_sent=memory.frames[node],
         )
         for node in machines

@@ -66,9 +66,9 @@ class ProcessResult:
         0, the code of an error, 70 for a bug, or minus the signal that ended it.
     seconds
         The time from the start of the machine to its last outcome.
-    octets_sent, octets_received
+    bytes_sent, bytes_received
         The bytes of all frames with their headers, without TLS and TCP overhead.
-    peak_memory_octets
+    peak_memory_bytes
         The largest resident size. For a killed process it is at least the supervisor's own.
     processor_seconds
         User and system time of all its threads.
@@ -80,10 +80,10 @@ class ProcessResult:
     outcomes: list[Any]
     exit_code: int
     seconds: float = 0.0
-    octets_sent: int = 0
-    octets_received: int = 0
+    bytes_sent: int = 0
+    bytes_received: int = 0
     frames_sent: int = 0
-    peak_memory_octets: int = 0
+    peak_memory_bytes: int = 0
     processor_seconds: float = 0.0
     stderr: str = ""
     outcome_seconds: tuple[float, ...] = ()

@@ -25,11 +25,11 @@ class Wiring(Protocol):
         """Return the address at which a process listens."""
         ...
 
-    def inside(self, node: NodeId) -> AbstractContextManager[None]:
+    def launch_context(self, node: NodeId) -> AbstractContextManager[None]:
         """Return the context, such as a network namespace, in which a process is started."""
         ...
 
-    def reached(self, node: NodeId, port: int) -> tuple[str, int]:
+    def dial_address(self, node: NodeId, port: int) -> tuple[str, int]:
         """Return host and port at which others dial a process that listens on ``port``."""
         ...
 
@@ -41,11 +41,11 @@ class Loopback:
         """Return the loopback address."""
         return LOOPBACK_HOST
 
-    def inside(self, node: NodeId) -> AbstractContextManager[None]:  # noqa: ARG002
+    def launch_context(self, node: NodeId) -> AbstractContextManager[None]:  # noqa: ARG002
         """Return a context that changes nothing."""
         return contextlib.nullcontext()
 
-    def reached(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
+    def dial_address(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
         """Return the address on which the process itself listens."""
         return LOOPBACK_HOST, port
 
@@ -62,7 +62,7 @@ class Relays(Loopback):
         The one-way delay.
     """
 
-    what = "relays on loopback"
+    description = "relays on loopback"
 
     def __init__(self, delay_s: float) -> None:
         self._delay_s = delay_s
@@ -82,7 +82,7 @@ class Relays(Loopback):
         self._thread.join()
         self._loop.close()
 
-    def reached(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
+    def dial_address(self, node: NodeId, port: int) -> tuple[str, int]:  # noqa: ARG002
         """Return the address of the relay in front of ``port``."""
         if port not in self._ports:
             opening = asyncio.run_coroutine_threadsafe(self._open(port), self._loop)

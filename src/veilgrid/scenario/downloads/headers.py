@@ -8,7 +8,7 @@ import unicodedata
 from collections.abc import Mapping
 from typing import Final
 
-from veilgrid.scenario.downloads.time_columns import words_of
+from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.tables.units import unit_of
 
 FEED_IN: Final = re.compile(
@@ -45,7 +45,7 @@ OTHER_COMMODITIES: Final = frozenset({"gas", "water", "wasser"})
 PERIOD_ENERGY: Final = "watt_hours_period"
 """Forecast.Solar's energy of the period that ends at the given time."""
 _PRICE: Final = re.compile(r"price|preis|prijs|prix|precio|pris|hinta|tarif|\brate\b|\blmp\b|vat")
-_REGISTER_MARK: Final = re.compile(
+_REGISTER_SUFFIX: Final = re.compile(
     r"\b([tl]?\d|low|high|normal|dal|piek|day|night|dag|nacht|ht|nt|phase|[abc])\b"
 )
 _IMPLIED_UNITS: Final = (
@@ -69,7 +69,7 @@ def unit_in(label: str) -> str:
         unit = unit_of(text)
         if unit and unit.kind in ("power", "energy", "price", "reactive", "reactive energy"):
             return str(text)
-    header_words = words_of(label)
+    header_words = split_words(label)
     return next(
         (unit for pattern, unit in _IMPLIED_UNITS if re.fullmatch(pattern, header_words)), ""
     )
@@ -77,7 +77,7 @@ def unit_in(label: str) -> str:
 
 def currencies_in(label: str) -> list[str]:
     """Return the currency codes that are words of a header, as in ``SpotPriceDKK``."""
-    units = {token.upper(): unit_of(token) for token in words_of(label).split()}
+    units = {token.upper(): unit_of(token) for token in split_words(label).split()}
     return [code for code, unit in units.items() if unit and unit.currencies == {code}]
 
 
@@ -85,7 +85,7 @@ def is_auxiliary(label: str) -> bool:
     """Return whether a header names something other than active power or energy."""
     units = [unit_of(text) for text in re.findall(r"[\[(]([^\])]*)[\])]", label)]
     has_other_unit = any(unit and unit.kind in ("voltage", "share", "money") for unit in units)
-    return has_other_unit or "°" in label or bool(AUXILIARY.search(words_of(label)))
+    return has_other_unit or "°" in label or bool(AUXILIARY.search(split_words(label)))
 
 
 def load_columns(labels: Mapping[int, str]) -> list[int]:
@@ -95,7 +95,9 @@ def load_columns(labels: Mapping[int, str]) -> list[int]:
     same quantity are summed.
     """
     header_words = {
-        position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
+        position: split_words(label)
+        for position, label in labels.items()
+        if not is_auxiliary(label)
     }
     header_words = {
         position: text
@@ -106,8 +108,8 @@ def load_columns(labels: Mapping[int, str]) -> list[int]:
         if matching := [
             position for position, text in header_words.items() if pattern.search(text)
         ]:
-            stems = {words_of(re.sub(r"\(.*\)", "", labels[position])) for position in matching}
-            stems = {"".join(_REGISTER_MARK.sub("", stem).split()).rstrip("12") for stem in stems}
+            stems = {split_words(re.sub(r"\(.*\)", "", labels[position])) for position in matching}
+            stems = {"".join(_REGISTER_SUFFIX.sub("", stem).split()).rstrip("12") for stem in stems}
             units = {unit_in(labels[position]) for position in matching}
             return matching if len(stems) == len(units) == 1 else []
     return list(header_words) if len(header_words) == 1 else []
@@ -116,9 +118,11 @@ def load_columns(labels: Mapping[int, str]) -> list[int]:
 def forecast_columns(labels: Mapping[int, str]) -> list[int]:
     """Return the column with the expected generation; empty if that is ambiguous."""
     header_words = {
-        position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
+        position: split_words(label)
+        for position, label in labels.items()
+        if not is_auxiliary(label)
     }
-    for pattern in (words_of(PERIOD_ENERGY), "^watts$", PRODUCTION.pattern, ""):
+    for pattern in (split_words(PERIOD_ENERGY), "^watts$", PRODUCTION.pattern, ""):
         matching = [position for position, text in header_words.items() if re.search(pattern, text)]
         if matching:
             is_load = CONSUMPTION.search(header_words[matching[0]]) or IMPORT.search(
@@ -130,7 +134,7 @@ def forecast_columns(labels: Mapping[int, str]) -> list[int]:
 
 def price_columns(labels: Mapping[int, str], currency: str) -> list[int]:
     """Return the column with the market price; empty if that is ambiguous."""
-    header_words = {position: words_of(label) for position, label in labels.items()}
+    header_words = {position: split_words(label) for position, label in labels.items()}
     candidates = [
         position
         for position in header_words

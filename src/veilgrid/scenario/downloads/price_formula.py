@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from veilgrid.grid.network import Floats
-from veilgrid.tables.diagnostics import Notes, suggest_name
-from veilgrid.tables.reader import quantity
-from veilgrid.tables.units import factor, unit_of
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.reader import parse_quantity
+from veilgrid.tables.units import conversion_factor, unit_of
 
 FORMULA_KEYS: Final = ("factor", "markup", "fees", "vat")
-EXAMPLE: Final = 'buy = { markup = "2 ct/kWh", fees = "15 ct/kWh", vat = "19 %" }'
+FORMULA_EXAMPLE: Final = 'buy = { markup = "2 ct/kWh", fees = "15 ct/kWh", vat = "19 %" }'
 UNUSUAL_PRICE_PER_KWH: Final = {
     **dict.fromkeys(("EUR", "USD", "GBP", "CHF", "AUD", "CAD"), 1.0),
     **dict.fromkeys(("CNY", "DKK", "SEK", "NOK", "PLN"), 8.0),
@@ -34,7 +34,7 @@ class PriceFormula:
 
 
 def read_formula(
-    where: str, raw: Any, settings: Mapping[str, Any], notes: Notes
+    where: str, raw: Any, settings: Mapping[str, Any], diagnostics: Diagnostics
 ) -> PriceFormula | None:
     """Read ``"market"``, a fixed price, or a table with the keys of :class:`PriceFormula`."""
     if raw == "market":
@@ -44,8 +44,10 @@ def read_formula(
     for key, value in terms.items():
         location = f"{where}.{key}" if isinstance(raw, dict) else where
         if key not in FORMULA_KEYS:
-            notes.fault(
-                location, "is unknown", suggest_name(key, FORMULA_KEYS) or f"for example {EXAMPLE}"
+            diagnostics.add_error(
+                location,
+                "is unknown",
+                suggest_name(key, FORMULA_KEYS) or f"for example {FORMULA_EXAMPLE}",
             )
             continue
         try:
@@ -54,23 +56,25 @@ def read_formula(
                 _parse_fraction(key, value) if is_share else _parse_amount(value, settings)
             )
         except ValueError as expected:
-            advice = f"for example {EXAMPLE}"
-            notes.fault(location, f"is {str(value)[:40]!r}, expected {expected}", advice)
+            advice = f"for example {FORMULA_EXAMPLE}"
+            diagnostics.add_error(location, f"is {str(value)[:40]!r}, expected {expected}", advice)
         if key in ("markup", "fees") and key in values:
-            warn_of_high_price(location, values[key] / 1000, settings.get("currency", "EUR"), notes)
+            warn_of_high_price(
+                location, values[key] / 1000, settings.get("currency", "EUR"), diagnostics
+            )
     return PriceFormula(**values)
 
 
-def warn_of_high_price(where: str, per_kwh: float, currency: str, notes: Notes) -> None:
+def warn_of_high_price(where: str, per_kwh: float, currency: str, diagnostics: Diagnostics) -> None:
     """Warn of a fee or fixed price that is far above usual retail prices."""
     if abs(per_kwh) >= UNUSUAL_PRICE_PER_KWH.get(currency.upper(), math.inf):
         problem = f"is read as {per_kwh:g} {currency}/kWh, which is unusually high"
         advice = f'if hundredths are meant, write "{per_kwh / 100:g} {currency}/kWh"'
-        notes.remark(where, problem, advice)
+        diagnostics.add_warning(where, problem, advice)
 
 
 def _parse_fraction(key: str, raw: Any) -> float:
-    value, unit = quantity(raw)
+    value, unit = parse_quantity(raw)
     if unit is not None:
         value = value * float(unit.size) if unit.kind == "share" else math.nan
     if key == "vat" and not 0.0 <= value < 1.0:
@@ -84,11 +88,11 @@ def _parse_amount(raw: Any, settings: Mapping[str, Any]) -> float:
     """Return a price, or the sum of a list of prices, in currency/MWh."""
     if isinstance(raw, list):
         return sum(_parse_amount(entry, settings) for entry in raw)
-    value, unit = quantity(raw)
+    value, unit = parse_quantity(raw)
     unit = unit or unit_of(settings.get("price_unit", ""))
     currency = settings.get("currency", "EUR")
     target = unit_of(f"{currency}/MWh")
-    scale = factor(unit, target) if unit and target else None
+    scale = conversion_factor(unit, target) if unit and target else None
     if value == 0.0:
         return 0.0
     if scale is None or not math.isfinite(value):

@@ -12,12 +12,12 @@ from math import isfinite
 from typing import Final
 
 from veilgrid.scenario.downloads import time_columns
-from veilgrid.scenario.downloads.sources import Source, section_header
+from veilgrid.scenario.downloads.sources import SourceOptions, section_header
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
-from veilgrid.tables.cells import HEAD_ROWS, Line, Sheet
-from veilgrid.tables.diagnostics import Notes, format_names, quote_text, suggest_name
+from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet
+from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text, suggest_name
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import HeaderMatcher, quantity
+from veilgrid.tables.reader import HeaderMatcher, parse_quantity
 
 _SAMPLE_ROWS: Final = 30
 _SERIAL_DATE: Final = re.compile(r"4\d{4}[.,]\d+")
@@ -30,12 +30,12 @@ class RawTable:
     ----------
     file, table
         Name of the file, and the standard name of the table that it holds.
-    titles, head, header, units, body
+    title_rows, header_line, header, units, body
         The rows above the header, the header's row number and cells, an optional row of units, and
         the data rows.
-    named
+    series_columns
         The columns, by position, whose header is the name of a member, a device or a price.
-    keys
+    key_columns
         Columns that identify the member or device of a row.
     """
 
@@ -44,17 +44,17 @@ class RawTable:
         file: str,
         table: str,
         sheet: Sheet,
-        source: Source,
-        finder: HeaderMatcher,
-        notes: Notes,
+        source: SourceOptions,
+        matcher: HeaderMatcher,
+        diagnostics: Diagnostics,
     ) -> None:
         self.file, self.table, self.separator = file, table, sheet.separator
-        self.source, self.finder, self.notes = source, finder, notes
-        self.keys: set[int] = set()
-        self._split(sheet.rows)
-        ignored = [self.position(label, "ignore") for label in source.ignore]
+        self.source, self.matcher, self.diagnostics = source, matcher, diagnostics
+        self.key_columns: set[int] = set()
+        self._locate_header(sheet.rows)
+        ignored = [self.require_column(label, "ignore") for label in source.ignore]
         self.ignored = {position for position in ignored if position is not None}
-        self.named = {
+        self.series_columns = {
             position: column
             for position, label in enumerate(self.header)
             if position not in self.ignored
@@ -64,32 +64,38 @@ class RawTable:
             role: position
             for role in ("date", "time", "end")
             if getattr(source, role)
-            if (position := self.position(getattr(source, role), role)) is not None
+            if (position := self.require_column(getattr(source, role), role)) is not None
         }
         sample = _sample(self.body)
         # A member may be called "Start" or "time"; a column of times is still not its load.
         holds_times = [
             position
-            for position in self.named
-            if any(map(_has_clock, self.cells(sample, position)))
+            for position in self.series_columns
+            if any(map(_has_time_of_day, self.cells(sample, position)))
         ]
-        self.named = {
-            position: name for position, name in self.named.items() if position not in holds_times
+        self.series_columns = {
+            position: name
+            for position, name in self.series_columns.items()
+            if position not in holds_times
         }
-        reserved = {*self.named, *self.ignored}
-        self.times = time_columns.find_time_columns(self.header, sample, reserved, configured)
+        reserved = {*self.series_columns, *self.ignored}
+        self.time_columns = time_columns.find_time_columns(
+            self.header, sample, reserved, configured
+        )
 
     def _data_columns(self, label: str) -> list[str]:
-        schema = self.finder.wanted
-        matches = self.finder.places(label) if label else []
+        schema = self.matcher.schema
+        matches = self.matcher.match_cell(label) if label else []
         return [match.column for match in matches if not schema.is_text(match.column)]
 
-    def _split(self, rows: list[Line]) -> None:
+    def _locate_header(self, rows: list[NumberedRow]) -> None:
         """Locate the header: by known names, or else above the first rows with times."""
-        header_index, (_, known_count) = self.finder.header_row(rows)
+        header_index, (_, known_count) = self.matcher.find_header_row(rows)
         first_data_index = None
         # In long form, the known names appear in the data rows.
-        if any(_has_clock(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[header_index][1]):
+        if any(
+            _has_time_of_day(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[header_index][1]
+        ):
             header_index, known_count = 0, 0
         if not known_count or not any(map(self._data_columns, rows[header_index][1])):
             first_data_index = _first_dated_row(rows)
@@ -105,20 +111,20 @@ class RawTable:
                 if known_count and header_index in above[-2:]
                 else max(above[-2:], default=-1, key=lambda index: _header_rank(rows[index][1]))
             )
-        self.titles = rows[: max(header_index, 0)]
+        self.title_rows = rows[: max(header_index, 0)]
         if header_index < 0 and first_data_index is not None:
-            self.titles, header_index = rows[:first_data_index], first_data_index - 1
-            self.head = rows[first_data_index][0]
+            self.title_rows, header_index = rows[:first_data_index], first_data_index - 1
+            self.header_line = rows[first_data_index][0]
             self.header = [
                 f"column {number}" for number in range(1, len(rows[first_data_index][1]) + 1)
             ]
         else:
-            self.head, self.header = rows[header_index]
+            self.header_line, self.header = rows[header_index]
         self.body = rows[header_index + 1 :]
-        self.units: Line | None = None
+        self.units: NumberedRow | None = None
         if self.body and (
             first_data_index == header_index + 2
-            or self.finder.units_below(self.header, self.body[0][1])
+            or self.matcher.units_below(self.header, self.body[0][1])
         ):
             is_data = any(map(time_columns.is_time, self.body[0][1]))
             self.units = None if is_data else self.body.pop(0)
@@ -126,26 +132,26 @@ class RawTable:
     def zone(self) -> tzinfo | None:
         """Return the zone of the times, if the settings or the file state one."""
         if self.source.time_zone:
-            return time_columns.zone_named(self.source.time_zone)
-        positions = self.times.positions
+            return time_columns.parse_zone(self.source.time_zone)
+        positions = self.time_columns.positions
         roles = [role for role in ("time", "date", "end", "interval") if role in positions]
         for position in (positions[role] for role in roles):
-            if zone := time_columns.zone_named(self.full_label(position)):
+            if zone := time_columns.parse_zone(self.full_label(position)):
                 return zone
             if name := time_columns.unknown_zone(self.full_label(position)):
                 problem = f"names the time zone {name}, which is unknown or ambiguous"
-                self.notes.fault(
-                    self.column(position), problem, self.advice('write time_zone = "..."')
+                self.diagnostics.add_error(
+                    self.column_location(position), problem, self.advice('write time_zone = "..."')
                 )
-        stated = time_columns.zone_of_file(self.titles, self.header, self.body)
+        stated = time_columns.zone_of_file(self.title_rows, self.header, self.body)
         if stated is None or not roles:
             return None
-        self.notes.remark(
+        self.diagnostics.add_warning(
             self.file, f"says {quote_text(stated[1])}, so its times are in {stated[0]}"
         )
         return stated[0]
 
-    def find(self, label: str, *, is_exact: bool = False) -> int | None:
+    def find_column(self, label: str, *, is_exact: bool = False) -> int | None:
         """Return the position of the only column whose header is ``label`` or begins with it."""
         key = fold_name(label)
         tests = (
@@ -159,9 +165,9 @@ class RawTable:
                 return matching[0]
         return None
 
-    def position(self, label: str, key: str) -> int | None:
+    def require_column(self, label: str, key: str) -> int | None:
         """Return the position of a column that the setting ``key`` names, or report its absence."""
-        position = self.find(label)
+        position = self.find_column(label)
         if position is None:
             problem = (
                 f"has no single column {quote_text(label)}, which {key} in {SETTINGS_FILE} names"
@@ -169,48 +175,55 @@ class RawTable:
             advice = (
                 suggest_name(label, self.header) or f"its columns are {format_names(self.header)}"
             )
-            self.notes.fault(f"{self.file} row {self.head}", problem, advice)
+            self.diagnostics.add_error(f"{self.file} row {self.header_line}", problem, advice)
         return position
 
-    def full_label(self, at: int) -> str:
+    def full_label(self, position: int) -> str:
         """Return the header of a column, followed by its entry in the row of units."""
-        below = self.cells([self.units], at)[0] if self.units else ""
-        return f"{self.header[at]} ({below.strip('[]()')})" if below else self.header[at]
+        below = self.cells([self.units], position)[0] if self.units else ""
+        return (
+            f"{self.header[position]} ({below.strip('[]()')})" if below else self.header[position]
+        )
 
-    def column(self, at: int) -> str:
+    def column_location(self, position: int) -> str:
         """Return the location of a column's header for a message."""
-        return f"{self.file} row {self.head}, column {self.header[at]}"
+        return f"{self.file} row {self.header_line}, column {self.header[position]}"
 
     def advice(self, setting: str) -> str:
         """Return a remedy that names the section of the settings for this table."""
         return f"{setting} under {section_header(self.table)} in {SETTINGS_FILE}"
 
     @staticmethod
-    def cells(rows: Sequence[Line], at: int) -> list[str]:
+    def cells(rows: Sequence[NumberedRow], position: int) -> list[str]:
         """Return the cells of a column; a row that is too short gives an empty one."""
-        return [cells[at] if at < len(cells) else "" for _, cells in rows]
+        return [cells[position] if position < len(cells) else "" for _, cells in rows]
 
-    def time_labels(self, rows: Sequence[Line]) -> list[tuple[str, ...]]:
+    def time_labels(self, rows: Sequence[NumberedRow]) -> list[tuple[str, ...]]:
         """Return the cells of the time columns for each row."""
-        columns = [self.cells(rows, position) for position in self.times.positions.values()]
+        columns = [self.cells(rows, position) for position in self.time_columns.positions.values()]
         return list(zip(*columns, strict=True)) if columns else [()] * len(rows)
 
     def other_columns(self) -> list[int]:
         """Return the positions of the columns that hold neither times nor keys."""
-        skipped = {*self.times.positions.values(), *self.times.redundant, *self.ignored, *self.keys}
+        skipped = {
+            *self.time_columns.positions.values(),
+            *self.time_columns.redundant,
+            *self.ignored,
+            *self.key_columns,
+        }
         return [
             position
             for position, label in enumerate(self.header)
             if label and position not in skipped
         ]
 
-    def is_numeric(self, rows: Sequence[Line], at: int) -> bool:
+    def is_numeric(self, rows: Sequence[NumberedRow], position: int) -> bool:
         """Return whether a column holds numbers."""
-        cells = [cell for cell in self.cells(rows, at) if cell not in ("", "-")]
+        cells = [cell for cell in self.cells(rows, position) if cell not in ("", "-")]
         sample = cells[:: len(cells) // _SAMPLE_ROWS + 1]
-        return 3 * sum(isfinite(quantity(cell)[0]) for cell in sample) > len(sample)
+        return 3 * sum(isfinite(parse_quantity(cell)[0]) for cell in sample) > len(sample)
 
-    def numeric_columns(self, rows: Sequence[Line]) -> dict[int, str]:
+    def numeric_columns(self, rows: Sequence[NumberedRow]) -> dict[int, str]:
         """Return the header of each column of numbers, by position."""
         return {
             position: self.header[position]
@@ -219,12 +232,12 @@ class RawTable:
         }
 
 
-def _has_clock(cell: str) -> bool:
+def _has_time_of_day(cell: str) -> bool:
     """Return whether a cell has a time of day."""
     return ":" in cell and time_columns.is_time(cell)
 
 
-def _sample(rows: Sequence[Line]) -> list[Line]:
+def _sample(rows: Sequence[NumberedRow]) -> list[NumberedRow]:
     """Return the first rows, and some from all over the file."""
     spread = rows[_SAMPLE_ROWS :: len(rows) // _SAMPLE_ROWS + 1]
     return [row for row in (*rows[:_SAMPLE_ROWS], *spread) if not row[1][0].startswith("#")]
@@ -235,9 +248,9 @@ def _header_rank(cells: Sequence[str]) -> tuple[int, int]:
     return sum(map(bool, cells)), sum(map(len, cells))
 
 
-def _first_dated_row(rows: Sequence[Line]) -> int | None:
+def _first_dated_row(rows: Sequence[NumberedRow]) -> int | None:
     """Return the index of the first run of full-width rows with a time in the same column."""
-    start = [cells for _, cells in rows[:HEAD_ROWS]]
+    start = [cells for _, cells in rows[:HEADER_SEARCH_ROWS]]
     width = Counter(map(len, start)).most_common(1)[0][0]
     dated = [
         {position for position, cell in enumerate(cells[:20]) if time_columns.is_time(cell)}

@@ -8,19 +8,19 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from veilgrid.scenario.downloads.price_formula import PriceFormula, read_formula
-from veilgrid.scenario.downloads.time_columns import zone_named
+from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.settings import FILE, SECTIONS
-from veilgrid.tables.diagnostics import Notes, suggest_name
-from veilgrid.tables.encoding import plain
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.encoding import normalise_text
 from veilgrid.tables.units import stem_and_unit, unit_of
 
-TARIFF: Final = "tariff.csv"
+TARIFF_FILE: Final = "tariff.csv"
 MISSING_RULES: Final = ("reject", "zero", "previous-day")
 _TARIFF_KEYS: Final = ("price", "buy", "sell")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Source:
+class SourceOptions:
     """Options for reading one file of a table. Empty fields are detected from the file.
 
     Attributes
@@ -67,7 +67,7 @@ class Source:
     sell: PriceFormula | None = None
 
 
-SOURCE_KEYS: Final = tuple(entry.name for entry in fields(Source))
+SOURCE_KEYS: Final = tuple(entry.name for entry in fields(SourceOptions))
 
 
 def section_name(file: str) -> str:
@@ -77,58 +77,70 @@ def section_name(file: str) -> str:
 
 def section_header(file: str) -> str:
     """Return the header of a table's section as it is written in ``scenario.toml``."""
-    return "[tariff]" if file == TARIFF else f"[[{section_name(file)}]]"
+    return "[tariff]" if file == TARIFF_FILE else f"[[{section_name(file)}]]"
 
 
 def read_sources(
-    settings: Mapping[str, Any], tables: Sequence[str], notes: Notes
-) -> dict[str, list[Source]]:
+    settings: Mapping[str, Any], tables: Sequence[str], diagnostics: Diagnostics
+) -> dict[str, list[SourceOptions]]:
     """Return the sources that the settings describe for each time series table."""
     file_by_section = {section_name(file): file for file in tables}
-    sources: dict[str, list[Source]] = {}
+    sources: dict[str, list[SourceOptions]] = {}
     for name, entries in settings.get(SECTIONS, {}).items():
         where = f"{FILE} section {name}"
         if name not in file_by_section:
-            notes.fault(
+            diagnostics.add_error(
                 where,
                 "is unknown",
                 suggest_name(name, file_by_section) or f"known: {', '.join(file_by_section)}",
             )
-        elif file_by_section[name] == TARIFF and len(entries) > 1:
-            notes.fault(where, "is listed more than once", "keep one of them")
+        elif file_by_section[name] == TARIFF_FILE and len(entries) > 1:
+            diagnostics.add_error(where, "is listed more than once", "keep one of them")
         else:
             file = file_by_section[name]
-            sources[file] = [_read_source(where, file, raw, settings, notes) for raw in entries]
+            sources[file] = [
+                _read_source(where, file, raw, settings, diagnostics) for raw in entries
+            ]
     return sources
 
 
 def _read_source(
-    section: str, file: str, raw: Mapping[str, Any], settings: Mapping[str, Any], notes: Notes
-) -> Source:
-    excluded = ("columns", "value", "cumulative") if file == TARIFF else _TARIFF_KEYS
+    section: str,
+    file: str,
+    raw: Mapping[str, Any],
+    settings: Mapping[str, Any],
+    diagnostics: Diagnostics,
+) -> SourceOptions:
+    excluded = ("columns", "value", "cumulative") if file == TARIFF_FILE else _TARIFF_KEYS
     keys = [key for key in SOURCE_KEYS if key not in excluded]
     values: dict[str, Any] = {}
     for key, value in raw.items():
         where = f"{section}, key {key}"
         if key not in keys:
             advice = f"known keys: {', '.join(keys)}; general settings go above the first section"
-            notes.fault(where, "is unknown", suggest_name(key, keys) or advice)
+            diagnostics.add_error(where, "is unknown", suggest_name(key, keys) or advice)
         elif key in ("buy", "sell"):
-            values[key] = read_formula(where, value, settings, notes)
+            values[key] = read_formula(where, value, settings, diagnostics)
         else:
             try:
                 values[key] = _convert(key, value)
             except ValueError as expected:
-                notes.fault(where, f"is {str(value)[:40]!r}, expected {expected}")
-    return Source(**values)
+                diagnostics.add_error(where, f"is {str(value)[:40]!r}, expected {expected}")
+    return SourceOptions(**values)
 
 
 def _convert(key: str, value: Any) -> Any:
-    """Return the value of a field of :class:`Source`, or raise ValueError with what is expected."""
+    """Return the value of a field of :class:`SourceOptions`.
+
+    Raises
+    ------
+    ValueError
+        The value is invalid. The message says what is expected.
+    """
     if key in ("columns", "where"):
         if not isinstance(value, dict):
             raise ValueError('a table such as { name = "text" }')
-        return {plain(name): _texts(entry) for name, entry in value.items()}
+        return {normalise_text(name): _texts(entry) for name, entry in value.items()}
     if key == "ignore":
         return _texts(value)
     if key == "cumulative":
@@ -141,13 +153,13 @@ def _convert(key: str, value: Any) -> Any:
         raise ValueError(f"one of {', '.join(MISSING_RULES)}")
     if key == "unit" and unit_of(value) is None:
         raise ValueError('a unit such as "kWh", "W" or "EUR/MWh"')
-    if key == "time_zone" and zone_named(value) is None:
+    if key == "time_zone" and parse_zone(value) is None:
         raise ValueError('a time zone such as "UTC", "UTC+1" or "Europe/Berlin"')
-    return value if key == "file" else plain(value)
+    return value if key == "file" else normalise_text(value)
 
 
 def _texts(value: Any) -> tuple[str, ...]:
     entries = value if isinstance(value, list) else [value]
     if not entries or not all(isinstance(entry, str | int) for entry in entries):
         raise ValueError("a string or a list of strings")
-    return tuple(plain(str(entry)) for entry in entries)
+    return tuple(normalise_text(str(entry)) for entry in entries)

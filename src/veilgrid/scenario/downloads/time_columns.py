@@ -8,13 +8,13 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.timestamps import times_of
-from veilgrid.tables.cells import Line
+from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.cells import NumberedRow
 from veilgrid.tables.encoding import fold_name
 
-ROW_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
+TIME_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
 """The roles that a time column can have."""
-ALIASES: Final = {
+TIME_ALIASES: Final = {
     "interval": (
         *("period", "hour", "quarter", "slot", "mtu", "stunde", "viertelstunde", "intervall"),
         *("hora", "uur", "settlement period", "hour ending"),
@@ -30,13 +30,13 @@ ALIASES: Final = {
 }
 """Common names of those columns. Others are recognised by their cells."""
 _ROLE_OF: Final = {
-    fold_name(name): role for role, names in ALIASES.items() for name in (role, *names)
+    fold_name(name): role for role, names in TIME_ALIASES.items() for name in (role, *names)
 }
 _START: Final = re.compile(
     r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*)\b"
 )
 _END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till|bis|tot|do|fin)\b")
-_NOT_OF_ROW: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
+_METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
 _DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00)?")
 _REGIONS: Final = {
@@ -70,19 +70,19 @@ class TimeColumns:
     Attributes
     ----------
     positions
-        Position of the column for each role of :data:`ROW_COLUMNS` that the table has.
+        Position of the column for each role of :data:`TIME_COLUMNS` that the table has.
     redundant
         Positions of further columns with times or durations.
-    has_starts
+    has_start_times
         True if the header identifies the times as start times.
     """
 
     positions: Mapping[str, int] = field(default_factory=dict)
     redundant: frozenset[int] = frozenset()
-    has_starts: bool = False
+    has_start_times: bool = False
 
 
-def words_of(label: str) -> str:
+def split_words(label: str) -> str:
     """Return a header in lower case with spaces between its words: ``PeriodEnd`` is two."""
     return re.sub(r"[\W_]+", " ", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", label)).casefold().strip()
 
@@ -92,14 +92,14 @@ def is_time(text: str) -> bool:
     is_number = re.fullmatch(r"[\d.,]+", text) and text.count(".") < 2
     if is_number and not re.fullmatch(r"1\d{9}(\d{3})?|20\d\d[01]\d[0-3]\d(\d{4})?", text):
         return False
-    return times_of(text, date(2000, 1, 1)) != (None, None)
+    return parse_time(text, date(2000, 1, 1)) != (None, None)
 
 
 def find_time_columns(
     header: Sequence[str],
-    sample: Sequence[Line],
+    sample: Sequence[NumberedRow],
     reserved: Collection[int],
-    stated: Mapping[str, int],
+    configured: Mapping[str, int],
 ) -> TimeColumns:
     """Assign roles to columns by their names and their cells.
 
@@ -114,27 +114,27 @@ def find_time_columns(
             continue
         if cells and all(_DURATION.fullmatch(cell) for cell in cells):
             redundant.add(position)
-        elif role := _role(label, cells, is_first=position == 0):
+        elif role := _detect_role(label, cells, is_first=position == 0):
             candidates.setdefault(role, []).append(position)
             redundant.add(position)
-    positions = dict(stated) or _choose(candidates, header, sample)
-    label = words_of(header[positions["time"]]) if "time" in positions else ""
-    has_start_times = "time" in stated or "end" in candidates or bool(_START.search(label))
+    positions = dict(configured) or _choose_columns(candidates, header, sample)
+    label = split_words(header[positions["time"]]) if "time" in positions else ""
+    has_start_times = "time" in configured or "end" in candidates or bool(_START.search(label))
     return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_start_times)
 
 
-def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
-    words = words_of(label)
+def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
+    words = split_words(label)
     bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
     role_by_name = _ROLE_OF.get(fold_name(label)) or _ROLE_OF.get(fold_name(bare), "")
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
-        return role_by_name if cells or label in ROW_COLUMNS or is_first else ""
+        return role_by_name if cells or label in TIME_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
     if is_numeric and not (
         role_by_name or is_first or re.search("time|date|unix|epoch|start|end", words)
     ):
         return ""
-    if _NOT_OF_ROW.search(words) and not is_first and "last" not in words:
+    if _METADATA_TIME.search(words) and not is_first and "last" not in words:
         return "other"
     is_date = all(_DATE_ONLY.fullmatch(cell) and len(cell) != 13 for cell in cells)
     is_date = is_date and not (is_numeric and len(cells[0]) > 8) and role_by_name != "interval"
@@ -143,8 +143,8 @@ def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     return "date" if is_date and (role_by_name != "time" or cells[0][-1:].isdigit()) else "time"
 
 
-def _choose(
-    candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[Line]
+def _choose_columns(
+    candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[NumberedRow]
 ) -> dict[str, int]:
     """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
     position_by_role = {
@@ -165,7 +165,7 @@ def _choose(
         ]
 
     def has_dates(role: str) -> bool:
-        first, second = (times_of(cells(role)[0], date(year, 1, 1)) for year in (2000, 2001))
+        first, second = (parse_time(cells(role)[0], date(year, 1, 1)) for year in (2000, 2001))
         return first == second
 
     if (
@@ -189,10 +189,10 @@ def _choose(
         and header[position_by_role["interval"]] != "interval"
     ):
         del position_by_role["interval"]
-    return {role: position for role, position in position_by_role.items() if role in ROW_COLUMNS}
+    return {role: position for role, position in position_by_role.items() if role in TIME_COLUMNS}
 
 
-def zone_named(text: str) -> tzinfo | None:
+def parse_zone(text: str) -> tzinfo | None:
     """Return the time zone that a header, a title or a setting names, if it names one."""
     for name in re.findall(r"[A-Z][a-z]+/[A-Z][A-Za-z_/-]+", text):
         try:
@@ -203,7 +203,9 @@ def zone_named(text: str) -> tzinfo | None:
     if offset and int(offset[2]) <= 14:
         shift = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
         return timezone(-shift if offset[1] == "-" else shift)
-    words = [token for token in words_of(text).upper().split() if len(token) > 2 or token in text]
+    words = [
+        token for token in split_words(text).upper().split() if len(token) > 2 or token in text
+    ]
     for token in words:
         if token in _REGION_OF:
             return ZoneInfo(_REGION_OF[token])
@@ -214,11 +216,11 @@ def zone_named(text: str) -> tzinfo | None:
 def unknown_zone(label: str) -> str:
     """Return an abbreviation in a header that looks like a time zone but has no single meaning."""
     match = _UNKNOWN_ZONE.search(label)
-    return match[1] if match and zone_named(label) is None else ""
+    return match[1] if match and parse_zone(label) is None else ""
 
 
 def zone_of_file(
-    titles: Sequence[Line], header: Sequence[str], sample: Sequence[Line]
+    titles: Sequence[NumberedRow], header: Sequence[str], sample: Sequence[NumberedRow]
 ) -> tuple[tzinfo, str] | None:
     """Return a zone that a title row or a column of its own states, with the text that does."""
     texts = [" ".join(cells) for _, cells in titles]
@@ -226,10 +228,10 @@ def zone_of_file(
     for position, label in enumerate(header):
         if fold_name(label) in ("timezone", "tz", "zeitzone"):
             texts += [cells[position] for _, cells in sample[:1] if position < len(cells)]
-    return next(((zone, text) for text in texts if (zone := zone_named(text))), None)
+    return next(((zone, text) for text in texts if (zone := parse_zone(text))), None)
 
 
-def on_clock(horizon: Horizon, zone: tzinfo | None) -> Horizon:
+def in_time_zone(horizon: Horizon, zone: tzinfo | None) -> Horizon:
     """Return the same intervals with the wall clock of another zone."""
     if zone is None:
         return horizon

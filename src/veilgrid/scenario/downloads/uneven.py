@@ -10,9 +10,9 @@ from scipy import sparse
 
 from veilgrid.grid.network import Floats
 
-_LONGER: Final = 1.5
+_GAP_FACTOR: Final = 1.5
 """A step that exceeds the local resolution by this factor is a gap, unless it is part of a run."""
-_RUN: Final = 3
+_RUN_LENGTH_MIN: Final = 3
 """The number of consecutive equal steps that indicates a new resolution rather than missing rows.
 """
 _IRREGULAR_HOLD_MINUTES: Final = 120.0
@@ -30,14 +30,14 @@ def durations(times: Floats) -> Floats:
     modal_step = float(values[counts.argmax()])
     starts = np.flatnonzero(np.diff(steps, prepend=np.nan) != 0.0)
     lengths = np.diff(starts, append=len(steps))
-    is_in_run = np.repeat(lengths >= _RUN, lengths)
+    is_in_run = np.repeat(lengths >= _RUN_LENGTH_MIN, lengths)
     if 2 * is_in_run.sum() < len(steps) and 2 * counts.max() < len(steps):
-        longest = max(_IRREGULAR_HOLD_MINUTES, _LONGER * float(np.median(steps)))
+        longest = max(_IRREGULAR_HOLD_MINUTES, _GAP_FACTOR * float(np.median(steps)))
         return np.append(np.minimum(steps, longest), np.median(steps))
     # The resolution at a row is the step of the latest run, or of the first one before that.
     latest = np.maximum.accumulate(np.where(is_in_run, np.arange(len(steps)), is_in_run.argmax()))
     local = steps[latest] if is_in_run.any() else np.full(len(steps), modal_step)
-    return np.append(np.where(steps > _LONGER * local, local, steps), local[-1])
+    return np.append(np.where(steps > _GAP_FACTOR * local, local, steps), local[-1])
 
 
 def overlaps(begins: Floats, ends: Floats, step: float, count: int) -> sparse.csr_matrix:

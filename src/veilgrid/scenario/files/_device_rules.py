@@ -7,25 +7,29 @@ from veilgrid.grid.devices import Battery, Device, FlexibleLoad, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import ALL_PHASES, PHASES
-from veilgrid.grid.site_rules import OWN_INVERTER, behind_inverters, rule_findings
-from veilgrid.grid.windows import MINUTES_A_DAY, Window, windows_in
+from veilgrid.grid.site_rules import (
+    NO_SHARED_INVERTER,
+    check_device_references,
+    devices_by_inverter,
+)
+from veilgrid.grid.windows import MINUTES_PER_DAY, Window, windows_in
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import ROW_COLUMNS
-from veilgrid.scenario.timestamps import times_of
+from veilgrid.scenario.resample import TIME_COLUMNS
+from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     Row,
     Table,
     csv_text,
-    figure,
     format_names,
+    format_number,
     quote_text,
     suggest_name,
 )
 
 COP_FILE: Final = "cop.csv"
 
-PHASE_WORDS: Final = {
+PHASE_SPELLINGS: Final = {
     **{phase.lower(): phase for phase in PHASES},
     **dict(zip("abc", PHASES, strict=True)),
     **dict.fromkeys((ALL_PHASES, "abc", "l1l2l3", "l123", "threephase"), ALL_PHASES),
@@ -36,14 +40,14 @@ PHASE_ADVICE: Final = "write L1, L2, L3, or all for a three-phase connection"
 
 def read_phase(text: str) -> str | None:
     """Return the phase that a cell names; ``None`` if it names none."""
-    return PHASE_WORDS.get("".join(filter(str.isalnum, text.lower())))
+    return PHASE_SPELLINGS.get("".join(filter(str.isalnum, text.lower())))
 
 
 def resolve_daily_window(
-    table: Table, row: Row, values: dict[str, Any], reading: PartialScenario
+    table: Table, row: Row, values: dict[str, Any], draft: PartialScenario
 ) -> None:
     """Make a window whose times have no date recur daily, unless the row sets ``window_daily``."""
-    horizon, start, end = reading.horizon, values.get("window_start"), values.get("window_end")
+    horizon, start, end = draft.horizon, values.get("window_start"), values.get("window_end")
     if row.cells["kind"] == Battery.kind and not start and not end:
         values.pop("window_start", None)  # Some tables fill unused cells with zeros.
         values.pop("window_end", None)
@@ -56,9 +60,9 @@ def resolve_daily_window(
             end = values["window_end"] = horizon.days_later(end, 1)
         if windows_in(horizon, start, end, is_daily=True) != (Window(start, end),):
             values["window_daily"] = True
-    elif horizon.minutes >= 2 * MINUTES_A_DAY - 60 and end <= horizon.days_later(start, 1):
-        reading.notes.remark(
-            table.at(row.line, "window_start"),
+    elif horizon.minutes >= 2 * MINUTES_PER_DAY - 60 and end <= horizon.days_later(start, 1):
+        draft.diagnostics.add_warning(
+            table.cell_location(row.line, "window_start"),
             "the window holds only once, although the horizon has several days",
             "times without a date, such as 17:00, or window_daily = 1 repeat it every day",
         )
@@ -67,11 +71,11 @@ def resolve_daily_window(
 def _is_time_of_day(text: str, horizon: Horizon) -> bool:
     """Return whether a cell is a time of day without a date."""
     today, tomorrow = (horizon.local_time(horizon.days_later(0, day)).date() for day in (0, 1))
-    return ":" in text and times_of(text, today)[0] != times_of(text, tomorrow)[0]
+    return ":" in text and parse_time(text, today)[0] != parse_time(text, tomorrow)[0]
 
 
 def convert_bidirectional_charger(
-    table: Table, row: Row, values: dict[str, Any], notes: Notes
+    table: Table, row: Row, values: dict[str, Any], diagnostics: Diagnostics
 ) -> None:
     """Turn the values of an ``ev_charger`` that can discharge into those of a battery.
 
@@ -80,7 +84,7 @@ def convert_bidirectional_charger(
     """
     required, location = (
         values.pop("energy_required_mwh", 0.0),
-        table.at(row.line, "discharge_max_mw"),
+        table.cell_location(row.line, "discharge_max_mw"),
     )
     if "energy_initial_mwh" in values:
         problem = "the car feeds back, so it is planned as a battery with a window"
@@ -94,25 +98,25 @@ def convert_bidirectional_charger(
         problem += "; its discharge_efficiency is taken to be its charge_efficiency"
     departure = values.get("energy_initial_mwh", 0.0) + required
     values["energy_final_min_mwh"] = max(values.get("energy_final_min_mwh", 0.0), departure)
-    notes.remark(location, problem, advice)
+    diagnostics.add_warning(location, problem, advice)
 
 
-def read_cops(reading: PartialScenario) -> dict[str, Floats]:
+def read_cops(draft: PartialScenario) -> dict[str, Floats]:
     """Read the coefficients of performance by interval, (interval,) by heat pump."""
-    rows = {row.cells["device"]: row for row, _ in reading.devices}
+    rows = {row.cells["device"]: row for row, _ in draft.devices}
     pumps = [name for name, row in rows.items() if row.cells["kind"] == HeatPump.kind]
-    table = reading.by_interval(COP_FILE, pumps)
+    table = draft.read_time_series(COP_FILE, pumps)
     if table is None:
         return {}
     for column in table.header:
-        location = table.at(table.head, column)
+        location = table.cell_location(table.header_line, column)
         if column in pumps and rows[column].cells.get("cop"):
-            reading.notes.remark(location, "replaces the constant cop of devices.csv")
-        elif column not in (*pumps, *ROW_COLUMNS):
+            draft.diagnostics.add_warning(location, "replaces the constant cop of devices.csv")
+        elif column not in (*pumps, *TIME_COLUMNS):
             advice = suggest_name(column, pumps) or "name each column after a heat_pump"
-            reading.notes.fault(location, f"devices.csv has no heat_pump {column}", advice)
+            draft.diagnostics.add_error(location, f"devices.csv has no heat_pump {column}", advice)
     present = [name for name in pumps if name in table.header]
-    values = reading.values(table, present, _cop_problem)
+    values = draft.series_values(table, present, _cop_problem)
     return {} if values is None else dict(zip(present, values, strict=True))
 
 
@@ -120,52 +124,60 @@ def _cop_problem(cop: float) -> str:
     return "" if 0.0 < cop <= 30.0 else f"is {cop:g}, must be above 0 and at most 30"
 
 
-def series_text(columns: Mapping[str, Floats]) -> str:
+def format_series(columns: Mapping[str, Floats]) -> str:
     """Return the CSV text of a table with one row per interval."""
-    lines = zip(*(map(figure, series.tolist()) for series in columns.values()), strict=True)
+    lines = zip(*(map(format_number, series.tolist()) for series in columns.values()), strict=True)
     return csv_text(("interval", *columns), ((t, *line) for t, line in enumerate(lines)))
 
 
-def check_site_rules(table: Table, devices: Sequence[Device], reading: PartialScenario) -> None:
+def check_site_rules(table: Table, devices: Sequence[Device], draft: PartialScenario) -> None:
     """Check the references between devices, and report how inverters and windows are applied."""
-    line_by_device = {row.cells["device"]: row.line for row, _ in reading.devices}
+    line_by_device = {row.cells["device"]: row.line for row, _ in draft.devices}
     sites: dict[str, list[Device]] = {}
     for device in devices:
         sites.setdefault(device.bus, []).append(device)
     for site_devices in sites.values():
-        for device, finding in rule_findings(site_devices):
-            location = table.at(line_by_device[device.name], finding.where)
-            reading.notes.fault(location, finding.problem, finding.advice)
-        for inverter, members in behind_inverters(site_devices).items():
-            location = table.at(line_by_device[inverter.name], "kind")
-            _report_inverter(location, inverter.name, members, site_devices, reading.notes)
-    for device in devices if reading.horizon and not reading.notes.findings else ():
-        if getattr(device, "window_daily", False) and reading.horizon:
-            location = table.at(line_by_device[device.name], "window_end")
-            _report_cut_window(location, device, reading.horizon, reading.notes)
+        for device, finding in check_device_references(site_devices):
+            location = table.cell_location(line_by_device[device.name], finding.where)
+            draft.diagnostics.add_error(location, finding.problem, finding.advice)
+        for inverter, members in devices_by_inverter(site_devices).items():
+            location = table.cell_location(line_by_device[inverter.name], "kind")
+            _report_inverter(location, inverter.name, members, site_devices, draft.diagnostics)
+    for device in devices if draft.horizon and not draft.diagnostics.errors else ():
+        if getattr(device, "window_daily", False) and draft.horizon:
+            location = table.cell_location(line_by_device[device.name], "window_end")
+            _report_cut_window(location, device, draft.horizon, draft.diagnostics)
 
 
 def _report_inverter(
-    location: str, name: str, members: Sequence[Device], site: Sequence[Device], notes: Notes
+    location: str,
+    name: str,
+    members: Sequence[Device],
+    site_devices: Sequence[Device],
+    diagnostics: Diagnostics,
 ) -> None:
-    unstated = [device.name for device in site if getattr(device, "inverter", None) == ""]
+    unstated = [device.name for device in site_devices if getattr(device, "inverter", None) == ""]
     if members and members[0].name in unstated:
         problem = f"inverter {name} is taken as the hybrid inverter of "
-        advice = f"column inverter says which devices are behind it, or {OWN_INVERTER}"
-        notes.remark(location, problem + format_names(device.name for device in members), advice)
+        advice = f"column inverter says which devices are behind it, or {NO_SHARED_INVERTER}"
+        diagnostics.add_warning(
+            location, problem + format_names(device.name for device in members), advice
+        )
     elif not members and unstated:
         problem = f"inverter {name} supplies only reactive power and does not limit "
-        advice = f"write {quote_text(name)} or {OWN_INVERTER} in their column inverter"
-        notes.remark(location, problem + format_names(unstated), advice)
+        advice = f"write {quote_text(name)} or {NO_SHARED_INVERTER} in their column inverter"
+        diagnostics.add_warning(location, problem + format_names(unstated), advice)
 
 
-def _report_cut_window(location: str, device: Any, horizon: Horizon, notes: Notes) -> None:
+def _report_cut_window(
+    location: str, device: Any, horizon: Horizon, diagnostics: Diagnostics
+) -> None:
     windows: Sequence[Window] = device.windows(horizon)
-    if any(window.before or window.after for window in windows):
-        is_on_off = isinstance(device, FlexibleLoad) and device.is_switched
+    if any(window.length_before or window.length_after for window in windows):
+        is_on_off = isinstance(device, FlexibleLoad) and device.is_on_off
         rule = "it runs in the larger part" if is_on_off else "each part takes its share"
         problem = f"the horizon cuts the daily window of {device.name}: {rule}"
         problem += "" if is_on_off else " of the energy"
-        notes.remark(
+        diagnostics.add_warning(
             location, problem, "a horizon that starts outside the window plans it as a whole"
         )

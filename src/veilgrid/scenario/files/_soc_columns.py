@@ -7,7 +7,7 @@ no interpretation, or with several, is rejected by name.
 import re
 from typing import Final, NamedTuple
 
-from veilgrid.tables.reader import Notes, Table, number
+from veilgrid.tables.reader import Diagnostics, Table, parse_number
 
 COLUMN_KEYWORDS: Final = {
     "energy_min_mwh": ("min", "minimum", "reserve", "floor", "backup", "least"),
@@ -16,13 +16,13 @@ COLUMN_KEYWORDS: Final = {
 }
 """The words in a header that identify each standard column."""
 
-MEGAWATT_HOURS: Final = {"mwh": 1.0, "kwh": 1e-3, "wh": 1e-6}
-PERCENT: Final = ("percent", "pct", "%")
-SHARES: Final = ("soc", "charge", "state", "level")
-FILLERS: Final = ("energy", "battery", "storage", "e", "of", "in")
+MWH_PER_UNIT: Final = {"mwh": 1.0, "kwh": 1e-3, "wh": 1e-6}
+PERCENT_WORDS: Final = ("percent", "pct", "%")
+SOC_WORDS: Final = ("soc", "charge", "state", "level")
+FILLER_WORDS: Final = ("energy", "battery", "storage", "e", "of", "in")
 
 
-class ChargeColumn(NamedTuple):
+class SocColumn(NamedTuple):
     """The interpretation of an alternative state-of-charge column.
 
     Attributes
@@ -31,20 +31,20 @@ class ChargeColumn(NamedTuple):
         The standard column that it stands for.
     factor
         The conversion factor of its values.
-    is_share
+    is_fraction
         True if the converted values are fractions of ``energy_max_mwh``, and false for MWh.
     """
 
     column: str
     factor: float
-    is_share: bool
+    is_fraction: bool
 
 
-def charge_columns(
-    table: Table, known: tuple[str, ...], notes: Notes
-) -> dict[str, ChargeColumn | None]:
+def find_soc_columns(
+    table: Table, known_columns: tuple[str, ...], diagnostics: Diagnostics
+) -> dict[str, SocColumn | None]:
     """Find the alternative state-of-charge columns. Rejected columns map to ``None``."""
-    interpretations = dict[str, ChargeColumn | None]()
+    interpretations = dict[str, SocColumn | None]()
     present = set(table.header)
     for name in table.header:
         words = [token for token in re.split(r"[^a-z%]+", name.lower()) if token]
@@ -52,24 +52,26 @@ def charge_columns(
         candidates = [
             column for column, keywords in COLUMN_KEYWORDS.items() if set(keywords) & set(words)
         ]
-        if name in known or not (mentions_soc or (candidates and set(words) & set(MEGAWATT_HOURS))):
+        if name in known_columns or not (
+            mentions_soc or (candidates and set(words) & set(MWH_PER_UNIT))
+        ):
             continue
         location, interpretation = (
-            f"{table.file} row {table.head}, column {name}",
+            f"{table.file} row {table.header_line}, column {name}",
             _interpret(table, name, words, candidates),
         )
         interpretations[name] = None
         if isinstance(interpretation, str):
             advice = "write energy_min_mwh, energy_initial_mwh or energy_final_min_mwh, in MWh"
-            notes.fault(location, interpretation, advice)
+            diagnostics.add_error(location, interpretation, advice)
         elif interpretation.column in present:
-            notes.fault(
+            diagnostics.add_error(
                 location,
                 f"duplicates column {interpretation.column}",
                 "leave one of them out",
             )
         else:
-            notes.remark(
+            diagnostics.add_warning(
                 location,
                 f"is taken as {interpretation.column}{_describe_conversion(interpretation)}",
             )
@@ -78,8 +80,8 @@ def charge_columns(
     return interpretations
 
 
-def _describe_conversion(interpretation: ChargeColumn) -> str:
-    if interpretation.is_share:
+def _describe_conversion(interpretation: SocColumn) -> str:
+    if interpretation.is_fraction:
         return (
             ", in per cent of energy_max_mwh"
             if interpretation.factor < 1.0
@@ -88,20 +90,24 @@ def _describe_conversion(interpretation: ChargeColumn) -> str:
     return "" if interpretation.factor == 1.0 else f", times {interpretation.factor:g}"
 
 
-def _interpret(
-    table: Table, name: str, words: list[str], candidates: list[str]
-) -> ChargeColumn | str:
+def _interpret(table: Table, name: str, words: list[str], candidates: list[str]) -> SocColumn | str:
     """Return the interpretation of a column, or the reason why it is ambiguous."""
-    vocabulary = (*MEGAWATT_HOURS, *PERCENT, *SHARES, *FILLERS, *sum(COLUMN_KEYWORDS.values(), ()))
-    units = [MEGAWATT_HOURS[token] for token in words if token in MEGAWATT_HOURS]
+    vocabulary = (
+        *MWH_PER_UNIT,
+        *PERCENT_WORDS,
+        *SOC_WORDS,
+        *FILLER_WORDS,
+        *sum(COLUMN_KEYWORDS.values(), ()),
+    )
+    units = [MWH_PER_UNIT[token] for token in words if token in MWH_PER_UNIT]
     if len(candidates) != 1 or len(units) > 1 or not set(words) <= set(vocabulary):
         return "looks like a state of charge, but its meaning is ambiguous"
     if units:
-        return ChargeColumn(candidates[0], units[0], is_share=False)
-    if set(words) & set(PERCENT):
-        return ChargeColumn(candidates[0], 0.01, is_share=True)
-    values = [number(row.cells[name])[0] for row in table.rows if row.cells[name]]
+        return SocColumn(candidates[0], units[0], is_fraction=False)
+    if set(words) & set(PERCENT_WORDS):
+        return SocColumn(candidates[0], 0.01, is_fraction=True)
+    values = [parse_number(row.cells[name])[0] for row in table.rows if row.cells[name]]
     highest = max(values, default=0.0)
     if highest == 1.0 and set(values) <= {0.0, 1.0}:
         return "is 1: the whole battery, or one per cent of it?"
-    return ChargeColumn(candidates[0], 0.01 if highest > 1.0 else 1.0, is_share=True)
+    return SocColumn(candidates[0], 0.01 if highest > 1.0 else 1.0, is_fraction=True)

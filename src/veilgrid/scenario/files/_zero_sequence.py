@@ -3,7 +3,7 @@
 from typing import Final
 
 from veilgrid.grid.network import Branch
-from veilgrid.tables.reader import Notes, Row, Table, figure, number
+from veilgrid.tables.reader import Diagnostics, Row, Table, format_number, parse_number
 
 ZERO_SEQUENCE_COLUMNS: Final = (
     *("r0_pu", "x0_pu"),
@@ -12,22 +12,24 @@ ZERO_SEQUENCE_COLUMNS: Final = (
 )
 
 
-def read_zero_sequence(table: Table, row: Row, base_ohm: float, notes: Notes) -> complex | None:
+def read_zero_sequence(
+    table: Table, row: Row, base_ohm: float, diagnostics: Diagnostics
+) -> complex | None:
     """Return the per-unit zero-sequence impedance of a row; ``None`` if it states none."""
     filled = [column for column in ZERO_SEQUENCE_COLUMNS if row.cells.get(column)]
     if not filled:
         return None
-    unit, location = filled[0][3:], table.at(row.line, filled[0])
+    unit, location = filled[0][3:], table.cell_location(row.line, filled[0])
     if filled != [f"r0_{unit}", f"x0_{unit}"]:
-        notes.fault(
+        diagnostics.add_error(
             location, "needs one resistance and one reactance", f"fill r0_{unit} and x0_{unit}"
         )
         return None
     values = {"length_km": 1.0}
     for column in (*filled, "length_km") if unit == "ohm_per_km" else filled:
-        values[column], problem = number(row.cells.get(column, ""))
+        values[column], problem = parse_number(row.cells.get(column, ""))
         if problem or values[column] < 0.0:
-            notes.fault(table.at(row.line, column), problem or "must be >= 0")
+            diagnostics.add_error(table.cell_location(row.line, column), problem or "must be >= 0")
             return None
     impedance = complex(values[filled[0]], values[filled[1]]) * values["length_km"]
     return impedance if unit == "pu" else impedance / base_ohm
@@ -38,5 +40,8 @@ def zero_sequence_cells(branches: tuple[Branch, ...]) -> tuple[list[str], list[l
     impedances = [branch.zero_sequence_pu for branch in branches]
     if all(impedance is None for impedance in impedances):
         return [], [[] for _ in branches]
-    cells = [["", ""] if z is None else [figure(z.real), figure(z.imag)] for z in impedances]
+    cells = [
+        ["", ""] if z is None else [format_number(z.real), format_number(z.imag)]
+        for z in impedances
+    ]
     return list(ZERO_SEQUENCE_COLUMNS[:2]), cells

@@ -1,22 +1,22 @@
 """The reader and writer of ``buses.csv``."""
 
 from veilgrid.grid.network import BUS_KINDS, VOLTAGE_RANGE_PU, Branch, Bus, BusId, Network
-from veilgrid.scenario.content import Content
+from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
-from veilgrid.tables.aliases import BUS_WORDS, normalise_spellings
+from veilgrid.tables.aliases import BUS_SYNONYMS, normalise_spellings
 from veilgrid.tables.reader import (
     Row,
     Table,
     check_unknown_columns,
     csv_text,
-    figure,
-    number,
+    format_number,
+    parse_number,
     quote_text,
     suggest_name,
 )
 
-LIMITS = ("voltage_min_pu", "voltage_max_pu")
+LIMIT_COLUMNS = ("voltage_min_pu", "voltage_max_pu")
 _LIMIT_ADVICE = "in per-unit of the bus's nominal voltage; if empty, scenario.toml applies"
 OPTIONAL_COLUMNS = {
     "voltage_min_pu": ("voltage_min_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
@@ -28,110 +28,120 @@ OPTIONAL_COLUMNS = {
 """The field of :class:`Bus`, the valid range and the remedy for each optional column."""
 
 
-def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
+def read_buses(draft: PartialScenario, *, has_network: bool = True) -> None:
     """Read the buses. Without a network, the column ``kind`` and a slack bus are optional."""
     required = ("bus", "kind") if has_network else ("bus",)
-    table, notes = reading.table("buses.csv", required, ("kind", *OPTIONAL_COLUMNS)), reading.notes
+    table, diagnostics = (
+        draft.read_entity_table("buses.csv", required, ("kind", *OPTIONAL_COLUMNS)),
+        draft.diagnostics,
+    )
     if table is None:
         return
-    check_unknown_columns(table, ("bus", "kind", *OPTIONAL_COLUMNS), notes)
+    check_unknown_columns(table, ("bus", "kind", *OPTIONAL_COLUMNS), diagnostics)
     if "kind" in table.header:
-        normalise_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
+        normalise_spellings(table, "kind", BUS_KINDS, diagnostics, BUS_SYNONYMS)
     buses: list[Bus] = []
     first_line: dict[str, int] = {}
     for row in table.rows:
         name, kind = row.cells["bus"], row.cells.get("kind", "customer")
         if not name:
-            notes.fault(table.at(row.line, "bus"), "is empty")
+            diagnostics.add_error(table.cell_location(row.line, "bus"), "is empty")
         elif name in ("interval", "key"):
-            notes.fault(table.at(row.line, "bus"), f"'{name}' is reserved for the index column")
+            diagnostics.add_error(
+                table.cell_location(row.line, "bus"), f"'{name}' is reserved for the index column"
+            )
         elif name in first_line:
-            notes.fault(
-                table.at(row.line, "bus"), f"bus {name} is already in row {first_line[name]}"
+            diagnostics.add_error(
+                table.cell_location(row.line, "bus"),
+                f"bus {name} is already in row {first_line[name]}",
             )
         else:
             first_line[name] = row.line
             buses.append(
-                Bus(name=BusId(name), kind=kind, **_read_optional_values(reading, table, row))
+                Bus(name=BusId(name), kind=kind, **_read_optional_values(draft, table, row))
             )
         if kind not in BUS_KINDS:
             advice = suggest_name(kind, BUS_KINDS) or f"one of {', '.join(BUS_KINDS)}"
-            problem = f"is {quote_text(row.cells.written('kind'))}, not a kind of bus"
-            notes.fault(table.at(row.line, "kind"), problem, advice)
+            problem = f"is {quote_text(row.cells.original('kind'))}, not a kind of bus"
+            diagnostics.add_error(table.cell_location(row.line, "kind"), problem, advice)
     if not table.rows:
-        notes.fault(table.file, "lists no bus")
+        diagnostics.add_error(table.file, "lists no bus")
     if has_network or any(bus.kind == "slack" for bus in buses):
-        _check_slack(reading, table, first_line)
-    reading.buses, reading.bus_lines = buses, first_line
+        _check_slack(draft, table, first_line)
+    draft.buses, draft.bus_lines = buses, first_line
 
 
-def _read_optional_values(reading: PartialScenario, table: Table, row: Row) -> dict[str, float]:
+def _read_optional_values(draft: PartialScenario, table: Table, row: Row) -> dict[str, float]:
     """Read the optional values of one bus. An empty cell is treated like an absent column."""
     values = {}
     for column, (field, (low, high), advice) in OPTIONAL_COLUMNS.items():
         text = row.cells.get(column, "")
         if not text:
             continue
-        value, problem = number(text)
+        value, problem = parse_number(text)
         if not problem and not low <= value <= high:
             problem = f"is {value:g}, must be in {low:g} … {high:g}"
         if problem:
-            reading.notes.fault(table.at(row.line, column), problem, advice)
+            draft.diagnostics.add_error(table.cell_location(row.line, column), problem, advice)
         else:
             values[field] = value
-    _check_limits(reading, table, row, values)
+    _check_limits(draft, table, row, values)
     return values
 
 
-def _check_limits(
-    reading: PartialScenario, table: Table, row: Row, values: dict[str, float]
-) -> None:
+def _check_limits(draft: PartialScenario, table: Table, row: Row, values: dict[str, float]) -> None:
     """Report a bus whose voltage limits, individual or common, leave no feasible range."""
-    low, high = (values.get(key, reading.settings.get(key)) for key in LIMITS)
-    column = next((key for key in LIMITS if key in values), None)
+    low, high = (values.get(key, draft.settings.get(key)) for key in LIMIT_COLUMNS)
+    column = next((key for key in LIMIT_COLUMNS if key in values), None)
     if column is None or low is None or high is None:
         return
-    margin = reading.settings.get("voltage_margin_pu", 0.0)
+    margin = draft.settings.get("voltage_margin_pu", 0.0)
     if low + margin >= high - margin:
         margin_text = f" with a margin of {margin:g}" if margin else ""
         problem = f"leaves no feasible range between {low:g} and {high:g}{margin_text}"
-        reading.notes.fault(table.at(row.line, column), problem)
+        draft.diagnostics.add_error(table.cell_location(row.line, column), problem)
 
 
-def _check_slack(reading: PartialScenario, table: Table, first_line: dict[str, int]) -> None:
-    notes, slack = reading.notes, reading.settings.get("slack_bus")
+def _check_slack(draft: PartialScenario, table: Table, first_line: dict[str, int]) -> None:
+    diagnostics, slack = draft.diagnostics, draft.settings.get("slack_bus")
     slack_rows = [row for row in table.rows if row.cells["kind"] == "slack"]
     if slack is not None and table.rows and slack not in first_line:
         location = f"{SETTINGS_FILE} key slack_bus"
-        notes.fault(location, f"bus {slack} is not in buses.csv", suggest_name(slack, first_line))
+        diagnostics.add_error(
+            location, f"bus {slack} is not in buses.csv", suggest_name(slack, first_line)
+        )
     if len(slack_rows) > 1:
         lines = " and ".join(str(row.line) for row in slack_rows)
-        notes.fault(table.file, f"rows {lines} are of kind slack, one substation is needed")
+        diagnostics.add_error(
+            table.file, f"rows {lines} are of kind slack, one substation is needed"
+        )
     elif not slack_rows and table.rows:
-        notes.fault(table.file, "no bus is of kind slack", "mark the substation")
+        diagnostics.add_error(table.file, "no bus is of kind slack", "mark the substation")
     elif (
         slack_rows
         and slack is not None
         and slack in first_line
         and slack_rows[0].cells["bus"] != slack
     ):
-        location = table.at(slack_rows[0].line, "kind")
+        location = table.cell_location(slack_rows[0].line, "kind")
         advice = "correct one of the two"
-        notes.fault(location, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice)
+        diagnostics.add_error(
+            location, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice
+        )
 
 
 def build_network(
-    reading: PartialScenario, buses: list[Bus], branches: list[tuple[int, Branch]]
+    draft: PartialScenario, buses: list[Bus], branches: list[tuple[int, Branch]]
 ) -> Network:
     """Build the network from the buses, branches and settings."""
     names = ("base_mva", "base_kv", "slack_bus", "slack_voltage_pu")
     optional = ("voltage_min_pu", "voltage_max_pu", "voltage_margin_pu")
-    options = {key: reading.settings[key] for key in names}
-    options |= {key: reading.settings[key] for key in optional if key in reading.settings}
+    options = {key: draft.settings[key] for key in names}
+    options |= {key: draft.settings[key] for key in optional if key in draft.settings}
     return Network(buses=tuple(buses), branches=tuple(b for _, b in branches), **options)
 
 
-def format_buses(scenario: Content) -> str:
+def format_buses(scenario: ScenarioData) -> str:
     """Return the text of ``buses.csv``, with only those optional columns that a bus uses."""
     buses = scenario.network.buses
     columns = ["bus", "kind"]
@@ -141,5 +151,5 @@ def format_buses(scenario: Content) -> str:
         if any(values):
             columns.append(column)
             for row, value in zip(cells, values, strict=True):
-                row.append(figure(value))
+                row.append(format_number(value))
     return csv_text(columns, cells)

@@ -8,19 +8,19 @@ import numpy as np
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import PHASES
-from veilgrid.scenario.content import Content
-from veilgrid.scenario.files._device_rules import PHASE_ADVICE, read_phase, series_text
+from veilgrid.scenario.content import ScenarioData
+from veilgrid.scenario.files._device_rules import PHASE_ADVICE, format_series, read_phase
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.plausibility import HARD_CURRENCIES, POWER_PER_KV
-from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.scenario.plausibility import MAJOR_CURRENCIES, POWER_PER_KV
+from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.tables.aliases import normalise_spellings
 from veilgrid.tables.reader import (
     Table,
     check_unknown_columns,
     csv_text,
-    figure,
     format_names,
-    number,
+    format_number,
+    parse_number,
     suggest_name,
 )
 
@@ -34,7 +34,7 @@ CONTRACT_COLUMNS = (
 PRICE_MIN, PEAK_PRICE_MIN = 1.0, 20.0
 """In a major currency, lower prices per MWh and per MW were probably meant per kWh and per kW.
 """
-WIRING_COLUMNS = ("phase", "fuse_a")
+PHASE_COLUMNS = ("phase", "fuse_a")
 """Further columns, which are written only where a contract uses them."""
 LIMIT_FILES = {"import_max_mw.csv": "import_limits_mw", "export_max_mw.csv": "export_limits_mw"}
 """The files of connection limits by interval, and the field of a contract that each fills."""
@@ -43,164 +43,182 @@ ENVELOPE_FILE = "operating_envelope_mw.csv"
 CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENVELOPE_FILE)
 
 
-def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
+def read_contracts(draft: PartialScenario) -> tuple[Contract, ...]:
     """Read all contracts and report every error."""
     fields_by_bus: dict[str, dict[str, Any]] = {}
-    table = reading.table(FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *WIRING_COLUMNS))
+    table = draft.read_entity_table(
+        FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *PHASE_COLUMNS)
+    )
     if table is not None:
-        check_unknown_columns(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
-        bus_names = [str(bus.name) for bus in reading.buses or ()]
-        normalise_spellings(table, "bus", bus_names, reading.notes)
-        _read_rows(reading, table, fields_by_bus)
+        check_unknown_columns(table, (*CONTRACT_COLUMNS, *PHASE_COLUMNS), draft.diagnostics)
+        bus_names = [str(bus.name) for bus in draft.buses or ()]
+        normalise_spellings(table, "bus", bus_names, draft.diagnostics)
+        _read_rows(draft, table, fields_by_bus)
     for price in PRICES:
-        _read_prices(reading, price, fields_by_bus)
+        _read_prices(draft, price, fields_by_bus)
     for file, field in LIMIT_FILES.items():
-        _read_limits(reading, file, field, fields_by_bus)
-    _read_envelope(reading, fields_by_bus)
-    _check_units(reading, fields_by_bus)
-    _report_phase_limits(reading, fields_by_bus)
+        _read_limits(draft, file, field, fields_by_bus)
+    _read_envelope(draft, fields_by_bus)
+    _check_units(draft, fields_by_bus)
+    _report_phase_limits(draft, fields_by_bus)
     return tuple(
         Contract(bus=BusId(bus), **contract_fields)
         for bus, contract_fields in fields_by_bus.items()
     )
 
 
-def _read_rows(reading: PartialScenario, table: Table, fields: dict[str, dict[str, Any]]) -> None:
-    notes, lines = reading.notes, dict[str, int]()
-    count = reading.horizon.interval_count if reading.horizon else 1
+def _read_rows(
+    draft: PartialScenario, table: Table, fields_by_bus: dict[str, dict[str, Any]]
+) -> None:
+    diagnostics, lines = draft.diagnostics, dict[str, int]()
+    count = draft.horizon.interval_count if draft.horizon else 1
     for row in table.rows:
         bus = row.cells["bus"]
         if bus in lines:
-            notes.fault(table.at(row.line, "bus"), f"bus {bus} is already in row {lines[bus]}")
+            diagnostics.add_error(
+                table.cell_location(row.line, "bus"), f"bus {bus} is already in row {lines[bus]}"
+            )
             continue
-        if not _is_known(reading, table.at(row.line, "bus"), bus):
+        if not _check_bus_known(draft, table.cell_location(row.line, "bus"), bus):
             continue
         lines[bus] = row.line
-        contract_fields = fields.setdefault(bus, {})
+        contract_fields = fields_by_bus.setdefault(bus, {})
         if row.cells.get("phase"):
             phase = read_phase(row.cells["phase"])
             if phase is None:
-                notes.fault(table.at(row.line, "phase"), f"is {row.cells['phase']}", PHASE_ADVICE)
+                diagnostics.add_error(
+                    table.cell_location(row.line, "phase"), f"is {row.cells['phase']}", PHASE_ADVICE
+                )
             elif phase in PHASES:
                 contract_fields["phase"] = phase
         for column in (*CONTRACT_COLUMNS[1:], "fuse_a"):
-            text, location = row.cells.get(column, ""), table.at(row.line, column)
+            text, location = row.cells.get(column, ""), table.cell_location(row.line, column)
             if not text:
                 continue
-            value, problem = number(text)
+            value, problem = parse_number(text)
             if problem:
-                notes.fault(location, problem)
+                diagnostics.add_error(location, problem)
             elif column not in PRICES and value < 0.0:
-                notes.fault(location, f"is {row.cells.written(column)}, must be >= 0")
+                diagnostics.add_error(location, f"is {row.cells.original(column)}, must be >= 0")
             else:
                 contract_fields[column] = np.full(count, value) if column in PRICES else value
 
 
-def _check_units(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
+def _check_units(draft: PartialScenario, fields_by_bus: dict[str, dict[str, Any]]) -> None:
     """Report prices that appear to be per kWh or kW, and powers that appear to be in kW."""
-    notes, currency = reading.notes, str(reading.settings.get("currency", ""))
-    for column in (*PRICES, "peak_price") if currency.upper() in HARD_CURRENCIES else ():
+    diagnostics, currency = draft.diagnostics, str(draft.settings.get("currency", ""))
+    for column in (*PRICES, "peak_price") if currency.upper() in MAJOR_CURRENCIES else ():
         threshold, unit = (PEAK_PRICE_MIN, "W") if column == "peak_price" else (PRICE_MIN, "Wh")
         highest = {
             bus: float(np.max(np.abs(contract.get(column, 0.0))))
-            for bus, contract in fields.items()
+            for bus, contract in fields_by_bus.items()
         }
         small = [bus for bus, price in highest.items() if 0.0 < price < threshold]
         if small:
             problem = (
                 f"is never above {highest[small[0]]:g} {currency}/M{unit} for {format_names(small)}"
             )
-            notes.remark(
+            diagnostics.add_warning(
                 f"{FILE} column {column}", problem, f"prices are per M{unit}, not per k{unit}"
             )
-    limit = POWER_PER_KV * float(reading.settings.get("base_kv", np.inf))
-    for bus, contract in fields.items():
+    limit = POWER_PER_KV * float(draft.settings.get("base_kv", np.inf))
+    for bus, contract in fields_by_bus.items():
         for column in ("peak_reached_mw", "import_max_mw", "export_max_mw"):
             if contract.get(column, 0.0) > limit:
                 problem = (
                     f"is {contract[column]:g} for bus {bus}, no site here has more than {limit:g}"
                 )
-                notes.fault(f"{FILE} column {column}", problem, "in MW, not kW")
+                diagnostics.add_error(f"{FILE} column {column}", problem, "in MW, not kW")
 
 
-def _is_known(reading: PartialScenario, location: str, bus: str) -> bool:
-    bus_names = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
+def _check_bus_known(draft: PartialScenario, location: str, bus: str) -> bool:
+    bus_names = None if draft.buses is None else {str(bus.name) for bus in draft.buses}
     if bus_names is None or bus in bus_names:
         return True
     problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-    reading.notes.fault(location, problem, suggest_name(bus, bus_names) if bus else "")
+    draft.diagnostics.add_error(location, problem, suggest_name(bus, bus_names) if bus else "")
     return False
 
 
-def _read_prices(reading: PartialScenario, price: str, fields: dict[str, dict[str, Any]]) -> None:
+def _read_prices(
+    draft: PartialScenario, price: str, fields_by_bus: dict[str, dict[str, Any]]
+) -> None:
     """Read a price time series that has one column per site."""
-    file, notes = f"{price}.csv", reading.notes
-    names = [str(bus.name) for bus in reading.buses or ()]
-    table = reading.by_interval(file, names, f"{reading.settings.get('currency', '')}/MWh")
+    file, diagnostics = f"{price}.csv", draft.diagnostics
+    names = [str(bus.name) for bus in draft.buses or ()]
+    table = draft.read_time_series(file, names, f"{draft.settings.get('currency', '')}/MWh")
     if table is None:
         return
-    columns = [column for column in table.header if column not in ROW_COLUMNS]
-    locations = {column: table.at(table.head, column) for column in columns}
-    present = [column for column in columns if _is_known(reading, locations[column], column)]
-    values = reading.values(table, present)
+    columns = [column for column in table.header if column not in TIME_COLUMNS]
+    locations = {column: table.cell_location(table.header_line, column) for column in columns}
+    present = [column for column in columns if _check_bus_known(draft, locations[column], column)]
+    values = draft.series_values(table, present)
     for column, series in zip(present, [] if values is None else values, strict=False):
-        contract_fields = fields.setdefault(column, {})
+        contract_fields = fields_by_bus.setdefault(column, {})
         if price in contract_fields:
             advice = "leave one of the two empty"
-            notes.fault(locations[column], f"{price} of bus {column} is in {FILE} too", advice)
+            diagnostics.add_error(
+                locations[column], f"{price} of bus {column} is in {FILE} too", advice
+            )
         contract_fields[price] = series
 
 
 def _read_limits(
-    reading: PartialScenario, file: str, field: str, fields: dict[str, dict[str, Any]]
+    draft: PartialScenario, file: str, field: str, fields_by_bus: dict[str, dict[str, Any]]
 ) -> None:
     """Read connection limits by interval, one column for each site that has some."""
-    table = reading.by_interval(file, [str(bus.name) for bus in reading.buses or ()], "MW")
+    table = draft.read_time_series(file, [str(bus.name) for bus in draft.buses or ()], "MW")
     if table is None:
         return
-    columns = [column for column in table.header if column not in ROW_COLUMNS]
-    present = [name for name in columns if _is_known(reading, table.at(table.head, name), name)]
-    values = reading.values(table, present, lambda limit: "must be >= 0" * (limit < 0.0))
+    columns = [column for column in table.header if column not in TIME_COLUMNS]
+    present = [
+        name
+        for name in columns
+        if _check_bus_known(draft, table.cell_location(table.header_line, name), name)
+    ]
+    values = draft.series_values(table, present, lambda limit: "must be >= 0" * (limit < 0.0))
     for bus, series in zip(present, [] if values is None else values, strict=False):
-        contract_fields = fields.setdefault(bus, {})
+        contract_fields = fields_by_bus.setdefault(bus, {})
         if field in contract_fields:
             problem = f"the export limits of bus {bus} are in two files"
-            reading.notes.fault(table.at(table.head, bus), problem, "keep one of them")
+            draft.diagnostics.add_error(
+                table.cell_location(table.header_line, bus), problem, "keep one of them"
+            )
         contract_fields[field] = series
 
 
-def _read_envelope(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
+def _read_envelope(draft: PartialScenario, fields_by_bus: dict[str, dict[str, Any]]) -> None:
     """Read an operating envelope as export limits, by default in the unit of the loads."""
-    if ENVELOPE_FILE not in reading.files:
+    if ENVELOPE_FILE not in draft.files:
         return
-    file, loads = reading.files[ENVELOPE_FILE], reading.files.get("load_p_mw.csv")
+    file, loads = draft.files[ENVELOPE_FILE], draft.files.get("load_p_mw.csv")
     problem = "is read as the limits on export"
-    if not file.unit and loads and loads.unit and "power_unit" not in reading.settings:
+    if not file.unit and loads and loads.unit and "power_unit" not in draft.settings:
         problem += f", in the unit of {loads.name}"
-        files = {**reading.files, ENVELOPE_FILE: replace(file, unit=loads.unit)}
-        reading = replace(reading, files=files)
+        files = {**draft.files, ENVELOPE_FILE: replace(file, unit=loads.unit)}
+        draft = replace(draft, files=files)
     advice = "the names export_max_kw.csv and import_max_kw.csv state direction and unit"
-    reading.notes.remark(file.name, problem, advice)
-    _read_limits(reading, ENVELOPE_FILE, "export_limits_mw", fields)
+    draft.diagnostics.add_warning(file.name, problem, advice)
+    _read_limits(draft, ENVELOPE_FILE, "export_limits_mw", fields_by_bus)
 
 
-def _report_phase_limits(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
+def _report_phase_limits(draft: PartialScenario, fields_by_bus: dict[str, dict[str, Any]]) -> None:
     """Report the connections whose limit on each phase is derived from their import limit."""
-    buses = {row.cells["bus"] for row, values in reading.devices if values.get("phase") in PHASES}
+    buses = {row.cells["bus"] for row, values in draft.devices if values.get("phase") in PHASES}
     derived = [
         bus
-        for bus, contract_fields in fields.items()
+        for bus, contract_fields in fields_by_bus.items()
         if bus in buses
         and "import_max_mw" in contract_fields
-        and not {*WIRING_COLUMNS} & contract_fields.keys()
+        and not {*PHASE_COLUMNS} & contract_fields.keys()
     ]
     if derived:
         problem = f"a third of it is taken as the limit of each phase for {format_names(derived)}"
         advice = "column fuse_a states the fuse of each phase"
-        reading.notes.remark(f"{FILE} column import_max_mw", problem, advice)
+        draft.diagnostics.add_warning(f"{FILE} column import_max_mw", problem, advice)
 
 
-def format_contracts(scenario: Content) -> dict[str, str]:
+def format_contracts(scenario: ScenarioData) -> dict[str, str]:
     """Return the text of each contract file by name. There are none without contracts."""
     if not scenario.contracts:
         return {}
@@ -216,16 +234,16 @@ def format_contracts(scenario: Content) -> dict[str, str]:
             if series is not None and np.any(series != series[0]):
                 varying[price][str(contract.bus)] = series
                 series = None
-            cells.append("" if series is None else figure(float(series[0])))
+            cells.append("" if series is None else format_number(float(series[0])))
         numbers = [getattr(contract, column) for column in CONTRACT_COLUMNS[len(cells) :]]
-        phase_cells = (contract.phase, figure(contract.fuse_a)) if has_phase_columns else ()
-        rows.append((*cells, *map(figure, numbers), *phase_cells))
+        phase_cells = (contract.phase, format_number(contract.fuse_a)) if has_phase_columns else ()
+        rows.append((*cells, *map(format_number, numbers), *phase_cells))
     files = {
-        FILE: csv_text((*CONTRACT_COLUMNS, *(WIRING_COLUMNS if has_phase_columns else ())), rows)
+        FILE: csv_text((*CONTRACT_COLUMNS, *(PHASE_COLUMNS if has_phase_columns else ())), rows)
     }
-    files |= {f"{price}.csv": series_text(series) for price, series in varying.items() if series}
+    files |= {f"{price}.csv": format_series(series) for price, series in varying.items() if series}
     for file, field in LIMIT_FILES.items():
         limits = {str(contract.bus): getattr(contract, field) for contract in scenario.contracts}
         stated = {bus: series for bus, series in limits.items() if series is not None}
-        files |= {file: series_text(stated)} if stated else {}
+        files |= {file: format_series(stated)} if stated else {}
     return files

@@ -10,33 +10,33 @@ from veilgrid.errors import Finding
 from veilgrid.grid.devices import DEVICE_KINDS, Battery, Device, ElectricVehicleCharger, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
-from veilgrid.scenario.content import Content
+from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.files._device_rules import (
     COP_FILE,
     PHASE_ADVICE,
     check_site_rules,
     convert_bidirectional_charger,
+    format_series,
     read_cops,
     read_phase,
     resolve_daily_window,
-    series_text,
 )
-from veilgrid.scenario.files._soc_columns import ChargeColumn, charge_columns
+from veilgrid.scenario.files._soc_columns import SocColumn, find_soc_columns
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import interval_at
-from veilgrid.tables.aliases import DEVICE_WORDS, normalise_spellings
+from veilgrid.tables.aliases import DEVICE_SYNONYMS, normalise_spellings
 from veilgrid.tables.reader import (
-    Notes,
+    Diagnostics,
     Row,
     Table,
     check_unknown_columns,
     csv_text,
-    figure,
-    number,
+    format_number,
+    parse_number,
     quote_text,
     suggest_name,
 )
-from veilgrid.tables.units import in_kilo
+from veilgrid.tables.units import rewrite_in_kilo
 
 DEVICE_COLUMNS = (
     "device",
@@ -55,7 +55,7 @@ DEVICE_COLUMNS = (
     "charge_efficiency",
     "discharge_efficiency",
 )
-FURTHER_DEVICE_COLUMNS = (
+EXTRA_DEVICE_COLUMNS = (
     "s_max_mva",
     "window_start",
     "window_end",
@@ -77,7 +77,7 @@ RULE_COLUMNS = (
     "phase",
 )
 """The columns of the additional device constraints in docs/device-models.md."""
-KNOWN_COLUMNS = (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
+KNOWN_COLUMNS = (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
 SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
 """The optional columns that are written only if a device uses them."""
 OPTIONAL_DEVICE_FILES = (COP_FILE,)
@@ -94,7 +94,7 @@ def _fields(kind: str) -> dict[str, "dataclasses.Field[Any]"]:
 
 def _model_kind(row: Row) -> str:
     """Return the kind that models a row: a charger that can discharge is a battery."""
-    kind, discharge = row.cells["kind"], number(row.cells.get("discharge_max_mw", ""))[0]
+    kind, discharge = row.cells["kind"], parse_number(row.cells.get("discharge_max_mw", ""))[0]
     return Battery.kind if kind == ElectricVehicleCharger.kind and discharge > 0.0 else kind
 
 
@@ -106,75 +106,78 @@ def _row_fields(row: Row) -> dict[str, "dataclasses.Field[Any]"]:
     }
 
 
-def read_device_rows(reading: PartialScenario) -> None:
+def read_device_rows(draft: PartialScenario) -> None:
     """Read the rows of ``devices.csv`` and report every error."""
-    notes, known_columns = reading.notes, KNOWN_COLUMNS
-    table = reading.table("devices.csv", known_columns[:3], known_columns[3:])
+    diagnostics, known_columns = draft.diagnostics, KNOWN_COLUMNS
+    table = draft.read_entity_table("devices.csv", known_columns[:3], known_columns[3:])
     if table is None:
         return
-    reading.devices_table = table
-    soc_columns = charge_columns(table, known_columns, notes)
+    draft.devices_table = table
+    soc_columns = find_soc_columns(table, known_columns, diagnostics)
     # A column that only resembles a rule column, such as charger_type, is not an error.
     rules = [column for column in RULE_COLUMNS if column in table.header]
     check_unknown_columns(
-        table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *soc_columns), notes
+        table, (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *rules, *soc_columns), diagnostics
     )
-    normalise_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
-    bus_names = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
-    normalise_spellings(table, "bus", bus_names or (), notes)
+    normalise_spellings(table, "kind", DEVICE_KINDS, diagnostics, DEVICE_SYNONYMS)
+    bus_names = None if draft.buses is None else {str(bus.name) for bus in draft.buses}
+    normalise_spellings(table, "bus", bus_names or (), diagnostics)
     first_line: dict[str, int] = {}
     missing_columns: dict[str, str] = {}
     for row in table.rows:
         name, bus, kind = (row.cells[column] for column in ("device", "bus", "kind"))
         if not name:
-            notes.fault(table.at(row.line, "device"), "is empty")
+            diagnostics.add_error(table.cell_location(row.line, "device"), "is empty")
         elif name == "interval":
-            notes.fault(table.at(row.line, "device"), "'interval' is reserved")
+            diagnostics.add_error(table.cell_location(row.line, "device"), "'interval' is reserved")
         elif name in first_line:
             problem = f"device {name} is already in row {first_line[name]}"
-            notes.fault(table.at(row.line, "device"), problem)
+            diagnostics.add_error(table.cell_location(row.line, "device"), problem)
         if bus_names is not None and bus not in bus_names:
             problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-            notes.fault(
-                table.at(row.line, "bus"), problem, suggest_name(bus, bus_names) if bus else ""
+            diagnostics.add_error(
+                table.cell_location(row.line, "bus"),
+                problem,
+                suggest_name(bus, bus_names) if bus else "",
             )
         if kind not in DEVICE_KINDS:
             advice = suggest_name(kind, DEVICE_KINDS) or f"one of {', '.join(DEVICE_KINDS)}"
-            problem = f"is {quote_text(row.cells.written('kind'))}, not a kind of device"
-            notes.fault(table.at(row.line, "kind"), problem, advice)
+            problem = f"is {quote_text(row.cells.original('kind'))}, not a kind of device"
+            diagnostics.add_error(table.cell_location(row.line, "kind"), problem, advice)
             continue
-        values = _device_values(table, row, kind, missing_columns, reading)
+        values = _device_values(table, row, kind, missing_columns, draft)
         for column, interpretation in soc_columns.items():
             if interpretation is not None:
-                _add_charge(table, row, column, interpretation, values, notes)
-        resolve_daily_window(table, row, values, reading)
+                _read_soc_cell(table, row, column, interpretation, values, diagnostics)
+        resolve_daily_window(table, row, values, draft)
         if _model_kind(row) != kind:
-            convert_bidirectional_charger(table, row, values, notes)
+            convert_bidirectional_charger(table, row, values, diagnostics)
         if name and name not in first_line:
-            reading.devices.append((row, values))
+            draft.devices.append((row, values))
         first_line.setdefault(name, row.line)
     for column, kind in missing_columns.items():
-        notes.fault(
-            f"{table.file} row {table.head}, column {column}", f"is missing, a {kind} needs it"
+        diagnostics.add_error(
+            f"{table.file} row {table.header_line}, column {column}",
+            f"is missing, a {kind} needs it",
         )
 
 
 def _parse_cell(
-    text: str, value_type: object, horizon: Horizon | None, after: int
+    text: str, value_type: object, horizon: Horizon | None, earliest: int
 ) -> tuple[float, str, str]:
     """Parse a cell as the given type, and return the value, the problem and the remedy.
 
-    A time is converted to the first interval from ``after`` on that begins at that time.
+    A time is converted to the first interval from ``earliest`` on that begins at that time.
     """
     value_type = int if value_type == int | None else value_type
     if value_type is bool:
         flag = YES_OR_NO.get(text.lower())
         return bool(flag), "" if flag is not None else f"is {quote_text(text)}", "1 = yes, 0 = no"
     if value_type is int and ":" in text:
-        interval = 0 if horizon is None else interval_at(text, horizon, after)
+        interval = 0 if horizon is None else interval_at(text, horizon, earliest)
         advice = "write a time such as 18:00; a number without a colon counts intervals, not hours"
         return (0, interval, advice) if isinstance(interval, str) else (interval, "", "")
-    value, problem = number(text)
+    value, problem = parse_number(text)
     if not problem and value_type is int:
         if value != int(value):
             return value, f"is {value:g}, the number of an interval is needed", ""
@@ -183,87 +186,89 @@ def _parse_cell(
 
 
 def _device_values(
-    table: Table, row: Row, kind: str, needed: dict[str, str], reading: PartialScenario
+    table: Table, row: Row, kind: str, missing_columns: dict[str, str], draft: PartialScenario
 ) -> dict[str, Any]:
     """Read the values of one device. Absent required columns go to ``missing_columns``."""
-    notes, fields, values = reading.notes, _row_fields(row), dict[str, Any]()
+    diagnostics, fields, values = draft.diagnostics, _row_fields(row), dict[str, Any]()
     for column, field in fields.items():
         has_default = field.default is not dataclasses.MISSING
         if column not in row.cells:
             if not has_default:
-                needed.setdefault(column, kind)
+                missing_columns.setdefault(column, kind)
             continue
-        text, location = row.cells[column], table.at(row.line, column)
+        text, location = row.cells[column], table.cell_location(row.line, column)
         if not text:
             if not has_default:
-                notes.fault(location, f"is empty, a {kind} needs it")
+                diagnostics.add_error(location, f"is empty, a {kind} needs it")
             continue
         if field.type is str:
-            original = row.cells.written(column)
+            original = row.cells.original(column)
             values[column] = read_phase(original) if column == "phase" else original
             if values[column] is None:
-                notes.fault(location, f"is {quote_text(original)}", PHASE_ADVICE)
+                diagnostics.add_error(location, f"is {quote_text(original)}", PHASE_ADVICE)
                 del values[column]
             continue
         earliest = values.get("window_start", -1) + 1
-        value, problem, advice = _parse_cell(text, field.type, reading.horizon, earliest)
+        value, problem, advice = _parse_cell(text, field.type, draft.horizon, earliest)
         if problem:
-            notes.fault(location, problem, advice)
+            diagnostics.add_error(location, problem, advice)
         else:
             values[column] = value
-    _report_unused(table, row, notes)
+    _report_unused(table, row, diagnostics)
     return values
 
 
-def _report_unused(table: Table, row: Row, notes: Notes) -> None:
+def _report_unused(table: Table, row: Row, diagnostics: Diagnostics) -> None:
     """Report the cells of a row that its kind of device does not read."""
     fields, kind = _row_fields(row), row.cells["kind"]
-    for column in (*DEVICE_COLUMNS[3:], *FURTHER_DEVICE_COLUMNS):
+    for column in (*DEVICE_COLUMNS[3:], *EXTRA_DEVICE_COLUMNS):
         text = row.cells.get(column, "")
-        value, problem = number(text) if text else (0.0, "")
+        value, problem = parse_number(text) if text else (0.0, "")
         if column not in fields and (problem or value != 0.0):
-            location = table.at(row.line, column)
+            location = table.cell_location(row.line, column)
             if problem and ":" not in text:
-                notes.fault(location, problem)
+                diagnostics.add_error(location, problem)
             else:
-                notes.remark(location, f"is {row.cells.written(column)}, a {kind} does not use it")
+                diagnostics.add_warning(
+                    location, f"is {row.cells.original(column)}, a {kind} does not use it"
+                )
     for column in RULE_COLUMNS:
         if column not in fields and row.cells.get(column, "") not in ("", "0"):
-            problem = f"is {row.cells.written(column)}, a {kind} does not use it"
-            notes.remark(table.at(row.line, column), problem)
+            problem = f"is {row.cells.original(column)}, a {kind} does not use it"
+            diagnostics.add_warning(table.cell_location(row.line, column), problem)
 
 
-def _add_charge(
+def _read_soc_cell(
     table: Table,
     row: Row,
     column: str,
-    interpretation: ChargeColumn,
+    interpretation: SocColumn,
     values: dict[str, Any],
-    notes: Notes,
+    diagnostics: Diagnostics,
 ) -> None:
     """Read a battery's energy from an alternative state-of-charge column."""
-    text, location = row.cells[column], table.at(row.line, column)
+    text, location = row.cells[column], table.cell_location(row.line, column)
     if not text:
         return
-    value, problem = number(text)
+    value, problem = parse_number(text)
     if _model_kind(row) != Battery.kind:
-        original, kind = row.cells.written(column), row.cells["kind"]
-        notes.remark(location, f"is {original}, a {kind} does not use it")
+        original, kind = row.cells.original(column), row.cells["kind"]
+        diagnostics.add_warning(location, f"is {original}, a {kind} does not use it")
     elif problem:
-        notes.fault(location, problem)
-    elif not interpretation.is_share:
+        diagnostics.add_error(location, problem)
+    elif not interpretation.is_fraction:
         values[interpretation.column] = value * interpretation.factor
     elif "energy_max_mwh" in values:
         values[interpretation.column] = value * interpretation.factor * values["energy_max_mwh"]
 
 
-def build_devices(reading: PartialScenario) -> list[Device]:
+def build_devices(draft: PartialScenario) -> list[Device]:
     """Build the devices whose cells could be parsed, and report their validation errors."""
-    table, horizon, devices = reading.devices_table, reading.horizon, []
+    table, horizon, devices = draft.devices_table, draft.horizon, []
     if table is None or horizon is None:
         return []
-    cops = read_cops(reading)
-    for row, values in reading.devices:
+    cops = read_cops(draft)
+    for row, values in draft.devices:
         name, kind = row.cells["device"], _model_kind(row)
         fields = _fields(kind)
         if any(f.default is dataclasses.MISSING and c not in values for c, f in fields.items()):
@@ -272,27 +277,29 @@ def build_devices(reading: PartialScenario) -> list[Device]:
         series = SERIES_OF_KIND.get(kind)
         if series is not None:
             zeros = np.zeros(horizon.interval_count)
-            arguments[series] = reading.series.get(series, {}).get(name, zeros)
+            arguments[series] = draft.series.get(series, {}).get(name, zeros)
         device: Device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
-        errors = list(device.findings(horizon))
-        if not errors and not getattr(reading, "is_best_effort", False):
-            errors = list(device.unmet(horizon))
+        errors = list(device.validate(horizon))
+        if not errors and not getattr(draft, "is_best_effort", False):
+            errors = list(device.unmet_requirements(horizon))
         for error in errors:
-            location = table.at(row.line, error.where)
+            location = table.cell_location(row.line, error.where)
             if error.where == series:
                 location = f"{series}.csv column {name}"
-            reading.notes.fault(location, _describe_in_file_units(table, row, error), error.advice)
+            draft.diagnostics.add_error(
+                location, _describe_in_file_units(table, row, error), error.advice
+            )
         devices.append(device)
-    check_site_rules(table, devices, reading)
+    check_site_rules(table, devices, draft)
     return devices
 
 
 def _describe_in_file_units(table: Table, row: Row, finding: Finding) -> str:
     """Describe a validation error in the units and times that the file uses."""
-    if finding.where in table.in_kilo:
-        return in_kilo(finding.problem, has_figures=True)
+    if finding.where in table.kilo_columns:
+        return rewrite_in_kilo(finding.problem, converts_numbers=True)
     is_window = finding.where in ("window_start", "window_end") and finding.where in row.cells
-    original = row.cells.written(finding.where) if is_window else ""
+    original = row.cells.original(finding.where) if is_window else ""
     if ":" in original:
         return f"{original} is interval {finding.problem.removeprefix('is ')}"
     return finding.problem
@@ -323,22 +330,22 @@ def _format_cell(device: Device, column: str) -> str:
     if _is_blank_by_default(device, column) and not _is_set(device, column):
         return ""
     value = getattr(device, column, None)
-    return value if isinstance(value, str) else figure(value)
+    return value if isinstance(value, str) else format_number(value)
 
 
-def format_cops(scenario: Content) -> dict[str, str]:
+def format_cops(scenario: ScenarioData) -> dict[str, str]:
     """Return the text of ``cop.csv`` by its name, if a heat pump has a COP by interval."""
     pumps = [device for device in scenario.devices if isinstance(device, HeatPump)]
     cops = {pump.name: pump.cop_by_interval for pump in pumps if pump.cop_by_interval is not None}
-    return {COP_FILE: series_text(cops)} if cops else {}
+    return {COP_FILE: format_series(cops)} if cops else {}
 
 
-def format_devices(scenario: Content) -> str:
+def format_devices(scenario: ScenarioData) -> str:
     """Return the text of ``devices.csv``."""
     devices = scenario.devices
     extra_columns = [
         column
-        for column in (*FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
+        for column in (*EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
         if any(_is_written(device, column) for device in devices)
     ]
     columns = (*DEVICE_COLUMNS, *extra_columns)

@@ -106,7 +106,7 @@ TRANSFORMER_TYPES: Final = {
     "0.63 MVA 10/0.4 kV": TransformerType(0.63, 10, 0.4, 4, 1.0794),
 }
 
-TYPE_WORDS: Final = {
+TYPE_SPELLINGS: Final = {
     **{
         name: tuple(
             name.removesuffix(end).replace("NAYY", cable)

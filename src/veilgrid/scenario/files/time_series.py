@@ -7,21 +7,21 @@ from typing import Final
 import numpy as np
 
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.content import Content
+from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.downloads.headers import is_auxiliary
-from veilgrid.scenario.downloads.price_formula import EXAMPLE, PriceFormula
-from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
+from veilgrid.scenario.downloads.price_formula import FORMULA_EXAMPLE, PriceFormula
+from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header
 from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.tables.reader import (
-    TOTALS,
-    Notes,
+    TOTALS_LABEL,
+    Diagnostics,
     Table,
     check_unknown_columns,
     csv_text,
-    figure,
-    quantity,
+    format_number,
+    parse_quantity,
     suggest_name,
 )
 from veilgrid.tables.units import format_power
@@ -29,22 +29,22 @@ from veilgrid.tables.units import format_power
 LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 
 
-def read_loads(reading: PartialScenario, file: str) -> Floats | None:
+def read_loads(draft: PartialScenario, file: str) -> Floats | None:
     """Read the loads of all buses, (bus, interval). Only customers need a column."""
-    if file == "load_q_mvar.csv" and file not in reading.files:
+    if file == "load_q_mvar.csv" and file not in draft.files:
         return None
-    buses = reading.buses
+    buses = draft.buses
     names = [str(bus.name) for bus in buses or ()]
     needed = [str(bus.name) for bus in buses or () if bus.kind == "customer"]
-    table = reading.by_interval(file, names, LOAD_UNITS[file], needed=needed)
+    table = draft.read_time_series(file, names, LOAD_UNITS[file], needed=needed)
     if table is None or buses is None:
         return None
-    is_complete = _check_columns(table, file, names, needed, "bus", reading.notes)
+    is_complete = _check_columns(table, file, names, needed, "bus", draft.diagnostics)
     header = set(table.header)
     indices = [index for index, name in enumerate(names) if name in header]
     present = [names[index] for index in indices]
     check_value = _not_negative_load if file == "load_p_mw.csv" else lambda value: ""  # noqa: ARG005
-    values = reading.values(table, present, check_value)
+    values = draft.series_values(table, present, check_value)
     if values is None or not is_complete:
         return None
     loads = np.zeros((len(names), values.shape[1]))
@@ -63,106 +63,115 @@ def _not_negative(value: float) -> str:
 
 
 def _check_columns(
-    table: Table, file: str, names: list[str], needed: list[str], entity: str, notes: Notes
+    table: Table,
+    file: str,
+    names: list[str],
+    needed: list[str],
+    entity: str,
+    diagnostics: Diagnostics,
 ) -> bool:
     """Report columns of unknown buses or devices, and return whether all ``needed`` have one."""
-    header, known = set(table.header), {*names, *ROW_COLUMNS}
+    header, known = set(table.header), {*names, *TIME_COLUMNS}
     absent = [name for name in needed if name not in header]
     listed, section = "buses.csv" if entity == "bus" else "devices.csv", section_header(file)
     for column in table.header:
         if column in known:
             continue
-        location = f"{table.file} row {table.head}, column {column}"
+        location = f"{table.file} row {table.header_line}, column {column}"
         cells = [row.cells.get(column, "") for row in table.rows[:100]]
-        if TOTALS.fullmatch(column):
-            notes.remark(location, "is not read: it holds totals")
+        if TOTALS_LABEL.fullmatch(column):
+            diagnostics.add_warning(location, "is not read: it holds totals")
         elif is_auxiliary(column) and not absent:
-            notes.remark(location, f"is not read: it is not a {entity}")
-        elif any(isfinite(quantity(cell)[0]) for cell in cells):
+            diagnostics.add_warning(location, f"is not read: it is not a {entity}")
+        elif any(isfinite(parse_quantity(cell)[0]) for cell in cells):
             advice = (
                 f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'
             )
-            notes.fault(
+            diagnostics.add_error(
                 location,
                 f"{entity} {column} is not in {listed}",
                 suggest_name(column, absent) or advice,
             )
         else:
-            notes.remark(location, "is not read: it holds no numbers")
+            diagnostics.add_warning(location, "is not read: it holds no numbers")
     for name in absent:
-        location = f"{table.file} row {table.head}, column {name}"
+        location = f"{table.file} row {table.header_line}, column {name}"
         advice = (
             f'add it, or write columns = {{ "{name}" = "COLUMN" }} under {section} in scenario.toml'
         )
-        notes.fault(location, f"is missing for {entity} {name}", advice)
+        diagnostics.add_error(location, f"is missing for {entity} {name}", advice)
     return not absent
 
 
-def read_device_series(reading: PartialScenario, file: str) -> None:
+def read_device_series(draft: PartialScenario, file: str) -> None:
     """Read forecasts or heat demands; the file may be absent if no device needs it."""
     series_name = file.removesuffix(".csv")
-    kinds = {row.cells["device"]: row.cells["kind"] for row, _ in reading.devices}
+    kinds = {row.cells["device"]: row.cells["kind"] for row, _ in draft.devices}
     names = [name for name, kind in kinds.items() if SERIES_OF_KIND.get(kind) == series_name]
-    notes = reading.notes
-    if file not in reading.files:
+    diagnostics = draft.diagnostics
+    if file not in draft.files:
         if names:
-            notes.fault(
+            diagnostics.add_error(
                 file,
                 "is missing",
-                f"{names[0]} and others of its kind need it{reading.download_advice(file)}",
+                f"{names[0]} and others of its kind need it{draft.download_advice(file)}",
             )
         return
-    table = reading.by_interval(file, names, "MW", needed=names)
-    if table is None or reading.devices_table is None:
+    table = draft.read_time_series(file, names, "MW", needed=names)
+    if table is None or draft.devices_table is None:
         return
     header, others = set(table.header), kinds.keys() - names
     for column in [column for column in table.header if column in others]:
-        location = f"{table.file} row {table.head}, column {column}"
-        notes.fault(location, f"device {column} is a {kinds[column]}, which has no {series_name}")
-    listed = [row.cells["device"] for row in reading.devices_table.rows]
-    _check_columns(table, file, listed, names, "device", notes)
+        location = f"{table.file} row {table.header_line}, column {column}"
+        diagnostics.add_error(
+            location, f"device {column} is a {kinds[column]}, which has no {series_name}"
+        )
+    listed = [row.cells["device"] for row in draft.devices_table.rows]
+    _check_columns(table, file, listed, names, "device", diagnostics)
     present = [name for name in names if name in header]
-    values = reading.values(table, present, _not_negative)
+    values = draft.series_values(table, present, _not_negative)
     if values is not None:
-        reading.series[series_name] = dict(zip(present, values, strict=True))
+        draft.series[series_name] = dict(zip(present, values, strict=True))
 
 
-def fixed_tariff(reading: PartialScenario) -> tuple[PriceFormula, PriceFormula] | None:
+def fixed_tariff(draft: PartialScenario) -> tuple[PriceFormula, PriceFormula] | None:
     """Return the formulas for buying and selling if neither depends on a table."""
-    source = reading.sources.get(TARIFF, [Source()])[0]
+    source = draft.sources.get(TARIFF_FILE, [SourceOptions()])[0]
     if source.buy and source.sell and source.buy.factor == source.sell.factor == 0.0:
         return source.buy, source.sell
     return None
 
 
-def read_tariff(reading: PartialScenario) -> tuple[Floats, Floats] | None:
+def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     """Read the prices for import and export, each (interval,), and apply their formulas."""
-    notes, source = reading.notes, reading.sources.get(TARIFF, [Source()])[0]
-    if (fixed := fixed_tariff(reading)) and reading.horizon:
-        if TARIFF in reading.files:
-            notes.remark(reading.files[TARIFF].name, "is not read: scenario.toml has fixed prices")
-        market = np.zeros(reading.horizon.interval_count)
+    diagnostics, source = draft.diagnostics, draft.sources.get(TARIFF_FILE, [SourceOptions()])[0]
+    if (fixed := fixed_tariff(draft)) and draft.horizon:
+        if TARIFF_FILE in draft.files:
+            diagnostics.add_warning(
+                draft.files[TARIFF_FILE].name, "is not read: scenario.toml has fixed prices"
+            )
+        market = np.zeros(draft.horizon.interval_count)
         return fixed[0].apply(market), fixed[1].apply(market)
     required = ("buy",) if source.sell else ("buy", "sell")
-    table = reading.by_interval(TARIFF, (), required=required, optional=("sell",))
+    table = draft.read_time_series(TARIFF_FILE, (), required=required, optional=("sell",))
     if table is None:
         return None
-    check_unknown_columns(table, (*ROW_COLUMNS, "buy", "sell"), notes)
-    values = reading.values(table, [name for name in ("buy", "sell") if name in table.header])
+    check_unknown_columns(table, (*TIME_COLUMNS, "buy", "sell"), diagnostics)
+    values = draft.series_values(table, [name for name in ("buy", "sell") if name in table.header])
     if values is None:
         return None
     unstated = [name for name in ("buy", "sell") if getattr(source, name) is None]
     if len(values) == 1 and "sell" in unstated:
         problem = f"has one price, which is used for {' and '.join(unstated)} without fees or taxes"
-        advice = f'write e.g. {EXAMPLE} and sell = "market" under [tariff] in scenario.toml'
-        notes.remark(table.file, problem, advice)
+        advice = f'write e.g. {FORMULA_EXAMPLE} and sell = "market" under [tariff] in scenario.toml'
+        diagnostics.add_warning(table.file, problem, advice)
     buy, sell = values[0], values[-1]
     return source.buy.apply(buy) if source.buy else buy, source.sell.apply(
         sell
     ) if source.sell else sell
 
 
-def format_time_series(scenario: Content) -> dict[str, str]:
+def format_time_series(scenario: ScenarioData) -> dict[str, str]:
     """Return the text of each time series file. Forecasts are included only if a device has one."""
     names = [str(bus.name) for bus in scenario.network.buses]
     files = {
@@ -184,7 +193,7 @@ def format_time_series(scenario: Content) -> dict[str, str]:
 
 def _format_series(names: Sequence[str], values: Floats | Sequence[Floats]) -> str:
     """Format (column, interval) values as CSV text with a leading interval column."""
-    columns = [list(map(figure, column.tolist())) for column in values]
+    columns = [list(map(format_number, column.tolist())) for column in values]
     count = len(columns[0]) if columns else 0
     rows = ([str(t), *(column[t] for column in columns)] for t in range(count))
     return csv_text(("interval", *names), rows)

@@ -14,13 +14,13 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
 BASE_MVA = 1.0
 CURRENT_MAX_KA = 20.0
 """No distribution line carries this current, so a larger ``max_i_ka`` means "no limit"."""
 
-NET_FAULTS = (
+PANDAPOWER_ERRORS = (
     *(ValueError, LookupError, TypeError, AttributeError, ImportError, RecursionError),
     *(NotImplementedError, UserWarning, ArithmeticError),
 )
@@ -38,7 +38,7 @@ class PiBranch:
     ----------
     ratio
         The no-load ratio of the start voltage to the end voltage, both in per-unit.
-    series
+    series_admittance
         Admittance between both ends, per-unit of the end's nominal voltage.
     shunts
         Admittances at start and end, each per-unit of its own node's nominal voltage.
@@ -50,36 +50,38 @@ class PiBranch:
     start: int
     end: int
     ratio: float
-    series: complex
+    series_admittance: complex
     shunts: tuple[complex, complex]
     shift_degree: float = 0.0
     rating_mva: float = math.inf
 
-    def turned(self) -> "PiBranch":
+    def reversed(self) -> "PiBranch":
         """Return the same branch with its ends swapped."""
         return replace(
             self,
             start=self.end,
             end=self.start,
             ratio=1.0 / self.ratio,
-            series=self.series / self.ratio**2,
+            series_admittance=self.series_admittance / self.ratio**2,
             shunts=self.shunts[::-1],
             shift_degree=-self.shift_degree,
         )
 
-    def through(self, start: complex, end: complex) -> complex:
+    def series_current(self, start_voltage: complex, end_voltage: complex) -> complex:
         """Return the series current towards the end at the given voltages, in per-unit."""
-        return self.series * (start / cmath.rect(self.ratio, math.radians(self.shift_degree)) - end)
+        return self.series_admittance * (
+            start_voltage / cmath.rect(self.ratio, math.radians(self.shift_degree)) - end_voltage
+        )
 
-    def power(self, start: complex, end: complex) -> tuple[complex, complex]:
+    def end_powers(self, start_voltage: complex, end_voltage: complex) -> tuple[complex, complex]:
         """Return the complex power that enters at each end at the given voltages, in MVA."""
-        current = self.through(start, end)
+        current = self.series_current(start_voltage, end_voltage)
         rotation = cmath.rect(self.ratio, -math.radians(self.shift_degree))
-        start_current = current / rotation + self.shunts[0] * start
-        end_current = self.shunts[1] * end - current
+        start_current = current / rotation + self.shunts[0] * start_voltage
+        end_current = self.shunts[1] * end_voltage - current
         return (
-            start * start_current.conjugate() * BASE_MVA,
-            end * end_current.conjugate() * BASE_MVA,
+            start_voltage * start_current.conjugate() * BASE_MVA,
+            end_voltage * end_current.conjugate() * BASE_MVA,
         )
 
 
@@ -95,7 +97,7 @@ class Circuit:
         The nominal voltage of each node.
     shunts
         Admittance at each node that has one, per-unit of its nominal voltage.
-    inner
+    auxiliary_nodes
         The names of auxiliary nodes that are not buses: star points and open cable ends.
     voltage
         The per-unit voltage of each node, valid if ``is_solved``.
@@ -105,9 +107,9 @@ class Circuit:
 
     node_of: dict[int, int]
     nominal_kv: dict[int, float]
-    links: list[PiBranch]
+    branches: list[PiBranch]
     shunts: dict[int, complex]
-    inner: dict[int, str]
+    auxiliary_nodes: dict[int, str]
     voltage: dict[int, complex]
     is_solved: bool
 
@@ -128,7 +130,7 @@ def all_elements(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
         yield int(index), row
 
 
-def value(row: dict[str, Any], key: str, default: float) -> float:
+def number_in(row: dict[str, Any], key: str, default: float) -> float:
     """Return a number from a row, or the default if it is absent or not finite."""
     try:
         number = float(row.get(key, default))
@@ -137,13 +139,13 @@ def value(row: dict[str, Any], key: str, default: float) -> float:
     return number if math.isfinite(number) else default
 
 
-def label(table: str, index: int, row: dict[str, Any]) -> str:
+def element_label(table: str, index: int, row: dict[str, Any]) -> str:
     """Return a label by which the user can find an element in the net."""
     name = row.get("name")
     return f"{table} {index}" + (f" ({name})" if isinstance(name, str) and name else "")
 
 
-def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
+def solve_circuit(net: Any, diagnostics: Diagnostics) -> Circuit | None:
     """Convert and solve a net with pandapower, filling its results. Return ``None`` on error."""
     from pandapower import runpp
     from pandapower.powerflow import LoadflowNotConverged
@@ -156,9 +158,11 @@ def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
     except LoadflowNotConverged:
         is_solved = False
         problem = "pandapower's power flow does not converge for this net"
-        notes.remark("net", problem, "its loads may be more than the network can carry")
-    except NET_FAULTS as error:
-        notes.fault("net", f"pandapower cannot compute it: {str(error) or type(error).__name__}")
+        diagnostics.add_warning("net", problem, "its loads may be more than the network can carry")
+    except PANDAPOWER_ERRORS as error:
+        diagnostics.add_error(
+            "net", f"pandapower cannot compute it: {str(error) or type(error).__name__}"
+        )
         return None
     ppc, lookups = net._ppc, net._pd2ppc_lookups
     has_supply = ppc["bus"][:, 1] != OUT_OF_SERVICE
@@ -176,9 +180,9 @@ def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
     return Circuit(
         node_of=node_of,
         nominal_kv={node: float(ppc["bus"][node, 9]) for node in (*bus_nodes, *auxiliary_nodes)},
-        links=branches,
+        branches=branches,
         shunts={node: complex(admittance[node]) for node in bus_nodes if admittance[node]},
-        inner=auxiliary_nodes,
+        auxiliary_nodes=auxiliary_nodes,
         voltage={
             node: cmath.rect(ppc["bus"][node, 7], math.radians(ppc["bus"][node, 8]))
             for node in (*bus_nodes, *auxiliary_nodes)
@@ -216,7 +220,7 @@ def _read_branches(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBra
                 start=start,
                 end=end,
                 ratio=ratio,
-                series=scale / impedance,
+                series_admittance=scale / impedance,
                 shunts=(scale * start_shunt / ratio**2, scale * end_shunt),
                 shift_degree=float(entry[idx_brch.SHIFT]),
                 rating_mva=rating,
@@ -244,21 +248,21 @@ def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
         for row in range(first, last):
             winding, position = divmod(row - first, len(elements))
             index, cells = elements[position]
-            labels[row] = (label(table, index, cells), _rating(net, table, cells, winding))
+            labels[row] = (element_label(table, index, cells), _rating(net, table, cells, winding))
     return labels
 
 
 def _rating(net: Any, table: str, row: dict[str, Any], winding: int) -> float:
     """Return a branch's rating in MVA at nominal voltage, or infinity if none is given."""
-    derating = value(row, "df", 1.0) * value(row, "max_loading_percent", 100.0) / 100.0
-    derating *= value(row, "parallel", 1.0)
+    derating = number_in(row, "df", 1.0) * number_in(row, "max_loading_percent", 100.0) / 100.0
+    derating *= number_in(row, "parallel", 1.0)
     rating_mva = 0.0
     if table == "line":
-        current = value(row, "max_i_ka", 0.0)
+        current = number_in(row, "max_i_ka", 0.0)
         kilovolt = float(net.bus.vn_kv.at[row["from_bus"]])
         rating_mva = math.sqrt(3.0) * kilovolt * current if current < CURRENT_MAX_KA else 0.0
     elif table == "trafo":
-        rating_mva = value(row, "sn_mva", 0.0)
+        rating_mva = number_in(row, "sn_mva", 0.0)
     elif table == "trafo3w":
-        rating_mva = value(row, f"sn_{('hv', 'mv', 'lv')[winding]}_mva", 0.0)
+        rating_mva = number_in(row, f"sn_{('hv', 'mv', 'lv')[winding]}_mva", 0.0)
     return rating_mva * derating if rating_mva * derating > 0.0 else math.inf

@@ -5,16 +5,16 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.scenario.importers._circuit import all_elements, value
-from veilgrid.tables.reader import Notes, format_names
+from veilgrid.scenario.importers._circuit import all_elements, number_in
+from veilgrid.tables.reader import Diagnostics, format_names
 
-OLD_PIECES = "piecewise_linear_cost"
+LEGACY_PWL_TABLE = "piecewise_linear_cost"
 """A table of pandapower 1.x that cannot be converted.
 
 It is kept under a name with an underscore.
 """
 
-PLANNED = ("gen", "sgen", "ext_grid")
+SUPPORTED_ELEMENTS = ("gen", "sgen", "ext_grid")
 """The element tables whose costs a scenario can represent."""
 
 
@@ -36,53 +36,57 @@ class CostTable:
         The default cost of generators without one. If ``None``, they keep their output in the net.
     """
 
-    known: dict[tuple[str, int], MarginalCost] = field(default_factory=dict)
+    by_element: dict[tuple[str, int], MarginalCost] = field(default_factory=dict)
     default_cost: float | None = None
 
     def of(self, table: str, index: int) -> MarginalCost | None:
         """Return the cost of an element, or ``None`` if it is unknown."""
-        if (table, index) in self.known:
-            return self.known[table, index]
+        if (table, index) in self.by_element:
+            return self.by_element[table, index]
         return None if self.default_cost is None else MarginalCost(self.default_cost)
 
-    def of_import(self, ext_grids: tuple[int, ...]) -> float | None:
+    def import_price(self, ext_grids: tuple[int, ...]) -> float | None:
         """Return the price of energy from external grids, currency/MWh."""
-        costs = (self.known.get(("ext_grid", index)) for index in ext_grids)
+        costs = (self.by_element.get(("ext_grid", index)) for index in ext_grids)
         return next((cost.linear for cost in costs if cost is not None and cost.linear), None)
 
 
-def read_costs(net: Any, default_cost: float | None, notes: Notes) -> CostTable:
+def read_costs(net: Any, default_cost: float | None, diagnostics: Diagnostics) -> CostTable:
     """Read both cost tables, with a warning for each cost that a scenario cannot represent."""
     costs, unused, piecewise = CostTable(default_cost=default_cost), [], []
     for table in ("poly_cost", "pwl_cost"):
         for index, row in all_elements(net, table):
             element = str(row.get("et")), int(row["element"])
             name = f"{table} {index} of {element[0]} {element[1]}"
-            if element[0] not in PLANNED or row.get("power_type", "p") != "p":
+            if element[0] not in SUPPORTED_ELEMENTS or row.get("power_type", "p") != "p":
                 unused.append(name)
             elif table == "poly_cost":
-                linear = value(row, "cp1_eur_per_mw", 0.0)
-                costs.known[element] = MarginalCost(
-                    linear, 2.0 * value(row, "cp2_eur_per_mw2", 0.0)
+                linear = number_in(row, "cp1_eur_per_mw", 0.0)
+                costs.by_element[element] = MarginalCost(
+                    linear, 2.0 * number_in(row, "cp2_eur_per_mw2", 0.0)
                 )
-                if value(row, "cq1_eur_per_mvar", 0.0) or value(row, "cq2_eur_per_mvar2", 0.0):
+                if number_in(row, "cq1_eur_per_mvar", 0.0) or number_in(
+                    row, "cq2_eur_per_mvar2", 0.0
+                ):
                     unused.append(f"{name} for reactive power")
             else:
                 segments = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
-                costs.known[element] = MarginalCost(_mean_slope(segments))
+                costs.by_element[element] = MarginalCost(_mean_slope(segments))
                 if len(set(segments[:, 2])) > 1:
                     piecewise.append(name)
-    unused += [f"{OLD_PIECES} {index}" for index, _ in all_elements(net, f"_{OLD_PIECES}")]
+    unused += [
+        f"{LEGACY_PWL_TABLE} {index}" for index, _ in all_elements(net, f"_{LEGACY_PWL_TABLE}")
+    ]
     if unused:
-        notes.remark("costs", f"{format_names(unused)}: not imported")
+        diagnostics.add_warning("costs", f"{format_names(unused)}: not imported")
     if piecewise:
         problem = f"{format_names(piecewise)}: the segments are replaced by their mean price"
-        notes.remark("table pwl_cost", problem, "set cost_linear and cost_quadratic")
+        diagnostics.add_warning("table pwl_cost", problem, "set cost_linear and cost_quadratic")
     return costs
 
 
-def _mean_slope(pieces: np.ndarray) -> float:
+def _mean_slope(segments: np.ndarray) -> float:
     """Return the mean price at positive power of segments (from MW, to MW, currency/MWh)."""
-    widths = np.maximum(pieces[:, 1], 0.0) - np.maximum(pieces[:, 0], 0.0)
+    widths = np.maximum(segments[:, 1], 0.0) - np.maximum(segments[:, 0], 0.0)
     widths = np.where(np.isfinite(widths), widths, 0.0)
-    return float(np.average(pieces[:, 2], weights=widths if widths.sum() > 0.0 else None))
+    return float(np.average(segments[:, 2], weights=widths if widths.sum() > 0.0 else None))

@@ -9,10 +9,10 @@ import numpy as np
 
 from veilgrid.grid.devices import Battery, Device, Generator, Photovoltaic, Wind
 from veilgrid.grid.network import BusId, Floats
-from veilgrid.scenario.importers._circuit import active_elements, label, value
+from veilgrid.scenario.importers._circuit import active_elements, element_label, number_in
 from veilgrid.scenario.importers._costs import CostTable, MarginalCost
 from veilgrid.scenario.importers._network import ImportedNetwork, is_slack
-from veilgrid.tables.reader import Notes, format_names
+from veilgrid.tables.reader import Diagnostics, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
 
@@ -45,7 +45,7 @@ def kind_of(row: dict[str, Any]) -> str:
     return "pv"
 
 
-SIMPLIFIED = {
+SIMPLIFICATIONS = {
     "asymmetric_load": "keeps its phase if all load of its bus is on that one, else is balanced",
     "asymmetric_sgen": "keeps its phase if it has only one, else is balanced",
     "motor": "becomes a constant load",
@@ -54,7 +54,7 @@ SIMPLIFIED = {
 }
 
 
-class Elements:
+class ElementConverter:
     """The converter for the elements that are connected to one network of a net.
 
     Powers come from a profile if there is one, and otherwise from pandapower's power flow.
@@ -62,7 +62,7 @@ class Elements:
     Attributes
     ----------
     load_p_mw, load_q_mvar : (bus, interval)
-        The loads, which are complete after :meth:`devices` has been called. They include the
+        The loads, which are complete after :meth:`build_devices` has been called. They include the
         reactive power of generation, so that it is unaffected by curtailment, as in pandapower.
     """
 
@@ -73,42 +73,42 @@ class Elements:
         profiles: Profiles,
         interval_count: int,
         state_of_charge: float | None,
-        notes: Notes,
+        diagnostics: Diagnostics,
     ) -> None:
         self.net, self.imported, self.profiles = net, imported, profiles
         self.state_of_charge = state_of_charge
-        self.count, self.notes = interval_count, notes
+        self.interval_count, self.diagnostics = interval_count, diagnostics
         self.row_of = {bus.name: row for row, bus in enumerate(imported.network.buses)}
         shape = (len(self.row_of), interval_count)
         self.load_p_mw, self.load_q_mvar = np.zeros(shape), np.zeros(shape)
         self.warnings: dict[tuple[str, str], list[str]] = {}
 
-    def devices(self, costs: CostTable) -> list[Device]:
+    def build_devices(self, costs: CostTable) -> list[Device]:
         """Build the generators and batteries, and add all consumption to the loads."""
         devices: list[Device] = []
         for table, build in (
-            *((table, self._load) for table in ("load", "asymmetric_load", "motor")),
-            *((table, self._ward) for table in ("ward", "xward")),
-            *((table, self._static) for table in ("sgen", "asymmetric_sgen")),
-            ("gen", self._generator),
-            ("storage", self._battery),
+            *((table, self._convert_load) for table in ("load", "asymmetric_load", "motor")),
+            *((table, self._convert_ward) for table in ("ward", "xward")),
+            *((table, self._convert_static_generator) for table in ("sgen", "asymmetric_sgen")),
+            ("gen", self._convert_generator),
+            ("storage", self._convert_storage),
         ):
             for index, row in active_elements(self.net, table):
                 bus = self.imported.bus_of.get(int(row["bus"]))
                 if bus is None:
                     continue
-                if table in SIMPLIFIED:
-                    self._warn(table, SIMPLIFIED[table], index, row)
+                if table in SIMPLIFICATIONS:
+                    self._warn(table, SIMPLIFICATIONS[table], index, row)
                 devices += build(_Element(table, index, row, bus), costs)
         devices += self._add_residual_power()
         for (table, problem), names in self.warnings.items():
-            self.notes.remark(f"table {table}", f"{format_names(names)}: {problem}")
+            self.diagnostics.add_warning(f"table {table}", f"{format_names(names)}: {problem}")
         return devices
 
     def _add_residual_power(self) -> list[Device]:
         """Add the buses' fixed residual power to the loads, and any surplus as a generator."""
         devices: list[Device] = []
-        for number, (bus, power) in enumerate(self.imported.held.items()):
+        for number, (bus, power) in enumerate(self.imported.residual_power.items()):
             row = self.row_of[bus]
             self.load_q_mvar[row] += power.imag
             fixed = -min(float(self.load_p_mw[row].min()) + power.real, 0.0)
@@ -120,18 +120,18 @@ class Elements:
 
     def _warn(self, table: str, problem: str, index: int, row: dict[str, Any]) -> None:
         """Record a warning, grouped with those of other elements that have the same problem."""
-        self.warnings.setdefault((table, problem), []).append(label(table, index, row))
+        self.warnings.setdefault((table, problem), []).append(element_label(table, index, row))
 
     def _power(self, element: "_Element", column: str) -> Floats:
         """Return an element's power, (interval,), in the sign convention of its table."""
         profile = self.profiles.get((element.table, column), {})
         if element.index in profile:
-            scaling = value(element.row, "scaling", 1.0)
+            scaling = number_in(element.row, "scaling", 1.0)
             return np.asarray(profile[element.index] * scaling, dtype=np.float64)
         results = self.net[f"res_{element.table}"] if self.imported.is_solved else None
         if results is not None and element.index in results.index:
-            return np.full(self.count, value(results.loc[element.index], column, 0.0))
-        return np.full(self.count, element.stated_power(column))
+            return np.full(self.interval_count, number_in(results.loc[element.index], column, 0.0))
+        return np.full(self.interval_count, element.stated_power(column))
 
     def _add_consumption(
         self, element: "_Element", active_mw: Floats, reactive_mvar: Floats
@@ -151,9 +151,9 @@ class Elements:
         stem = "feed" if element.table == "load" else f"feed_{element.table}"
         return [Photovoltaic(name=f"{stem}{element.index}", bus=element.bus, available_mw=feed_in)]
 
-    def _load(self, element: "_Element", _costs: CostTable) -> list[Device]:
+    def _convert_load(self, element: "_Element", _costs: CostTable) -> list[Device]:
         shares = (
-            value(element.row, key, 0.0) for key in element.row if str(key).startswith("const_")
+            number_in(element.row, key, 0.0) for key in element.row if str(key).startswith("const_")
         )
         if any(shares):
             problem = "depends on voltage, and is fixed at the net's operating point"
@@ -162,20 +162,21 @@ class Elements:
             element, self._power(element, "p_mw"), self._power(element, "q_mvar")
         )
 
-    def _ward(self, element: "_Element", _costs: CostTable) -> list[Device]:
+    def _convert_ward(self, element: "_Element", _costs: CostTable) -> list[Device]:
         """Add the constant part of a ward; its impedance is a shunt of the network."""
         voltage_squared = (
-            value({"v": self.net.res_bus["vm_pu"].at[element.row["bus"]]}, "v", 1.0) ** 2
+            number_in({"v": self.net.res_bus["vm_pu"].at[element.row["bus"]]}, "v", 1.0) ** 2
         )
         active_mw = (
-            self._power(element, "p_mw") - value(element.row, "pz_mw", 0.0) * voltage_squared
+            self._power(element, "p_mw") - number_in(element.row, "pz_mw", 0.0) * voltage_squared
         )
         reactive = (
-            self._power(element, "q_mvar") - value(element.row, "qz_mvar", 0.0) * voltage_squared
+            self._power(element, "q_mvar")
+            - number_in(element.row, "qz_mvar", 0.0) * voltage_squared
         )
         return self._add_consumption(element, active_mw, reactive)
 
-    def _static(self, element: "_Element", costs: CostTable) -> list[Device]:
+    def _convert_static_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
         """Build a static generator: by its forecast, or dispatchable if it has a price."""
         power, kind = self._power(element, "p_mw"), kind_of(element.row)
         reactive = self._power(element, "q_mvar")
@@ -195,7 +196,7 @@ class Elements:
             problem = "has no cost, so it follows its profile as a device of kind pv"
             self._warn(element.table, problem, element.index, element.row)
         build = Wind if kind == "wind" else Photovoltaic
-        rating = max(value(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
+        rating = max(number_in(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
         linear, quadratic = (0.0, 0.0) if cost is None else (cost.linear, cost.quadratic)
         return [
             build(
@@ -203,12 +204,12 @@ class Elements:
                 bus=element.bus,
                 available_mw=power,
                 p_max_mw=rating,
-                cost_linear=linear if (element.table, element.index) in costs.known else 0.0,
+                cost_linear=linear if (element.table, element.index) in costs.by_element else 0.0,
                 cost_quadratic=quadratic,
             )
         ]
 
-    def _generator(self, element: "_Element", costs: CostTable) -> list[Device]:
+    def _convert_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
         """Build a generator with the reactive power that it has in the net."""
         if is_slack(element.row):
             return []
@@ -221,9 +222,11 @@ class Elements:
         self.load_q_mvar[self.row_of[element.bus]] -= self._power(element, "q_mvar")
         power = float(self._power(element, "p_mw")[0])
         if power < 0.0:
-            return self._add_consumption(element, np.full(self.count, -power), np.zeros(self.count))
-        high = value(element.row, "max_p_mw", power)
-        low = max(value(element.row, "min_p_mw", 0.0), 0.0)
+            return self._add_consumption(
+                element, np.full(self.interval_count, -power), np.zeros(self.interval_count)
+            )
+        high = number_in(element.row, "max_p_mw", power)
+        low = max(number_in(element.row, "min_p_mw", 0.0), 0.0)
         name = f"gen{element.index}"
         high = high if 0.0 < high < NO_LIMIT_MW else power
         return [
@@ -255,23 +258,23 @@ class Elements:
             cost_quadratic=cost.quadratic,
         )
 
-    def _battery(self, element: "_Element", _costs: CostTable) -> list[Device]:
+    def _convert_storage(self, element: "_Element", _costs: CostTable) -> list[Device]:
         """Build a battery that ends the horizon with the energy that it began with."""
         row = element.row
-        rating = value(row, "sn_mva", 0.0) or abs(value(row, "p_mw", 0.0))
-        energy = max(value(row, "max_e_mwh", 0.0) - value(row, "min_e_mwh", 0.0), 0.0)
+        rating = number_in(row, "sn_mva", 0.0) or abs(number_in(row, "p_mw", 0.0))
+        energy = max(number_in(row, "max_e_mwh", 0.0) - number_in(row, "min_e_mwh", 0.0), 0.0)
         initial_fraction = self.state_of_charge
         if initial_fraction is None:
-            initial_fraction = min(max(value(row, "soc_percent", 0.0) / 100.0, 0.0), 1.0)
-        efficiency = value(row, "efficiency_percent", 100.0)
+            initial_fraction = min(max(number_in(row, "soc_percent", 0.0) / 100.0, 0.0), 1.0)
+        efficiency = number_in(row, "efficiency_percent", 100.0)
         efficiency = efficiency if efficiency <= 1.0 else efficiency / 100.0
         self.load_q_mvar[self.row_of[element.bus]] += self._power(element, "q_mvar")
         return [
             Battery(
                 name=f"battery{element.index}",
                 bus=element.bus,
-                charge_max_mw=max(value(row, "max_p_mw", 0.0), 0.0) or rating,
-                discharge_max_mw=max(-value(row, "min_p_mw", 0.0), 0.0) or rating,
+                charge_max_mw=max(number_in(row, "max_p_mw", 0.0), 0.0) or rating,
+                discharge_max_mw=max(-number_in(row, "min_p_mw", 0.0), 0.0) or rating,
                 energy_max_mwh=energy,
                 energy_initial_mwh=initial_fraction * energy,
                 energy_final_min_mwh=initial_fraction * energy,
@@ -292,4 +295,4 @@ class _Element:
 
     def stated_power(self, column: str) -> float:
         """Return a power as stated in the element's table, multiplied by its scaling."""
-        return value(self.row, column, 0.0) * value(self.row, "scaling", 1.0)
+        return number_in(self.row, column, 0.0) * number_in(self.row, "scaling", 1.0)

@@ -9,13 +9,13 @@ from typing import Any
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import Branch, BusId, Network
 from veilgrid.grid.site import ALL_PHASES, PHASES
-from veilgrid.scenario.importers._circuit import active_elements, value
+from veilgrid.scenario.importers._circuit import active_elements, number_in
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, format_names
+from veilgrid.tables.reader import Diagnostics, format_names
 
 
 def with_phases(
-    scenario: Scenario, net: Any, bus_of: Mapping[int, BusId], notes: Notes
+    scenario: Scenario, net: Any, bus_of: Mapping[int, BusId], diagnostics: Diagnostics
 ) -> Scenario:
     """Put loads and generators on their phase where the net has them on a single one."""
     load_phases: dict[BusId, set[str]] = {}
@@ -41,7 +41,7 @@ def with_phases(
         devices[position] = replace(device, phase=stated or (ALL_PHASES if is_three_phase else ""))
     return replace(
         scenario,
-        network=_with_zero_sequence(scenario.network, net, bus_of, notes),
+        network=_with_zero_sequence(scenario.network, net, bus_of, diagnostics),
         devices=tuple(devices),
         contracts=tuple(Contract(bus=bus, phase=phase) for bus, phase in phase_by_bus.items()),
     )
@@ -54,18 +54,18 @@ def _phases_of(row: dict[str, Any]) -> set[str]:
     return {
         phase
         for phase, letter in zip(PHASES, "abc", strict=True)
-        if value(row, f"p_{letter}_mw", 0.0) or value(row, f"q_{letter}_mvar", 0.0)
+        if number_in(row, f"p_{letter}_mw", 0.0) or number_in(row, f"q_{letter}_mvar", 0.0)
     }
 
 
 def _with_zero_sequence(
-    network: Network, net: Any, bus_of: Mapping[int, BusId], notes: Notes
+    network: Network, net: Any, bus_of: Mapping[int, BusId], diagnostics: Diagnostics
 ) -> Network:
     """Derive each branch's zero-sequence impedance from its element's sequence ratio."""
     ratios: list[tuple[frozenset[BusId | None], complex]] = []
     for _, row in active_elements(net, "line"):
         zero, positive = (
-            complex(*(value(row, f"{part}{sequence}_ohm_per_km", math.nan) for part in "rx"))
+            complex(*(number_in(row, f"{part}{sequence}_ohm_per_km", math.nan) for part in "rx"))
             for sequence in ("0", "")
         )
         ends = frozenset(bus_of.get(int(row[end])) for end in ("from_bus", "to_bus"))
@@ -76,7 +76,9 @@ def _with_zero_sequence(
     groups = {str(row.get("vector_group")) for _, row in active_elements(net, "trafo")}
     others = sorted(group for group in groups if not group.startswith(("Dyn", "None", "nan")))
     if others:
-        notes.remark("table trafo", f"vector group {format_names(others)} is modelled as Dyn")
+        diagnostics.add_warning(
+            "table trafo", f"vector group {format_names(others)} is modelled as Dyn"
+        )
     counts = Counter(ends for ends, _ in ratios)
     ratio_by_ends = {
         ends: ratio for ends, ratio in ratios if counts[ends] == 1 and abs(ratio) > 0.0
@@ -94,5 +96,5 @@ def _with_zero_sequence(
 
 def _short_circuit(row: dict[str, Any], sequence: str) -> complex:
     """Return a transformer's short-circuit impedance in per cent; NaN if it is not stated."""
-    total, real = (value(row, f"{key}{sequence}_percent", math.nan) for key in ("vk", "vkr"))
+    total, real = (number_in(row, f"{key}{sequence}_percent", math.nan) for key in ("vk", "vkr"))
     return complex(real, math.sqrt(max(total**2 - real**2, 0.0)))

@@ -14,19 +14,19 @@ import numpy as np
 from veilgrid.errors import Finding, ScenarioError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.importers._circuit import NET_FAULTS
-from veilgrid.scenario.importers._costs import OLD_PIECES, CostTable, read_costs
-from veilgrid.scenario.importers._devices import Elements, Profiles
+from veilgrid.scenario.importers._circuit import PANDAPOWER_ERRORS
+from veilgrid.scenario.importers._costs import LEGACY_PWL_TABLE, CostTable, read_costs
+from veilgrid.scenario.importers._devices import ElementConverter, Profiles
 from veilgrid.scenario.importers._network import ImportedNetwork, import_networks
 from veilgrid.scenario.importers._phases import with_phases
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes
+from veilgrid.tables.reader import Diagnostics
 
 FLAT_BUY, FLAT_SELL = 100.0, 50.0
 
 
 @dataclass(frozen=True, kw_only=True)
-class ImportChoices:
+class ImportOptions:
     """The settings of a scenario that a pandapower net does not contain.
 
     Attributes
@@ -55,7 +55,7 @@ class ImportChoices:
     state_of_charge: float | None = None
 
 
-def optional_package(module: str) -> ModuleType:
+def import_optional(module: str) -> ModuleType:
     """Import an optional package.
 
     Raises
@@ -83,18 +83,18 @@ def read_net(text: str) -> Any:
     ScenarioError
         If the text is not a pandapower net.
     """
-    pandapower = optional_package("pandapower")
-    conversion = optional_package("pandapower.convert_format")
+    pandapower = import_optional("pandapower")
+    conversion = import_optional("pandapower.convert_format")
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             net = pandapower.from_json_string(text, convert=False)
             is_net = all(table in net for table in ("bus", "line", "load", "ext_grid"))
             if is_net:
-                if OLD_PIECES in net:  # pandapower cannot convert these.
-                    net[f"_{OLD_PIECES}"] = net.pop(OLD_PIECES)
+                if LEGACY_PWL_TABLE in net:  # pandapower cannot convert these.
+                    net[f"_{LEGACY_PWL_TABLE}"] = net.pop(LEGACY_PWL_TABLE)
                 net = conversion.convert_format(net, drop_invalid_geodata=True)
-    except NET_FAULTS as error:
+    except PANDAPOWER_ERRORS as error:
         problem = f"is not a pandapower net: {error}"
         raise ScenarioError([Finding("net", problem, "save it with pandapower.to_json")]) from error
     if not is_net:
@@ -103,7 +103,7 @@ def read_net(text: str) -> Any:
     return net
 
 
-def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
+def from_pandapower(net: Any, options: ImportOptions) -> Scenario:
     """Build the scenario of a radial pandapower net with one external grid.
 
     This runs pandapower's power flow, which overwrites the net's result tables.
@@ -114,7 +114,7 @@ def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
         If the net is meshed, has several external grids, has unsupported elements, or violates a
         rule of the format. Simplifications are only warnings, in the scenario's ``remarks``.
     """
-    scenarios = all_from_pandapower(net, choices)
+    scenarios = all_from_pandapower(net, options)
     if len(scenarios) > 1:
         problem = f"{len(scenarios)} external grids feed separate parts"
         advice = "all_from_pandapower gives a scenario for each"
@@ -122,7 +122,7 @@ def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
     return scenarios[0]
 
 
-def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
+def all_from_pandapower(net: Any, options: ImportOptions) -> list[Scenario]:
     """Build one scenario for each separately fed part of a net.
 
     If there are several, they are named ``name-1``, ``name-2`` and so on.
@@ -132,20 +132,20 @@ def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
     ScenarioError
         As in :func:`from_pandapower`.
     """
-    notes = Notes()
-    imported = import_networks(net, notes)
-    costs = read_costs(net, choices.generator_cost, notes)
-    if notes.findings:
-        raise ScenarioError(notes.findings)
+    diagnostics = Diagnostics()
+    imported = import_networks(net, diagnostics)
+    costs = read_costs(net, options.generator_cost, diagnostics)
+    if diagnostics.errors:
+        raise ScenarioError(diagnostics.errors)
     return [
         _build_scenario(
             net,
             part,
             replace(
-                choices, name=f"{choices.name}-{number}" if len(imported) > 1 else choices.name
+                options, name=f"{options.name}-{number}" if len(imported) > 1 else options.name
             ),
             costs,
-            notes.remarks,
+            diagnostics.warnings,
         )
         for number, part in enumerate(imported, start=1)
     ]
@@ -154,28 +154,30 @@ def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
 def _build_scenario(
     net: Any,
     imported: ImportedNetwork,
-    choices: ImportChoices,
+    options: ImportOptions,
     costs: CostTable,
-    remarks: list[Finding],
+    net_warnings: list[Finding],
 ) -> Scenario:
     """Build the scenario of one network and its elements."""
-    notes, count = Notes(), choices.horizon.interval_count
-    converter = Elements(net, imported, choices.profiles, count, choices.state_of_charge, notes)
-    devices = converter.devices(costs)
-    buy, sell = choices.buy, choices.sell
+    diagnostics, count = Diagnostics(), options.horizon.interval_count
+    converter = ElementConverter(
+        net, imported, options.profiles, count, options.state_of_charge, diagnostics
+    )
+    devices = converter.build_devices(costs)
+    buy, sell = options.buy, options.sell
     if buy is None or sell is None:
-        price = costs.of_import(imported.ext_grids)
+        price = costs.import_price(imported.ext_grids)
         flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
         origin = "are assumed" if price is None else "are taken from the net's external grid"
-        tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {choices.currency}/MWh"
+        tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {options.currency}/MWh"
         problem = f"flat prices {origin}: {tariff}"
-        notes.remark("tariff.csv", problem, "write your own into the file")
+        diagnostics.add_warning("tariff.csv", problem, "write your own into the file")
         buy, sell = flat
     scenario = Scenario(
-        name=choices.name,
-        description=choices.description,
-        horizon=choices.horizon,
-        currency=choices.currency,
+        name=options.name,
+        description=options.description,
+        horizon=options.horizon,
+        currency=options.currency,
         network=imported.network,
         devices=tuple(devices),
         load_p_mw=converter.load_p_mw,
@@ -183,5 +185,5 @@ def _build_scenario(
         buy=np.full(count, buy),
         sell=np.full(count, sell),
     )
-    checked = Scenario.from_files(with_phases(scenario, net, imported.bus_of, notes).files())
-    return replace(checked, remarks=(*remarks, *notes.remarks, *checked.remarks))
+    checked = Scenario.from_files(with_phases(scenario, net, imported.bus_of, diagnostics).files())
+    return replace(checked, remarks=(*net_warnings, *diagnostics.warnings, *checked.remarks))

@@ -15,14 +15,14 @@ from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.importers._devices import Profiles
 from veilgrid.scenario.importers.pandapower import (
-    ImportChoices,
+    ImportOptions,
     from_pandapower,
-    optional_package,
+    import_optional,
 )
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import suggest_name
 
-MINUTES = 15
+INTERVAL_MINUTES = 15
 TIME_ZONE = "Europe/Berlin"
 """The time zone of the profiles' time column.
 
@@ -60,7 +60,7 @@ def open_simbench(code: str) -> SimbenchGrid:
     ScenarioError
         If there is no such grid.
     """
-    simbench = optional_package("simbench")
+    simbench = import_optional("simbench")
     codes = simbench.collect_all_simbench_codes()
     if code not in codes:
         advice = suggest_name(code, codes) or "a code looks like 1-MV-rural--2-sw"
@@ -97,7 +97,7 @@ def days_in_range(first: str, last: str) -> int:
 
 
 def from_simbench(
-    grid: SimbenchGrid, day: str, *, day_count: int = 1, choices: ImportChoices | None = None
+    grid: SimbenchGrid, day: str, *, day_count: int = 1, options: ImportOptions | None = None
 ) -> Scenario:
     """Build the scenario of one day (``yyyy-mm-dd``) or several days of a grid.
 
@@ -125,9 +125,9 @@ def from_simbench(
         for key, frame in grid.profiles.items()
         if key[0] != "storage"  # Batteries are planned, their profiles are not followed.
     }
-    has_clock_change = count * MINUTES != day_count * 24 * 60
+    has_clock_change = count * INTERVAL_MINUTES != day_count * 24 * 60
     begin = datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(TIME_ZONE))
-    effective_options = choices or ImportChoices(name=f"{grid.code}-{day}")
+    effective_options = options or ImportOptions(name=f"{grid.code}-{day}")
     return from_pandapower(
         grid.net,
         replace(
@@ -135,7 +135,7 @@ def from_simbench(
             description=effective_options.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
             horizon=Horizon(
                 start=begin.isoformat(),
-                interval_minutes=MINUTES,
+                interval_minutes=INTERVAL_MINUTES,
                 interval_count=count,
                 time_zone=TIME_ZONE if has_clock_change else "",
             ),

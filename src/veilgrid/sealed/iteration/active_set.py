@@ -15,8 +15,8 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.deterministic_float import added, inverse, matmul
-from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.coordination.deterministic_float import inverse, matmul, ordered_sum
+from veilgrid.coordination.public.public_parameters import PublicParameters
 from veilgrid.grid.network import Floats
 
 AT_LOW: Final = -1
@@ -26,13 +26,13 @@ AT_HIGH: Final = 1
 LEAVING_CANDIDATES_MAX: Final = 3
 """The number of rows that are tried for removal when a new one enters, most similar first."""
 
-ENERGY: Final = -1
+ENERGY_PRICE_ROW: Final = -1
 """Pseudo row number of the substation's price."""
 
 NORM_TOLERANCE: Final = 1e-12
 """Squared row norm, relative to the largest inverse penalty, below which a row counts as zero."""
 
-INDEPENDENT_MIN: Final = 1e-6
+INDEPENDENCE_MIN: Final = 1e-6
 """Minimum fraction of a row's squared norm (penalty metric) outside the span of the others."""
 
 Move = tuple[str, int, int]
@@ -43,7 +43,7 @@ flow at the substation contradicts the tariff), ``weak`` and ``strong`` (a shado
 or above its ceiling) and ``row`` (the row must become binding).
 """
 
-Key = tuple[int, int, tuple[tuple[int, int], ...]]
+ActiveSetKey = tuple[int, int, tuple[tuple[int, int], ...]]
 """An interval and its active set."""
 
 
@@ -64,7 +64,7 @@ class ActiveSet:
     rows: list[dict[int, int]]
 
     @classmethod
-    def start(cls, params: Register) -> "ActiveSet":
+    def initial(cls, params: PublicParameters) -> "ActiveSet":
         """Return the initial active set, which has free prices and no rows."""
         statuses = [AT_HIGH if high <= low else FREE for low, high in _tariffs(params)]
         if not float(params.inverse_penalty_p.sum()) > 0.0:
@@ -75,7 +75,7 @@ class ActiveSet:
         """Return a copy that can be modified."""
         return ActiveSet(list(self.price), [dict(rows) for rows in self.rows])
 
-    def binding(self) -> list[tuple[int, int]]:
+    def binding_rows(self) -> list[tuple[int, int]]:
         """Return (row, interval) of each row that binds or is at its price ceiling."""
         return [
             (row_id, interval)
@@ -84,7 +84,7 @@ class ActiveSet:
             if status != AT_LOW
         ]
 
-    def unmet(self) -> list[tuple[int, int]]:
+    def infeasible_rows(self) -> list[tuple[int, int]]:
         """Return (row, interval) of each row whose shadow price is at its ceiling."""
         return [
             (row_id, interval)
@@ -94,23 +94,24 @@ class ActiveSet:
         ]
 
 
-def _tariffs(params: Register) -> Iterable[tuple[float, float]]:
+def _tariffs(params: PublicParameters) -> Iterable[tuple[float, float]]:
     return zip(np.asarray(params.sell), np.asarray(params.buy), strict=True)
 
 
 def next_active_set(
-    params: Register,
+    params: PublicParameters,
     active: ActiveSet,
     moves: list[Move],
-    rows: list[Move],
-    tried: set[Key],
+    violated_rows: list[Move],
+    tried: set[ActiveSetKey],
     *,
-    is_single: bool,
+    is_one_at_a_time: bool,
 ) -> ActiveSet:
     """Return the next active set, using the first untried option in each interval.
 
-    ``rows`` are further violated rows. They let an interval make progress where the default moves
-    would cycle. With ``is_single``, only one variable of an interval changes its status.
+    ``violated_rows`` are further violated rows. They let an interval make progress where the
+    default moves would cycle. With ``is_one_at_a_time``, only one variable of an interval changes
+    its status.
     """
     by_interval: dict[int, list[tuple[str, int]]] = {}
     for kind, interval, row_id in moves:
@@ -120,9 +121,9 @@ def next_active_set(
         tried.add(_key(active, interval))
         default_moves = sorted(violations)
         extra_moves = [
-            ("row", row_id) for _, row_interval, row_id in rows if row_interval == interval
+            ("row", row_id) for _, row_interval, row_id in violated_rows if row_interval == interval
         ]
-        options = [] if is_single else [default_moves]
+        options = [] if is_one_at_a_time else [default_moves]
         options += [[move] for move in [*default_moves, *extra_moves]]
         for candidate, option in product(range(LEAVING_CANDIDATES_MAX), options):
             trial = active.copy()
@@ -146,14 +147,19 @@ def changed_intervals(before: ActiveSet, after: ActiveSet) -> set[int]:
     return {t for t in differing if _key(before, t) != _key(after, t)}
 
 
-def _key(active: ActiveSet, interval: int) -> Key:
+def _key(active: ActiveSet, interval: int) -> ActiveSetKey:
     rows = active.rows[interval].items()
     status = tuple(sorted((row_id, status) for row_id, status in rows if status != AT_LOW))
     return interval, active.price[interval], status
 
 
 def _apply_move(
-    params: Register, active: ActiveSet, kind: str, interval: int, number: int, candidate: int
+    params: PublicParameters,
+    active: ActiveSet,
+    kind: str,
+    interval: int,
+    row_id: int,
+    candidate: int,
 ) -> None:
     rows = active.rows[interval]
     match kind:
@@ -165,37 +171,37 @@ def _apply_move(
             is_movable = float(params.inverse_penalty_p.sum()) > 0.0
             active.price[interval] = FREE if is_movable else -active.price[interval]
             if is_movable:
-                _drop_dependent_rows(params, active, interval, ENERGY, candidate)
+                _drop_dependent_rows(params, active, interval, ENERGY_PRICE_ROW, candidate)
         case "weak":
-            rows[number] = AT_LOW
+            rows[row_id] = AT_LOW
         case "strong":
-            rows[number] = AT_HIGH
+            rows[row_id] = AT_HIGH
         case _:
-            _activate_row(params, active, interval, number, candidate)
+            _activate_row(params, active, interval, row_id, candidate)
 
 
 def _activate_row(
-    params: Register, active: ActiveSet, interval: int, number: int, candidate: int
+    params: PublicParameters, active: ActiveSet, interval: int, row_id: int, candidate: int
 ) -> None:
     """Make a row binding."""
-    row, rows = params.row(number), active.rows[interval]
+    row, rows = params.row(row_id), active.rows[interval]
     squares = [
         row[0] * row[0] * params.inverse_penalty_p,
         row[1] * row[1] * params.inverse_penalty_q,
     ]
-    squared_norm = float(added(np.concatenate(squares)))
+    squared_norm = float(ordered_sum(np.concatenate(squares)))
     if squared_norm <= NORM_TOLERANCE * float(
         max(params.inverse_penalty_p.max(), params.inverse_penalty_q.max())
     ):
         # No flexible bus affects this row, so it is either satisfied as it is or cannot be met.
-        rows[number] = AT_LOW if rows.get(number) == AT_HIGH else AT_HIGH
+        rows[row_id] = AT_LOW if rows.get(row_id) == AT_HIGH else AT_HIGH
         return
-    rows[number] = FREE
-    _drop_dependent_rows(params, active, interval, number, candidate)
+    rows[row_id] = FREE
+    _drop_dependent_rows(params, active, interval, row_id, candidate)
 
 
 def _drop_dependent_rows(
-    params: Register, active: ActiveSet, interval: int, number: int, candidate: int
+    params: PublicParameters, active: ActiveSet, interval: int, row_id: int, candidate: int
 ) -> None:
     """Remove a similar row if the binding ones almost span the new row or the price.
 
@@ -204,36 +210,36 @@ def _drop_dependent_rows(
     rows = active.rows[interval]
 
     def coefficients(row_number: int) -> Floats:
-        if row_number == ENERGY:
+        if row_number == ENERGY_PRICE_ROW:
             return np.repeat([1.0, 0.0], params.bus_count)
         return np.concatenate(params.row(row_number)[:2])
 
     inverse_penalty, entering = (
         np.concatenate([params.inverse_penalty_p, params.inverse_penalty_q]),
-        coefficients(number),
+        coefficients(row_id),
     )
     while True:
-        others = [other for other, status in rows.items() if status == FREE and other != number]
-        if active.price[interval] == FREE and number != ENERGY:
-            others.append(ENERGY)
+        others = [other for other, status in rows.items() if status == FREE and other != row_id]
+        if active.price[interval] == FREE and row_id != ENERGY_PRICE_ROW:
+            others.append(ENERGY_PRICE_ROW)
         if not others:
             return
         binding_rows = np.array([coefficients(other) for other in others])
         overlaps, squared_norm = (
-            added(binding_rows * (inverse_penalty * entering)),
-            float(added(entering * (inverse_penalty * entering))),
+            ordered_sum(binding_rows * (inverse_penalty * entering)),
+            float(ordered_sum(entering * (inverse_penalty * entering))),
         )
         gram = matmul(binding_rows * inverse_penalty, binding_rows.T)
         regularised = gram + NORM_TOLERANCE * float(np.diag(gram).max()) * np.eye(len(others))
-        weights = added(inverse(regularised) * overlaps)
-        if squared_norm - float(added(weights * overlaps)) > INDEPENDENT_MIN * squared_norm:
+        weights = ordered_sum(inverse(regularised) * overlaps)
+        if squared_norm - float(ordered_sum(weights * overlaps)) > INDEPENDENCE_MIN * squared_norm:
             return
         order = np.argsort(-np.abs(weights), kind="stable")
         leaving = others[int(order[candidate % len(others)])]
-        if leaving == ENERGY:
+        if leaving == ENERGY_PRICE_ROW:
             # A row that limits import binds while there is import, hence at the buying tariff.
             active.price[interval] = (
-                AT_HIGH if float(added(entering * inverse_penalty)) > 0.0 else AT_LOW
+                AT_HIGH if float(ordered_sum(entering * inverse_penalty)) > 0.0 else AT_LOW
             )
         else:
             rows[leaving] = AT_LOW

@@ -15,19 +15,23 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import STATE_MAX, Register, power_steps
-from veilgrid.coordination.public.sparsity import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
+from veilgrid.coordination.public.public_parameters import (
+    STATE_MAX,
+    PublicParameters,
+    power_to_fixed_point,
+)
+from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode_words
 from veilgrid.mpc.field.prime import sums_by_index
 from veilgrid.mpc.inputs.range_proofs import not_negative
-from veilgrid.sealed.iteration.inputs import BID, client_of, vector
+from veilgrid.sealed.iteration.inputs import BID_LABEL, client_of, input_shares
 
 BOUND_TOLERANCE: Final = 2**12
 """Tolerance for a solver's violation of device bounds: 1e-6 per-unit, in fixed-point units."""
 
 
-class FirstStates:
+class InitialStates:
     """The first states (active, then reactive intervals) of some sites, and their bids.
 
     Parameters
@@ -44,18 +48,20 @@ class FirstStates:
     def __init__(
         self,
         mpc: Engine,
-        params: Register,
-        shapes: Sequence[Shape],
+        params: PublicParameters,
+        shapes: Sequence[ProblemShape],
         bids: Mailbox,
         states: Mapping[int, Shares],
     ) -> None:
-        self._mpc, self._register, self._shapes, self._states = mpc, params, shapes, states
-        self._bids = {bus: vector(mpc, bids, client_of(bus, BID), PRICE_MAX) for bus in states}
+        self._mpc, self._params, self._shapes, self._states = mpc, params, shapes, states
+        self._bids = {
+            bus: input_shares(mpc, bids, client_of(bus, BID_LABEL), PRICE_MAX) for bus in states
+        }
 
     @property
     def states(self) -> dict[int, Shares]:
         """The states to use, whose reactive part is replaced by the load in the bid."""
-        interval_count = self._register.interval_count
+        interval_count = self._params.interval_count
         return {
             bus: concatenate(
                 [state[:interval_count], self._bids[bus][interval_count : 2 * interval_count]]
@@ -63,14 +69,14 @@ class FirstStates:
             for bus, state in self._states.items()
         }
 
-    def find_out_of_bounds(self) -> Steps[list[int]]:
+    def find_out_of_bounds(self) -> MpcCoroutine[list[int]]:
         """Reveal which sites' active demands are outside their bids' bounds, and nothing else."""
-        params, buses = self._register, sorted(self._states)
-        interval_count, slacks = params.interval_count, list[Words]()
+        params, buses = self._params, sorted(self._states)
+        interval_count, slacks = params.interval_count, list[UInt64Array]()
         tolerance = self._mpc.constant([BOUND_TOLERANCE] * interval_count).data
         for bus in buses:
             lowest, highest = self._demand_range(bus)
-            price_term = power_steps(params.buy * params.inverse_penalty_p[bus])
+            price_term = power_to_fixed_point(params.buy * params.inverse_penalty_p[bus])
             demand = PRIME_FIELD.subtract(
                 self._states[bus].data[:interval_count], encode_words(price_term)
             )
@@ -87,7 +93,7 @@ class FirstStates:
         ]
         return [bus for bus, is_valid in zip(buses, site_verdicts, strict=True) if not is_valid]
 
-    def _demand_range(self, bus: int) -> tuple[Words, Words]:
+    def _demand_range(self, bus: int) -> tuple[UInt64Array, UInt64Array]:
         """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""
         shape, data = self._shapes[bus], self._bids[bus].data
         ends = np.cumsum(list(shape.bid_parts.values()))

@@ -22,19 +22,19 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import (
-    EXCESS_TOLERANCE,
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
-    Register,
+    VIOLATION_TOLERANCE,
+    PublicParameters,
 )
-from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.boolean import SignBits
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.rounds import together
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
+from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.iteration.active_set import (
     AT_HIGH,
     ActiveSet,
-    Key,
+    ActiveSetKey,
     changed_intervals,
     next_active_set,
 )
@@ -45,11 +45,16 @@ from veilgrid.sealed.iteration.active_set_check import (
     Slacks,
     Violation,
 )
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, StepResult, coefficients_digest
+from veilgrid.sealed.iteration.dual import (
+    COMPARED_BOUND,
+    DualProblems,
+    StepResult,
+    coefficients_digest,
+)
 from veilgrid.sealed.iteration.range_check import check_dual_range
 
 PASSES_MAX: Final = 60
-PASSES_AT_ONCE: Final = 12
+SIMULTANEOUS_PASSES_MAX: Final = 12
 """After this many passes, only one variable per interval changes status at a time."""
 
 PREPROCESSED_PASSES: Final = 24
@@ -58,27 +63,27 @@ PREPROCESSED_PASSES: Final = 24
 DROPPED_BITS: Final = 24
 """Low bits ignored in the sign of a number at scale 2**62; far below the rows' tolerance."""
 
-OTHER_SLACK_BOUND: Final = 2**72 - 2**50
+OUTSIDE_SLACK_BOUND: Final = 2**72 - 2**50
 """Bound (1,024 per-unit) of a step's slacks outside the working set; plans use all bits."""
 
-OTHER_DROPPED_BITS: Final = 38
+OUTSIDE_DROPPED_BITS: Final = 38
 """Low bits of those slacks that a step ignores; the check of the solutions finds the rest."""
 
-UNMET_BITS: Final = 10
+VIOLATION_BITS: Final = 10
 """Fractional bits of the per-unit violations that are revealed on an infeasible day."""
 
 
 def network_step(
     mpc: Mpc,
-    params: Register,
+    params: PublicParameters,
     state_p: Shares,
     state_q: Shares,
     active: ActiveSet,
     *,
     scope: CheckScope = ALL_CONSTRAINTS,
-    fresh: Collection[int] | None = None,
-    former: StepResult | None = None,
-) -> Steps[StepResult]:
+    recently_changed: Collection[int] | None = None,
+    previous: StepResult | None = None,
+) -> MpcCoroutine[StepResult]:
     """Project the shared states onto the network's feasible set.
 
     Parameters
@@ -93,10 +98,10 @@ def network_step(
         The initial active set, which is not modified.
     scope
         The kinds of constraints outside the working set that are checked too.
-    fresh
+    recently_changed
         Intervals whose active set changed recently, or ``None``. There, and where this step changes
         it, prices are quantised more coarsely.
-    former
+    previous
         The previous step, from whose prices the coarse quantisation is counted.
 
     Returns
@@ -105,28 +110,32 @@ def network_step(
         If the active set has not converged after :data:`PASSES_MAX` passes, the prices are within
         their bounds but are not the exact solution for the states.
     """
-    duals = Duals(mpc, params, state_p, state_q)
+    duals = DualProblems(mpc, params, state_p, state_q)
     slacks = Slacks(duals)
 
     def coarse_intervals(final: ActiveSet) -> Collection[int]:
-        return () if fresh is None else {*fresh, *changed_intervals(active, final)}
+        return (
+            ()
+            if recently_changed is None
+            else {*recently_changed, *changed_intervals(active, final)}
+        )
 
     current = active.copy()
-    tried: set[Key] = set()
+    tried: set[ActiveSetKey] = set()
     feasible_sets: dict[int, tuple[int, dict[int, int]]] = {}
     pending = list(range(params.interval_count))
     for pass_count in range(1, PASSES_MAX + 1):
         if pass_count > 1:
             # The coefficients of the first active set were compared when the task began.
-            yield from mpc.same(coefficients_digest(params, current))
+            yield from mpc.check_same_public(coefficients_digest(params, current))
         untruncated = duals.free_variables(current)
         # Preprocessing pays off, because a day that needs a second step needs many.
-        if former is not None:
+        if previous is not None:
             yield from mpc.preprocess(
                 _comparison_count(current, len(untruncated)), PREPROCESSED_PASSES
             )
-        _, (violations, is_in_range), exact = yield from together(
-            mpc.agree(),
+        _, (violations, is_in_range), exact = yield from run_concurrently(
+            mpc.verify_and_agree(),
             _find_violations(
                 mpc,
                 duals,
@@ -137,12 +146,12 @@ def network_step(
                 scope,
             ),
             duals.solve_quantised(
-                current, pass_count, untruncated, coarse_intervals(current), former
+                current, pass_count, untruncated, coarse_intervals(current), previous
             ),
         )
         result: StepResult = exact
         if not violations:
-            return replace(result, is_possible=is_in_range)
+            return replace(result, is_in_range=is_in_range)
         pending = sorted({interval for _, interval, *_ in violations})
         exceeded = _entering_candidates(violations)
         worst = yield from _most_violated(mpc, exceeded)
@@ -153,13 +162,15 @@ def network_step(
         rows = [
             (kind, interval, row_id) for kind, interval, row_id, _ in violations if kind == "row"
         ]
-        is_one_at_a_time = pass_count > PASSES_AT_ONCE
-        current = next_active_set(params, current, moves, rows, tried, is_single=is_one_at_a_time)
+        is_one_at_a_time = pass_count > SIMULTANEOUS_PASSES_MAX
+        current = next_active_set(
+            params, current, moves, rows, tried, is_one_at_a_time=is_one_at_a_time
+        )
         _remember_feasible(feasible_sets, result.active, pending, violations)
     # These prices are dual feasible, so their bounds are valid; the targets violate some rows.
     for interval in pending:
         current.price[interval], current.rows[interval] = feasible_sets.get(interval, (AT_HIGH, {}))
-    yield from mpc.same(coefficients_digest(params, current))
+    yield from mpc.check_same_public(coefficients_digest(params, current))
     return (
         yield from duals.solve_quantised(
             current, PASSES_MAX + 1, duals.free_variables(current), coarse_intervals(current)
@@ -175,23 +186,23 @@ def _comparison_count(active: ActiveSet, free_count: int) -> int:
 
 def _find_violations(
     mpc: Mpc,
-    duals: Duals,
+    duals: DualProblems,
     slacks: Slacks,
-    rounding: Steps[StepResult],
-    untruncated: Words,
+    approximate_solver: MpcCoroutine[StepResult],
+    untruncated: UInt64Array,
     pending: list[int],
     scope: CheckScope,
-) -> Steps[tuple[list[Violation], bool]]:
+) -> MpcCoroutine[tuple[list[Violation], bool]]:
     """Reveal the violations under an active set, and whether its prices are within range."""
-    approximate = yield from rounding
+    approximate = yield from approximate_solver
     working, others = (
         slacks.working_set_checks(approximate, pending, untruncated),
-        slacks.other_checks(approximate, pending, scope),
+        slacks.outside_working_set_checks(approximate, pending, scope),
     )
-    signs = yield from together(
+    signs = yield from run_concurrently(
         check_dual_range(mpc, duals, untruncated),
         _signs(mpc, working, COMPARED_BOUND, DROPPED_BITS),
-        _signs(mpc, others, OTHER_SLACK_BOUND, OTHER_DROPPED_BITS),
+        _signs(mpc, others, OUTSIDE_SLACK_BOUND, OUTSIDE_DROPPED_BITS),
     )
     out_of_range, violated, exceeding = yield from mpc.open_signs(*signs)
     violations = working.violations(violated) + others.violations(exceeding)
@@ -200,7 +211,7 @@ def _find_violations(
     )
 
 
-def _signs(mpc: Mpc, checks: Checks, bound: int, dropped_bits: int) -> Steps[SignBits]:
+def _signs(mpc: Mpc, checks: Checks, bound: int, dropped_bits: int) -> MpcCoroutine[SignBits]:
     if not checks.values:
         return SignBits.public([])
     return (yield from mpc.signs(mpc.wrap(np.concatenate(checks.values), bound), dropped_bits))
@@ -208,12 +219,12 @@ def _signs(mpc: Mpc, checks: Checks, bound: int, dropped_bits: int) -> Steps[Sig
 
 def _refine_screened(
     mpc: Mpc, slacks: Slacks, result: StepResult, violations: list[Violation]
-) -> Steps[list[Violation]]:
+) -> MpcCoroutine[list[Violation]]:
     """Replace each branch that failed the screening by the violated sides of its polygon."""
     screened = {(interval, bus) for kind, interval, bus, _ in violations if kind == "screen"}
     if not screened:
         return violations
-    sides = slacks.side_checks(result, sorted(screened))
+    sides = slacks.polygon_checks(result, sorted(screened))
     bits = yield from reveal_negative(mpc, sides.values, DROPPED_BITS)
     return [violation for violation in violations if violation[0] != "screen"] + sides.violations(
         bits
@@ -233,10 +244,10 @@ def _remember_feasible(
             feasible_sets[interval] = (active.price[interval], dict(active.rows[interval]))
 
 
-def _entering_candidates(violations: list[Violation]) -> dict[int, list[tuple[int, Words]]]:
+def _entering_candidates(violations: list[Violation]) -> dict[int, list[tuple[int, UInt64Array]]]:
     """Return the violated rows of intervals whose dual variables are all within their bounds."""
     dual_infeasible = {interval for kind, interval, *_ in violations if kind != "row"}
-    candidates: dict[int, list[tuple[int, Words]]] = {}
+    candidates: dict[int, list[tuple[int, UInt64Array]]] = {}
     for kind, interval, row_id, value in violations:
         if kind == "row" and interval not in dual_infeasible:
             candidates.setdefault(interval, []).append((row_id, value))
@@ -244,8 +255,8 @@ def _entering_candidates(violations: list[Violation]) -> dict[int, list[tuple[in
 
 
 def _most_violated(
-    mpc: Mpc, exceeded: dict[int, list[tuple[int, Words]]]
-) -> Steps[list[tuple[int, int]]]:
+    mpc: Mpc, exceeded: dict[int, list[tuple[int, UInt64Array]]]
+) -> MpcCoroutine[list[tuple[int, int]]]:
     """Reveal the most violated row of each interval, found by a tournament on shares."""
     uncontested = [(t, rows[0][0]) for t, rows in exceeded.items() if len(rows) == 1]
     groups = {t: rows for t, rows in exceeded.items() if len(rows) > 1}
@@ -261,25 +272,25 @@ def _most_violated(
     row_id = mpc.constant(row_ids)
     while size > 1:
         first, second = value[0::2], value[1::2]
-        difference = (second - first).claim(COMPARED_BOUND)
+        difference = (second - first).with_bound(COMPARED_BOUND)
         is_second = yield from mpc.is_negative(difference)
         differences = concatenate([difference, row_id[1::2] - row_id[0::2]])
         selected = yield from mpc.multiply(is_second.tile(2), differences)
         half = len(first)
-        value = (first + selected[:half]).claim(COMPARED_BOUND)
-        row_id = (row_id[0::2] + selected[half:]).claim(row_id.bound)
+        value = (first + selected[:half]).with_bound(COMPARED_BOUND)
+        row_id = (row_id[0::2] + selected[half:]).with_bound(row_id.bound)
         size //= 2
     opened = yield from mpc.open(row_id)
     return uncontested + list(zip(groups, opened, strict=True))
 
 
-def reveal_excess(
+def reveal_violation_amounts(
     mpc: Engine,
-    params: Register,
+    params: PublicParameters,
     demand_p: Shares,
     demand_q: Shares,
     rows: list[tuple[int, int]],
-) -> Steps[list[list[float]]]:
+) -> MpcCoroutine[list[list[float]]]:
     """Reveal which of some rows (row, interval) the net demands violate, and by how much.
 
     The amounts are per-unit and rounded up to multiples of ``2**-UNMET_BITS``, because an exact
@@ -290,18 +301,20 @@ def reveal_excess(
     chosen = np.flatnonzero((yield from reveal_negative(mpc, [values])))
     if not len(chosen):
         return []
-    dropped = POWER_BITS + FACTOR_BITS - UNMET_BITS
+    dropped = POWER_BITS + COEFFICIENT_BITS - VIOLATION_BITS
     amounts = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(chosen)), values[chosen])
     untruncated = mpc.wrap(amounts, COMPARED_BOUND // 2) + (2**dropped - 1)
-    quantised = yield from mpc.truncate(untruncated.claim(COMPARED_BOUND), dropped)
+    quantised = yield from mpc.truncate(untruncated.with_bound(COMPARED_BOUND), dropped)
     opened = yield from mpc.open(quantised)
     return [
-        [*rows[index], amount / 2.0**UNMET_BITS]
+        [*rows[index], amount / 2.0**VIOLATION_BITS]
         for index, amount in zip(chosen, opened, strict=True)
     ]
 
 
-def reveal_negative(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[list[int]]:
+def reveal_negative(
+    mpc: Mpc, values: list[UInt64Array], dropped: int = 0
+) -> MpcCoroutine[list[int]]:
     """Reveal which shared numbers are negative, ignoring the ``dropped`` low bits."""
     if not values:
         return []
@@ -309,42 +322,44 @@ def reveal_negative(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[li
     return (yield from mpc.open_negative(shares, dropped))
 
 
-def limit_checks(
+def reveal_violated_rows(
     mpc: Mpc,
-    params: Register,
+    params: PublicParameters,
     demand_p: Shares,
     demand_q: Shares,
     tolerance: float,
     scope: CheckScope = ALL_CONSTRAINTS,
-) -> Steps[list[tuple[int, int]]]:
+) -> MpcCoroutine[list[tuple[int, int]]]:
     """Reveal which network rows (row, interval) net demands exceed by more than ``tolerance``."""
     if params.limits.are_absent:
         return []
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
-    checks = slacks.other_checks(result, list(range(params.interval_count)), scope)
+    checks = slacks.outside_working_set_checks(result, list(range(params.interval_count)), scope)
     violated = yield from reveal_negative(mpc, checks.values, DROPPED_BITS)
     violations = yield from _refine_screened(mpc, slacks, result, checks.violations(violated))
     return [(row_id, interval) for _, interval, row_id, _ in violations]
 
 
-def exceeded_among(
+def reveal_violated_among(
     mpc: Mpc,
-    params: Register,
+    params: PublicParameters,
     demand_p: Shares,
     demand_q: Shares,
     tolerance: float,
     rows: list[tuple[int, int]],
-) -> Steps[list[tuple[int, int]]]:
-    """Reveal the same as :func:`limit_checks`, but only for the given rows (row, interval)."""
+) -> MpcCoroutine[list[tuple[int, int]]]:
+    """Reveal the same as :func:`reveal_violated_rows` for the given rows (row, interval) only."""
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
     violated = yield from reveal_negative(mpc, [slacks.slacks(result, rows)], DROPPED_BITS)
     return list(compress(rows, violated))
 
 
 def _demand_slacks(
-    mpc: Mpc, params: Register, demand_p: Shares, demand_q: Shares, tolerance: float
+    mpc: Mpc, params: PublicParameters, demand_p: Shares, demand_q: Shares, tolerance: float
 ) -> tuple[Slacks, StepResult]:
     """Return the slacks of net demands against constraints that are relaxed by a tolerance."""
     empty = ActiveSet([AT_HIGH] * params.interval_count, [{} for _ in params.buy])
-    duals = Duals(mpc, params.tightened(EXCESS_TOLERANCE - tolerance), demand_p, demand_q)
+    duals = DualProblems(
+        mpc, params.with_tightening_margin(VIOLATION_TOLERANCE - tolerance), demand_p, demand_q
+    )
     return Slacks(duals), duals.zero_price_step(empty)

@@ -23,33 +23,35 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import (
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
     STATE_MAX,
     Integers,
-    Register,
-    factors,
+    PublicParameters,
+    coefficients_to_fixed_point,
 )
 from veilgrid.grid.network import Floats
-from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate, together
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate, run_concurrently
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND, StepResult
-from veilgrid.sealed.iteration.inputs import vectors_of
+from veilgrid.sealed.iteration.inputs import input_shares_by_bus
 
-PRODUCT_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
+PRODUCT_BITS: Final = 2 * POWER_BITS + COEFFICIENT_BITS
 """Fractional bits of the inner products."""
 
 
-def inverse_penalties(params: Register, buses: Sequence[int]) -> Floats:
+def inverse_penalties(params: PublicParameters, buses: Sequence[int]) -> Floats:
     """Return inverse penalties (part, site, interval), per-unit per price unit, or 0 if fixed."""
     by_bus = np.stack([params.inverse_penalty_p, params.inverse_penalty_q])[:, list(buses)]
-    return np.asarray(by_bus[:, :, np.newaxis] * params.unit * params.softness)
+    return np.asarray(by_bus[:, :, np.newaxis] * params.price_unit * params.inverse_penalty_scale)
 
 
-def fixed_point_penalties(params: Register, buses: Sequence[int]) -> Integers:
+def fixed_point_penalties(params: PublicParameters, buses: Sequence[int]) -> Integers:
     """Return penalties in price units per per-unit, scale 2**30, (part, site, interval)."""
     inverses = inverse_penalties(params, buses)
-    return factors(np.divide(1.0, inverses, out=np.zeros_like(inverses), where=inverses > 0.0))
+    return coefficients_to_fixed_point(
+        np.divide(1.0, inverses, out=np.zeros_like(inverses), where=inverses > 0.0)
+    )
 
 
 def scale_elements(mpc: Engine, vector: Shares, weights: Integers) -> Shares:
@@ -73,104 +75,129 @@ class Submissions:
 
     Attributes
     ----------
-    rebased
+    iterations_with_start_state
         The iterations in which sites shared their start states as well.
     """
 
     buses: tuple[int, ...]
     interval_count: int
     states: Mapping[int, Mailbox]
-    answers: Mapping[int, Mailbox]
+    solutions: Mapping[int, Mailbox]
     site_gaps: Mapping[int, Mailbox]
-    rebased: frozenset[int]
+    iterations_with_start_state: frozenset[int]
 
 
 class PastStates:
     """One party's shares of the submissions, each message expanded once."""
 
-    def __init__(self, mpc: Engine, sent: Submissions) -> None:
-        self._mpc, self.sent = mpc, sent
+    def __init__(self, mpc: Engine, submissions: Submissions) -> None:
+        self._mpc, self.submissions = mpc, submissions
         self._expanded: dict[int, Shares] = {}
-        indices = np.arange(2 * len(sent.buses) * sent.interval_count)
-        self._order = indices.reshape(-1, 2, sent.interval_count).swapaxes(0, 1).ravel()
+        indices = np.arange(2 * len(submissions.buses) * submissions.interval_count)
+        self._order = indices.reshape(-1, 2, submissions.interval_count).swapaxes(0, 1).ravel()
 
     def state(self, iteration: int) -> Shares:
         """Return the states that went into the network step of an iteration."""
-        return self._profiles(self.sent.states[iteration], 0)
+        return self._profiles(self.submissions.states[iteration], 0)
 
-    def point(self, iteration: int) -> Shares:
+    def start_state(self, iteration: int) -> Shares:
         """Return the states at which an iteration started."""
-        if iteration in self.sent.rebased:
-            return self._profiles(self.sent.states[iteration], 2 * self.sent.interval_count)
+        if iteration in self.submissions.iterations_with_start_state:
+            return self._profiles(
+                self.submissions.states[iteration], 2 * self.submissions.interval_count
+            )
         return self.state(iteration - 1)
 
-    def image(self, iteration: int) -> Shares:
+    def updated_state(self, iteration: int) -> Shares:
         """Return the states after the ADMM update of an iteration, before any mixing."""
-        if iteration not in self.sent.answers:
+        if iteration not in self.submissions.solutions:
             return self.state(iteration)
-        return self._profiles(self.sent.answers[iteration], 2 * self.sent.interval_count + 1)
+        return self._profiles(
+            self.submissions.solutions[iteration], 2 * self.submissions.interval_count + 1
+        )
 
-    def step(self, iteration: int) -> Shares:
+    def residual(self, iteration: int) -> Shares:
         """Return the residual of an iteration: its updated states minus its start states."""
-        return self.image(iteration) - self.point(iteration)
+        return self.updated_state(iteration) - self.start_state(iteration)
 
     def demand(self, iteration: int) -> Shares:
         """Return the demands that were reported in an iteration."""
-        return self._profiles(self.sent.answers[iteration], 0)
+        return self._profiles(self.submissions.solutions[iteration], 0)
 
     def cost(self, iteration: int) -> Shares:
         """Return the device costs that were reported in an iteration, (site,)."""
-        return self._rows(self.sent.answers[iteration], 2 * self.sent.interval_count, 1)
+        return self._slice_by_site(
+            self.submissions.solutions[iteration], 2 * self.submissions.interval_count, 1
+        )
 
     def site_gap(self, iteration: int) -> Shares:
         """Return the site gaps that were reported in an iteration, (site,)."""
-        return self._rows(self.sent.site_gaps[iteration], 0, 1)
+        return self._slice_by_site(self.submissions.site_gaps[iteration], 0, 1)
 
     def _profiles(self, mailbox: Mailbox, start: int) -> Shares:
-        return self._rows(mailbox, start, 2 * self.sent.interval_count, self._order)
+        return self._slice_by_site(mailbox, start, 2 * self.submissions.interval_count, self._order)
 
-    def _rows(self, mailbox: Mailbox, start: int, count: int, order: Any = slice(None)) -> Shares:
+    def _slice_by_site(
+        self, mailbox: Mailbox, start: int, count: int, order: Any = slice(None)
+    ) -> Shares:
         if id(mailbox) not in self._expanded:
-            vectors = vectors_of(self._mpc, mailbox, STATE_MAX)
-            self._expanded[id(mailbox)] = concatenate(vectors[bus] for bus in self.sent.buses)
+            vectors = input_shares_by_bus(self._mpc, mailbox, STATE_MAX)
+            self._expanded[id(mailbox)] = concatenate(
+                vectors[bus] for bus in self.submissions.buses
+            )
         expanded = self._expanded[id(mailbox)]
-        indices = np.arange(len(expanded)).reshape(len(self.sent.buses), -1)
+        indices = np.arange(len(expanded)).reshape(len(self.submissions.buses), -1)
         return expanded[indices[:, start : start + count].ravel()[order]]
 
 
-def step_square(
-    mpc: Engine, register: Register, sent: Submissions, iteration: int
-) -> Steps[dict[str, Any]]:
+def reveal_squared_residual(
+    mpc: Engine, public_parameters: PublicParameters, submissions: Submissions, iteration: int
+) -> MpcCoroutine[dict[str, Any]]:
     """Reveal the squared norm of an iteration's residual, summed over all sites."""
-    residual = PastStates(mpc, sent).step(iteration)
-    square = yield from _products(mpc, fixed_point_penalties(register, sent.buses), [residual])
+    residual = PastStates(mpc, submissions).residual(iteration)
+    square = yield from _inner_products(
+        mpc, fixed_point_penalties(public_parameters, submissions.buses), [residual]
+    )
     return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
 
 
-def mixing_products(
-    mpc: Engine, register: Register, sent: Submissions, window: Sequence[int], new_count: int
-) -> Steps[dict[str, Any]]:
+def reveal_mixing_products(
+    mpc: Engine,
+    public_parameters: PublicParameters,
+    submissions: Submissions,
+    window: Sequence[int],
+    new_count: int,
+) -> MpcCoroutine[dict[str, Any]]:
     """Reveal the inner products that Anderson acceleration needs, one row per iteration.
 
     The rows belong to the last ``new_count`` iterations of the window. The key ``products`` holds
     those of the residuals, and ``hop_products`` those of the differences of consecutive updated
     states.
     """
-    past, penalties = PastStates(mpc, sent), fixed_point_penalties(register, sent.buses)
-    updated_states = [past.image(k) for k in window]
-    residuals = [updated - past.point(k) for k, updated in zip(window, updated_states, strict=True)]
+    past, penalties = (
+        PastStates(mpc, submissions),
+        fixed_point_penalties(public_parameters, submissions.buses),
+    )
+    updated_states = [past.updated_state(k) for k in window]
+    residuals = [
+        updated - past.start_state(k) for k, updated in zip(window, updated_states, strict=True)
+    ]
     differences = [later - earlier for earlier, later in pairwise(updated_states)]
     ends = range(len(window) - new_count + 1, len(window) + 1)
     operands = [*(residuals[:end] for end in ends), *(differences[: end - 1] for end in ends)]
-    shared = yield from together(*(_products(mpc, penalties, row) for row in operands if row))
+    shared = yield from run_concurrently(
+        *(_inner_products(mpc, penalties, row) for row in operands if row)
+    )
     values = iter((yield from mpc.open(concatenate(shared))))
     rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in operands]
     return {"products": rows[:new_count], "hop_products": rows[new_count:]}
 
 
-def _products(mpc: Engine, penalties: Integers, vectors: Sequence[Shares]) -> Steps[Shares]:
+def _inner_products(
+    mpc: Engine, penalties: Integers, vectors: Sequence[Shares]
+) -> MpcCoroutine[Shares]:
     """Return the inner product of the last vector with each vector, itself included."""
     # Only numbers out of range can wrap around, and any field element is accepted as a result.
-    weighted = scale_elements(mpc, vectors[-1], penalties).claim(1)
-    products = yield from mpc.inner_each(weighted, concatenate(vectors))
-    return products.claim(BOUND_MAX)
+    weighted = scale_elements(mpc, vectors[-1], penalties).with_bound(1)
+    products = yield from mpc.inner_products_with(weighted, concatenate(vectors))
+    return products.with_bound(BOUND_MAX)

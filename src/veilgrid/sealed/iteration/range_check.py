@@ -18,16 +18,16 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import (
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
     STATE_MAX,
-    Register,
+    PublicParameters,
 )
-from veilgrid.mpc import Engine, Mpc, Shares, Steps
+from veilgrid.mpc import Engine, Mpc, MpcCoroutine, Shares
 from veilgrid.mpc.boolean import SignBits
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode_words
 from veilgrid.mpc.inputs.range_proofs import not_negative
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, encode_public
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, DualProblems, encode_public
 
 DUAL_MARGIN: Final = 64.0
 """In price units, how far a dual variable may leave its bounds and still compare correctly."""
@@ -36,7 +36,7 @@ _DROPPED_BITS: Final = 61
 """Low bits at scale 2**62 that this check ignores; far less than :data:`DUAL_MARGIN`."""
 
 
-def check_dual_range(mpc: Mpc, duals: Duals, values: Words) -> Steps[SignBits]:
+def check_dual_range(mpc: Mpc, duals: DualProblems, values: UInt64Array) -> MpcCoroutine[SignBits]:
     """Find the free dual variables of a step (scale 2**62) that are far outside their bounds.
 
     The step's ordinary comparisons check the others.
@@ -44,7 +44,7 @@ def check_dual_range(mpc: Mpc, duals: Duals, values: Words) -> Steps[SignBits]:
     if not len(values):
         return SignBits.public([])
     low, high = duals.entries.bounds.T
-    bits, subtract = POWER_BITS + FACTOR_BITS, PRIME_FIELD.subtract
+    bits, subtract = POWER_BITS + COEFFICIENT_BITS, PRIME_FIELD.subtract
     slack = [
         subtract(values, encode_public(low - DUAL_MARGIN, bits)),
         subtract(encode_public(high + DUAL_MARGIN, bits), values),
@@ -57,8 +57,8 @@ def check_dual_range(mpc: Mpc, duals: Duals, values: Words) -> Steps[SignBits]:
 
 
 def find_oversized_states(
-    mpc: Engine, params: Register, states: Mapping[int, Shares]
-) -> Steps[list[int]]:
+    mpc: Engine, params: PublicParameters, states: Mapping[int, Shares]
+) -> MpcCoroutine[list[int]]:
     """Reveal the buses of the sites whose states exceed their public bound.
 
     Parameters

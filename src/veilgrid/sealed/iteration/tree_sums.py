@@ -6,20 +6,20 @@ linear, so they need no communication.
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import factors
+from veilgrid.coordination.public.public_parameters import coefficients_to_fixed_point
 from veilgrid.grid.network import Floats, Tree
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, encode_words
 from veilgrid.mpc.field.prime import add_rows
 
 
-def subtree_sums(tree: Tree, values: Words) -> Words:
+def subtree_sums(tree: Tree, values: UInt64Array) -> UInt64Array:
     """Return for each bus the sum over itself and all buses behind it."""
     sums, buses = values.copy(), tree.order[:0:-1].astype(np.int64)
     add_rows(sums, tree.parent[buses].astype(np.int64), buses)
     return sums
 
 
-def path_sums(tree: Tree, values: Words) -> Words:
+def path_sums(tree: Tree, values: UInt64Array) -> UInt64Array:
     """Return for each bus the sum over its path from the substation, excluding the substation."""
     sums, buses = values.copy(), tree.order[1:].astype(np.int64)
     sums[tree.root] = 0
@@ -27,14 +27,16 @@ def path_sums(tree: Tree, values: Words) -> Words:
     return sums
 
 
-def scale_by_bus(bus_factors: Floats, values: Words) -> Words:
+def scale_by_bus(bus_factors: Floats, values: UInt64Array) -> UInt64Array:
     """Multiply each bus's row by a public factor, which adds 30 fractional bits."""
-    encoded = np.repeat(encode_words(factors(bus_factors)), values.shape[1], axis=0)
+    encoded = np.repeat(
+        encode_words(coefficients_to_fixed_point(bus_factors)), values.shape[1], axis=0
+    )
     flat = np.ascontiguousarray(values).reshape(-1, 2)
     return PRIME_FIELD.multiply(flat, encoded).reshape(values.shape)
 
 
-def lossless_drops(tree: Tree, active: Words, reactive: Words) -> Words:
+def lossless_drops(tree: Tree, active: UInt64Array, reactive: UInt64Array) -> UInt64Array:
     """Return the path sums of ``2 (r P + x Q)``, the squared-voltage drops, with 30 more bits."""
     parts = (
         scale_by_bus(2.0 * tree.resistance_pu, active),

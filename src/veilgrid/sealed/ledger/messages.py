@@ -17,9 +17,9 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.ledger.day.client import LedgerAgreement, bus_of
+from veilgrid.ledger.day.client import LedgerMembership, bus_of
 from veilgrid.ledger.day.messages import MESSAGES, ClientRecord
-from veilgrid.ledger.day.operations import ProposeIteration, residual_of
+from veilgrid.ledger.day.operations import ProposeIteration, quantise_residual
 from veilgrid.ledger.day.view import DayView
 from veilgrid.ledger.pbft.wal_records import RECORDS as LEDGER_RECORDS
 from veilgrid.machine import Effect, NodeId, Persist
@@ -27,19 +27,19 @@ from veilgrid.sealed.ledger.record import (
     COMMITMENT_LENGTH,
     commitment_of,
     digest_of_commitments,
-    digest_of_opened,
+    digest_of_public_outputs,
     verdict_of,
 )
-from veilgrid.sealed.messages import DayEnded, Message
+from veilgrid.sealed.messages import Message, PartyOutcome
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
-PLEDGE_DOMAIN: Final = "sealed/1/pledge"
+COMMITMENT_DOMAIN: Final = "sealed/1/pledge"
 
 
-class Word(msgspec.Struct, frozen=True, tag=True):
+class ResultReport(msgspec.Struct, frozen=True, tag="Word"):
     """A party's report of a day's result; ``degree + 1`` identical reports are accepted.
 
     Attributes
@@ -48,7 +48,7 @@ class Word(msgspec.Struct, frozen=True, tag=True):
         Digest of each committed message, by bus name.
     excluded
         Buses that took their fallback after they had bid.
-    opened
+    outputs_digest
         Digest of all public outputs; empty if the day ended without a result.
     gap
         The optimality gap of the certificate, in price units.
@@ -59,14 +59,16 @@ class Word(msgspec.Struct, frozen=True, tag=True):
     day: str
     bids: dict[str, bytes]
     excluded: list[str]
-    opened: bytes
+    outputs_digest: bytes = msgspec.field(name="opened")
     gap: float
     is_accepted: bool
 
     @classmethod
-    def of(cls, day: str, names: Sequence[str], party: TaskRunner, ended: DayEnded) -> "Word":
+    def of(
+        cls, day: str, names: Sequence[str], party: TaskRunner, outcome: PartyOutcome
+    ) -> "ResultReport":
         """Return a party's report of a finished day; ``names`` are the names of the buses."""
-        public = ended.public
+        public = outcome.public
         bids = {names[bus]: digest for bus, digest in party.bid_digests().items()}
         excluded = sorted(names[int(bus)] for bus in public["excluded"])
         public_outputs = {**public["certificate"], "excluded": public["excluded"]}
@@ -74,17 +76,17 @@ class Word(msgspec.Struct, frozen=True, tag=True):
             day,
             dict(sorted(bids.items())),
             [name for name in excluded if name in bids],
-            digest_of_opened(public_outputs),
+            digest_of_public_outputs(public_outputs),
             *verdict_of(public_outputs),
         )
 
     @classmethod
-    def without_result(cls, day: str) -> "Word":
+    def without_result(cls, day: str) -> "ResultReport":
         """Return the report of a day that ended without a result."""
         return cls(day, {}, [], b"", 0.0, is_accepted=False)
 
 
-class Pledge(msgspec.Struct, frozen=True, tag=True):
+class SignedCommitment(msgspec.Struct, frozen=True, tag="Pledge"):
     """A site's commitment to its payment, signed by its process."""
 
     day: str
@@ -93,27 +95,27 @@ class Pledge(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-class Pledges(msgspec.Struct, frozen=True, tag=True):
+class CommitmentBatch(msgspec.Struct, frozen=True, tag="Pledges"):
     """Commitments of one site process, or those with which the operator proposes to close a day."""
 
     day: str
-    pledges: list[Pledge]
+    commitments: list[SignedCommitment] = msgspec.field(name="pledges")
 
 
-class Openings(msgspec.Struct, frozen=True, tag=True):
+class CommitmentSalts(msgspec.Struct, frozen=True, tag="Openings"):
     """The salts of a process's commitments, for the settlement agent, which knows the amounts."""
 
     day: str
     salts: dict[str, bytes]
 
 
-class FetchWord(msgspec.Struct, frozen=True, tag=True):
+class ResendRequest(msgspec.Struct, frozen=True, tag="FetchWord"):
     """A request to resend a party's report, or the commitments that the receiver holds."""
 
     day: str
 
 
-class Recorded(msgspec.Struct, frozen=True, tag=True):
+class RecordingOutcome(msgspec.Struct, frozen=True, tag="Recorded"):
     """The outcome of recording a day, for one participant.
 
     Attributes
@@ -129,48 +131,58 @@ class Recorded(msgspec.Struct, frozen=True, tag=True):
     export: bytes = b""
 
 
-WIRE = Message | MESSAGES | Word | Pledge | Pledges | Openings | FetchWord
+WIRE = (
+    Message
+    | MESSAGES
+    | ResultReport
+    | SignedCommitment
+    | CommitmentBatch
+    | CommitmentSalts
+    | ResendRequest
+)
 """All message types of a sealed day with a ledger."""
 
 RECORDED_SITE_RECORDS = SiteRecord | ClientRecord
 """All record types in the journals of its sites."""
 
-KEPT = Word | Pledges | Openings
+OFF_LEDGER_RECORDS = ResultReport | CommitmentBatch | CommitmentSalts
 """Off-ledger messages that the operator and validators persist, since they may not be resent."""
 
-LEDGER_JOURNAL = LEDGER_RECORDS | ClientRecord | AgentRecord | KEPT
+LEDGER_JOURNAL = LEDGER_RECORDS | ClientRecord | AgentRecord | OFF_LEDGER_RECORDS
 """All record types in the journals of its operator and validators."""
 
 
-def _payload(pledge: Pledge) -> bytes:
-    return msgspec.msgpack.encode((pledge.day, pledge.site, pledge.commitment))
+def _payload(signed: SignedCommitment) -> bytes:
+    return msgspec.msgpack.encode((signed.day, signed.site, signed.commitment))
 
 
-def sign_pledge(day: str, site: str, amount: int, salt: bytes, signer: Signs) -> Pledge:
+def sign_commitment(
+    day: str, site: str, amount: int, salt: bytes, signer: SupportsSigning
+) -> SignedCommitment:
     """Return a site's signed commitment to an amount in micro-units."""
-    unsigned = Pledge(day, site, commitment_of(site, amount, salt), b"")
+    unsigned = SignedCommitment(day, site, commitment_of(site, amount, salt), b"")
     return msgspec.structs.replace(
-        unsigned, signature=signer.sign(PLEDGE_DOMAIN, _payload(unsigned))
+        unsigned, signature=signer.sign(COMMITMENT_DOMAIN, _payload(unsigned))
     )
 
 
-def is_genuine(pledge: Pledge, agreement: LedgerAgreement) -> bool:
+def is_authentic(signed: SignedCommitment, agreement: LedgerMembership) -> bool:
     """Return whether a site of the day signed this commitment."""
-    if pledge.day != agreement.day or pledge.site not in agreement.groups:
+    if signed.day != agreement.day or signed.site not in agreement.process_by_bus:
         return False
-    if len(pledge.commitment) != COMMITMENT_LENGTH:
+    if len(signed.commitment) != COMMITMENT_LENGTH:
         return False
-    key = agreement.keys[agreement.groups[pledge.site]]
-    return verify(key, PLEDGE_DOMAIN, _payload(pledge), pledge.signature)
+    key = agreement.keys[agreement.process_by_bus[signed.site]]
+    return verify(key, COMMITMENT_DOMAIN, _payload(signed), signed.signature)
 
 
-def digest_of_pledges(pledges: Iterable[Pledge]) -> bytes:
+def digest_of_signed_commitments(commitments: Iterable[SignedCommitment]) -> bytes:
     """Return one digest of all commitments, by site."""
-    ordered = sorted(pledges, key=lambda signed: signed.site)
+    ordered = sorted(commitments, key=lambda signed: signed.site)
     return digest_of_commitments(signed.commitment for signed in ordered)
 
 
-class Words:
+class ReportCollector:
     """Collects the parties' reports of a day and accepts one on a quorum.
 
     Parameters
@@ -187,22 +199,24 @@ class Words:
         self, day: str, parties: Sequence[NodeId], degree: int, records: Sequence[Any] = ()
     ) -> None:
         self.day, self.parties, self._degree = day, tuple(parties), degree
-        self._reports: dict[NodeId, Word] = {}
-        self.agreed = next((record for record in records if isinstance(record, Word)), None)
+        self._reports: dict[NodeId, ResultReport] = {}
+        self.accepted = next(
+            (record for record in records if isinstance(record, ResultReport)), None
+        )
 
-    def take(self, sender: NodeId, report: Word) -> list[Effect]:
+    def record(self, sender: NodeId, report: ResultReport) -> list[Effect]:
         """Count the first report of each party, and persist a report once it is accepted."""
         if sender not in self.parties or report.day != self.day:
             return []
         self._reports.setdefault(sender, report)
         matching = [other for other in self._reports.values() if other == report]
-        if self.agreed is not None or len(matching) <= self._degree:
+        if self.accepted is not None or len(matching) <= self._degree:
             return []
-        self.agreed = report
+        self.accepted = report
         return [Persist(report)]
 
 
-def mismatched_clients(view: DayView, report: Word) -> list[str]:
+def mismatched_clients(view: DayView, report: ResultReport) -> list[str]:
     """Return the clients, not yet excluded, whose entry differs from the parties' report."""
     return [
         client
@@ -212,11 +226,13 @@ def mismatched_clients(view: DayView, report: Word) -> list[str]:
     ]
 
 
-def outcome_proposal(day: str, report: Word) -> ProposeIteration:
+def outcome_proposal(day: str, report: ResultReport) -> ProposeIteration:
     """Return the ledger step that records the digest of the public outputs."""
-    return ProposeIteration(day, 1, report.opened, 0, residual_of(report.gap), is_last=False)
+    return ProposeIteration(
+        day, 1, report.outputs_digest, 0, quantise_residual(report.gap), is_last=False
+    )
 
 
-def payments_proposal(day: str, pledges: Iterable[Pledge]) -> ProposeIteration:
+def payments_proposal(day: str, commitments: Iterable[SignedCommitment]) -> ProposeIteration:
     """Return the last step, which holds the digest of all commitments."""
-    return ProposeIteration(day, 2, digest_of_pledges(pledges), 0, 0, is_last=True)
+    return ProposeIteration(day, 2, digest_of_signed_commitments(commitments), 0, 0, is_last=True)

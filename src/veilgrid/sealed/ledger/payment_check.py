@@ -12,23 +12,23 @@ output the outcome.
 from collections.abc import Sequence
 from typing import Any, Final
 
-from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Persist, Received, TimerFired
 from veilgrid.sealed.ephemeral_keys import KEYS_TIMER
-from veilgrid.sealed.ledger.messages import Openings
+from veilgrid.sealed.ledger.messages import CommitmentSalts
 from veilgrid.sealed.ledger.record import commitment_of
 from veilgrid.sealed.ledger.roles import SealedOperator
-from veilgrid.sealed.messages import Again, DayKey, DayOver, Stopped
+from veilgrid.sealed.messages import AbortNotice, EndOfDayNotice, KeyAnnouncement, NewAttemptNotice
 from veilgrid.sealed.quorum import ABORT_TIMER
-from veilgrid.sealed.site.settlement_agent import SettlementAgent, balanced
+from veilgrid.sealed.site.settlement_agent import SettlementAgent, balance_payments
 
-AS_PAID: Final = "as paid"
-OTHERWISE: Final = "another amount"
-NOT_SHOWN: Final = "not shown"
+COMMITMENT_MATCHES: Final = "as paid"
+COMMITMENT_DIFFERS: Final = "another amount"
+COMMITMENT_UNOPENED: Final = "not shown"
 """The status of a commitment: it matches the payment, it does not, or it cannot be opened."""
 
 
-class PayingOperator:
+class SettlingOperator:
     """An operator that is the settlement agent as well.
 
     Parameters
@@ -45,11 +45,11 @@ class PayingOperator:
         self,
         agent: SettlementAgent,
         recorder: SealedOperator,
-        agreement: LedgerAgreement,
+        agreement: LedgerMembership,
         records: Sequence[Any] = (),
     ) -> None:
         self.agent, self.recorder, self._agreement = agent, recorder, agreement
-        salt_records = [record for record in records if isinstance(record, Openings)]
+        salt_records = [record for record in records if isinstance(record, CommitmentSalts)]
         self._salts = {
             site: salt for salt_record in salt_records for site, salt in salt_record.salts.items()
         }
@@ -59,60 +59,62 @@ class PayingOperator:
         match event:
             case TimerFired(name) if name == START:
                 return [*self.agent.handle(event), *self.recorder.handle(event)]
-            case Received(_, Again() | DayKey() | DayOver() | Stopped()):
+            case Received(
+                _, NewAttemptNotice() | KeyAnnouncement() | EndOfDayNotice() | AbortNotice()
+            ):
                 return self.agent.handle(event)
             case TimerFired(name) if name in (KEYS_TIMER, ABORT_TIMER):
                 return self.agent.handle(event)
-            case Received(sender, Openings() as message):
+            case Received(sender, CommitmentSalts() as message):
                 return self._store_salts(sender, message)
         return self._defer_abort_to_agent(self.recorder.handle(event))
 
     def _defer_abort_to_agent(self, effects: list[Effect]) -> list[Effect]:
         """Let the settlement agent report an abort if it learns whom the parties accuse."""
-        knows_culprits = self.agent.stopped is not None
+        knows_culprits = self.agent.abort_conclusion is not None
         return [
             effect
             for effect in effects
             if not (
                 knows_culprits
                 and isinstance(effect, Decide)
-                and isinstance(effect.outcome, Stopped)
+                and isinstance(effect.outcome, AbortNotice)
             )
         ]
 
-    def _store_salts(self, sender: NodeId, openings: Openings) -> list[Effect]:
+    def _store_salts(self, sender: NodeId, message: CommitmentSalts) -> list[Effect]:
         """Store the salts of the sender's own sites."""
         agreement = self._agreement
         salts = {
             site: salt
-            for site, salt in openings.salts.items()
-            if agreement.groups.get(site) == sender and self._salts.get(site) != salt
+            for site, salt in message.salts.items()
+            if agreement.process_by_bus.get(site) == sender and self._salts.get(site) != salt
         }
-        if openings.day != agreement.day or not salts:
+        if message.day != agreement.day or not salts:
             return []
         self._salts |= salts
-        return [Persist(Openings(agreement.day, salts))]
+        return [Persist(CommitmentSalts(agreement.day, salts))]
 
     def accounts(self, substation: int) -> list[dict[str, Any]]:
         """Return each site's payment, and the status of its commitment under the key ``pledge``.
 
         The ``substation`` receives the sum of all other payments, to which nobody commits.
         """
-        payments = self.agent.collected.payments if self.agent.collected else {}
+        payments = self.agent.outcome.payments if self.agent.outcome else {}
         names = self._agreement.buses
         return [
             {
                 "site": names[bus],
                 "payment": paid,
-                "pledge": self.pledge_status(names[bus], payments[bus]),
+                "pledge": self.commitment_status(names[bus], payments[bus]),
             }
-            for bus, paid in balanced(payments, substation).items()
+            for bus, paid in balance_payments(payments, substation).items()
         ]
 
-    def pledge_status(self, site: str, payment: float) -> str:
+    def commitment_status(self, site: str, payment: float) -> str:
         """Return whether and how a site's commitment matches its payment."""
-        signed, salt = self.recorder.pledges.get(site), self._salts.get(site)
+        signed, salt = self.recorder.commitments.get(site), self._salts.get(site)
         if signed is None or salt is None:
-            return NOT_SHOWN
+            return COMMITMENT_UNOPENED
         is_same = signed.commitment == commitment_of(site, round(payment * 1e6), salt)
-        return AS_PAID if is_same else OTHERWISE
+        return COMMITMENT_MATCHES if is_same else COMMITMENT_DIFFERS

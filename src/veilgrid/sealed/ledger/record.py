@@ -32,9 +32,11 @@ COMMITMENT_LENGTH: Final = 32
 """Length of a commitment in bytes; commitments are concatenated for hashing."""
 
 
-def digest_of_opened(opened: Mapping[str, Any]) -> bytes:
+def digest_of_public_outputs(public_outputs: Mapping[str, Any]) -> bytes:
     """Return the digest of all public outputs, which anyone who has them can recompute."""
-    return hashlib.sha256(b"sealed day 1 " + msgspec.json.encode(opened, order="sorted")).digest()
+    return hashlib.sha256(
+        b"sealed day 1 " + msgspec.json.encode(public_outputs, order="sorted")
+    ).digest()
 
 
 def commitment_of(site: str, amount: int, salt: bytes) -> bytes:
@@ -47,20 +49,22 @@ def digest_of_commitments(commitments: Iterable[bytes]) -> bytes:
     return hashlib.sha256(b"".join(commitments)).digest()
 
 
-def verdict_of(opened: Mapping[str, Any]) -> tuple[float, bool]:
+def verdict_of(public_outputs: Mapping[str, Any]) -> tuple[float, bool]:
     """Return a certificate's gap in price units, and whether its plan may be accepted."""
-    is_accepted = bool(opened.get("is_close")) and not any(opened.get("failed", ()))
-    is_accepted = is_accepted and is_sound(opened.get("electrical", {}))
-    return float(max(opened.get("gap", 0.0), 0.0)), is_accepted
+    is_accepted = bool(public_outputs.get("is_close")) and not any(public_outputs.get("failed", ()))
+    is_accepted = is_accepted and has_passed_power_flow(public_outputs.get("electrical", {}))
+    return float(max(public_outputs.get("gap", 0.0), 0.0)), is_accepted
 
 
-def is_sound(electrical: Mapping[str, Any]) -> bool:
+def has_passed_power_flow(power_flow_result: Mapping[str, Any]) -> bool:
     """Return whether the AC power flow on shares passed; no verdict is a failure [sealed 6.1]."""
     violation_keys = ("low", "high", "over", "moving")
-    return bool(electrical) and not any(electrical.get(name) for name in violation_keys)
+    return bool(power_flow_result) and not any(
+        power_flow_result.get(name) for name in violation_keys
+    )
 
 
-class SealedChain(InMemoryLedger):
+class SealedLedger(InMemoryLedger):
     """The ledger of a sealed day, which differs from others in that payments stay hidden.
 
     Attributes
@@ -79,14 +83,14 @@ class SealedChain(InMemoryLedger):
         super().__init__(day, bids, (), {}, VALIDATORS, randomness)
         self.salts = dict(salts)
 
-    def settle(self, payments: Mapping[str, int]) -> None:
+    def record_settlement(self, payments: Mapping[str, int]) -> None:
         """Record one digest of all commitments to the payments, given in micro-units by site."""
         commitments = [
             commitment_of(site, payments[site], self.salts[site])
             for site in sorted(self.salts)
             if site in payments
         ]
-        self.close_step(digest_of_commitments(commitments), 0.0, 0.0, is_last=True)
+        self.record_step(digest_of_commitments(commitments), 0.0, 0.0, is_last=True)
 
 
 def record_day(
@@ -94,9 +98,9 @@ def record_day(
     bids: Mapping[str, bytes],
     salts: Mapping[str, bytes],
     excluded: Sequence[str],
-    opened: Mapping[str, Any],
+    public_outputs: Mapping[str, Any],
     randomness: Randomness,
-) -> SealedChain:
+) -> SealedLedger:
     """Record a day on a new ledger, which stays open until the day is settled.
 
     Parameters
@@ -109,14 +113,16 @@ def record_day(
         The salt of each site's commitment to its payment.
     excluded
         Sites that took their fallback after they had bid.
-    opened
+    public_outputs
         All public outputs.
     randomness
         Source of the ledger's keys.
     """
-    ledger = SealedChain(day, bids, salts, randomness)
+    ledger = SealedLedger(day, bids, salts, randomness)
     for site in excluded:
         ledger.exclude(site)
-    gap, is_accepted = verdict_of(opened)
-    ledger.close_step(digest_of_opened(opened), 0.0, gap, is_last=False, is_accepted=is_accepted)
+    gap, is_accepted = verdict_of(public_outputs)
+    ledger.record_step(
+        digest_of_public_outputs(public_outputs), 0.0, gap, is_last=False, is_accepted=is_accepted
+    )
     return ledger

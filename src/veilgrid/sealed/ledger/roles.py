@@ -19,25 +19,25 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from veilgrid.ledger.day.client import (
-    AGAIN,
-    LedgerAgreement,
+    RETRY_TIMER,
     LedgerClient,
+    LedgerMembership,
     bus_of,
     client_of,
     send_all,
 )
 from veilgrid.ledger.day.operations import (
-    Absent,
     Approve,
     Bid,
     CloseBids,
     OpenDay,
     ProposeIteration,
-    subject_of,
+    ReportAbsent,
+    proposal_digest_of,
 )
 from veilgrid.ledger.day.replica import DayReplica, build_view
 from veilgrid.ledger.day.view import DayView
-from veilgrid.ledger.pbft.export import exported
+from veilgrid.ledger.pbft.export import encode_export
 from veilgrid.machine import (
     START,
     Decide,
@@ -51,53 +51,55 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.sealed.ledger.messages import (
-    KEPT,
-    FetchWord,
-    Openings,
-    Pledge,
-    Pledges,
-    Recorded,
-    Word,
-    Words,
-    is_genuine,
+    OFF_LEDGER_RECORDS,
+    CommitmentBatch,
+    CommitmentSalts,
+    RecordingOutcome,
+    ReportCollector,
+    ResendRequest,
+    ResultReport,
+    SignedCommitment,
+    is_authentic,
     mismatched_clients,
     outcome_proposal,
     payments_proposal,
-    sign_pledge,
+    sign_commitment,
 )
-from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.messages import AbortNotice, PartyOutcome
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.sealed.site.site import SiteGroup
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-_BIDS: Final = "sealed bids"
-_PLEDGES: Final = "sealed pledges"
-_UNRECORDED: Final = "sealed unrecorded"
+_BIDS_TIMER: Final = "sealed bids"
+_COMMITMENTS_TIMER: Final = "sealed pledges"
+_RECORD_TIMER: Final = "sealed unrecorded"
 _RECORD_TIMEOUT_FACTOR: Final = 4
 
 
 class ReportingParty:
     """A party that reports the result of its day to the operator and the validators."""
 
-    def __init__(self, party: TaskRunner, agreement: LedgerAgreement) -> None:
+    def __init__(self, party: TaskRunner, agreement: LedgerMembership) -> None:
         self.party, self._agreement = party, agreement
-        self._report: Word | None = None
+        self._report: ResultReport | None = None
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         agreement = self._agreement
         recipients = (agreement.operator, *agreement.validators)
-        if isinstance(event, Received) and isinstance(event.message, FetchWord):
+        if isinstance(event, Received) and isinstance(event.message, ResendRequest):
             can_answer = event.sender in recipients and self._report is not None
             return [Send(event.sender, self._report)] if can_answer else []
         effects: list[Effect] = []
         for effect in self.party.handle(event):
             match effect:
-                case Decide(DayEnded() as outcome):
-                    self._report = Word.of(agreement.day, agreement.buses, self.party, outcome)
-                case Decide(Stopped()):
-                    self._report = Word.without_result(agreement.day)
+                case Decide(PartyOutcome() as outcome):
+                    self._report = ResultReport.of(
+                        agreement.day, agreement.buses, self.party, outcome
+                    )
+                case Decide(AbortNotice()):
+                    self._report = ResultReport.without_result(agreement.day)
             if isinstance(effect, Decide) and self._report is not None:
                 effects += send_all(recipients, self._report)
             effects.append(effect)
@@ -109,20 +111,20 @@ class Recorder(ABC):
 
     view: DayView
 
-    def __init__(self, agreement: LedgerAgreement) -> None:
+    def __init__(self, agreement: LedgerMembership) -> None:
         self._agreement, self._is_over = agreement, False
         self._done: set[tuple[Any, ...]] = set()
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         effects = self._receive(event)
-        return [*effects, *self._act()]
+        return [*effects, *self._take_due_actions()]
 
     @abstractmethod
     def _receive(self, event: Event) -> list[Effect]: ...
 
     @abstractmethod
-    def _act(self) -> list[Effect]: ...
+    def _take_due_actions(self) -> list[Effect]: ...
 
     def _is_first_time(self, *key: Any) -> bool:
         """Return whether this action is being taken for the first time."""
@@ -134,15 +136,15 @@ class Recorder(ABC):
     @property
     def _status(self) -> str:
         """The final status: ``closed``, or ``refused`` if a step was rejected; else empty."""
-        if self.view.last is not None:
+        if self.view.final_iteration is not None:
             return "closed"
-        return "refused" if self.view.refusals else ""
+        return "refused" if self.view.rejected_proposal_count else ""
 
     def _stop(self) -> list[Effect]:
         """End a day that has nothing to record."""
         self._is_over = True
         day = self._agreement.day.encode()
-        return [Decide(Stopped(day, 0, "the day ended without a result", []))]
+        return [Decide(AbortNotice(day, 0, "the day ended without a result", []))]
 
 
 class RecordingSites(Recorder):
@@ -156,18 +158,18 @@ class RecordingSites(Recorder):
         self,
         me: NodeId,
         group: SiteGroup,
-        agreement: LedgerAgreement,
-        signer: Signs,
+        agreement: LedgerMembership,
+        signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
         super().__init__(agreement)
         self.group, self._signer = group, signer
         self._clients = [
-            client_of(bus) for bus, process in agreement.groups.items() if process == me
+            client_of(bus) for bus, process in agreement.process_by_bus.items() if process == me
         ]
         self._ledger = LedgerClient(me, agreement, self._clients, signer, records)
         self.view = self._ledger.view
-        self._pledges: list[Pledge] = []
+        self._commitments: list[SignedCommitment] = []
         self._outcome: SiteOutcome | None = None
 
     def _receive(self, event: Event) -> list[Effect]:
@@ -175,13 +177,13 @@ class RecordingSites(Recorder):
         match event:
             case TimerFired(name) if name == START:
                 return [*self._ledger.start(), *self._forward(event)]
-            case TimerFired(name) if name == AGAIN:
-                return [] if self._is_over else self._ledger.again()
-            case TimerFired(name) if name == _UNRECORDED:
+            case TimerFired(name) if name == RETRY_TIMER:
+                return [] if self._is_over else self._ledger.request_records()
+            case TimerFired(name) if name == _RECORD_TIMER:
                 return self._finish(is_recorded=False)
-            case Received(sender, FetchWord()):
+            case Received(sender, ResendRequest()):
                 is_recorder = sender in (agreement.operator, *agreement.validators)
-                return self._pledge([sender]) if is_recorder and self._pledges else []
+                return self._send_commitments([sender]) if is_recorder and self._commitments else []
             case Received() | TimerFired():
                 effects = self._ledger.handle(event)
                 return self._forward(event) if effects is None else effects
@@ -193,32 +195,34 @@ class RecordingSites(Recorder):
             effects.append(effect)
             match effect:
                 case Decide(SiteOutcome() as outcome):
-                    effects += self._on_ended(outcome)
+                    effects += self._on_outcome(outcome)
         return effects
 
-    def _on_ended(self, ended: SiteOutcome) -> list[Effect]:
+    def _on_outcome(self, outcome: SiteOutcome) -> list[Effect]:
         agreement, salts = self._agreement, self.group.salts()
-        self._outcome = ended
-        self._pledges = [
-            sign_pledge(
-                agreement.day, site, round(ended.payments[bus] * 1e6), salts[bus], self._signer
+        self._outcome = outcome
+        self._commitments = [
+            sign_commitment(
+                agreement.day, site, round(outcome.payments[bus] * 1e6), salts[bus], self._signer
             )
             for bus, site in enumerate(agreement.buses)
-            if bus in ended.payments
+            if bus in outcome.payments
         ]
-        timeout_ns = _RECORD_TIMEOUT_FACTOR * agreement.patience.bids_ns
-        effects: list[Effect] = [SetTimer(_UNRECORDED, timeout_ns)]
-        return [*effects, *self._pledge((agreement.operator, *agreement.validators))]
+        timeout_ns = _RECORD_TIMEOUT_FACTOR * agreement.timeouts.bids_ns
+        effects: list[Effect] = [SetTimer(_RECORD_TIMER, timeout_ns)]
+        return [*effects, *self._send_commitments((agreement.operator, *agreement.validators))]
 
-    def _pledge(self, names: Sequence[str]) -> list[Effect]:
+    def _send_commitments(self, recipients: Sequence[str]) -> list[Effect]:
         """Send the commitments, and their salts to the operator, which knows the amounts."""
         agreement, salts = self._agreement, self.group.salts()
         site_salts = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
-        salts_message = Openings(agreement.day, site_salts)
-        effects = send_all([name for name in names if name == agreement.operator], salts_message)
-        return [*effects, *send_all(names, Pledges(agreement.day, self._pledges))]
+        salts_message = CommitmentSalts(agreement.day, site_salts)
+        effects = send_all(
+            [name for name in recipients if name == agreement.operator], salts_message
+        )
+        return [*effects, *send_all(recipients, CommitmentBatch(agreement.day, self._commitments))]
 
-    def _act(self) -> list[Effect]:
+    def _take_due_actions(self) -> list[Effect]:
         """Write any entries that are due, and check whether the record is complete."""
         view = self.view
         if self._outcome is None or self._is_over or not view.is_open:
@@ -245,7 +249,7 @@ class RecordingSites(Recorder):
         excluded = [client for client in self._clients if client in self.view.excluded]
         unrecorded = [bus_of(client) for client in (excluded if is_recorded else self._clients)]
         status = {"is_recorded": is_recorded, "unrecorded": unrecorded}
-        return [Decide(Recorded({**self._outcome.public, **status}))]
+        return [Decide(RecordingOutcome({**self._outcome.public, **status}))]
 
 
 class SealedOperator(Recorder):
@@ -254,18 +258,22 @@ class SealedOperator(Recorder):
     def __init__(
         self,
         me: NodeId,
-        agreement: LedgerAgreement,
-        words: Words,
-        signer: Signs,
+        agreement: LedgerMembership,
+        reports: ReportCollector,
+        signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
         super().__init__(agreement)
-        self.me, self.words, self._are_bids_late = me, words, False
-        ledger_records = [record for record in records if not isinstance(record, KEPT)]
+        self.me, self.reports, self._are_bids_late = me, reports, False
+        ledger_records = [
+            record for record in records if not isinstance(record, OFF_LEDGER_RECORDS)
+        ]
         self._ledger = LedgerClient(me, agreement, [str(me)], signer, ledger_records)
         self.view = self._ledger.view
-        batches = [record for record in records if isinstance(record, Pledges)]
-        self.pledges = {signed.site: signed for batch in batches for signed in batch.pledges}
+        batches = [record for record in records if isinstance(record, CommitmentBatch)]
+        self.commitments = {
+            signed.site: signed for batch in batches for signed in batch.commitments
+        }
 
     def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
@@ -275,80 +283,84 @@ class SealedOperator(Recorder):
                 inflexible = tuple(client_of(bus) for bus in agreement.buses if bus not in flexible)
                 opening = OpenDay(agreement.day, agreement.clients, 0, inflexible)
                 return [*self._ledger.start(), *self._ledger.clients.submit(str(self.me), opening)]
-            case TimerFired(name) if name == AGAIN:
-                return [] if self._is_over else [*self._ledger.again(), *self._fetch()]
-            case TimerFired(name) if name == _BIDS:
+            case TimerFired(name) if name == RETRY_TIMER:
+                return (
+                    []
+                    if self._is_over
+                    else [*self._ledger.request_records(), *self._request_missing()]
+                )
+            case TimerFired(name) if name == _BIDS_TIMER:
                 self._are_bids_late = True
                 return []
-            case Received(sender, Word() as report):
-                return self.words.take(sender, report)
-            case Received(sender, Pledges() as batch):
-                return self._store_pledges(sender, batch)
-            case Received(sender, FetchWord()) if sender in agreement.validators:
-                return send_all([sender], self._collected_pledges())
+            case Received(sender, ResultReport() as report):
+                return self.reports.record(sender, report)
+            case Received(sender, CommitmentBatch() as batch):
+                return self._store_commitments(sender, batch)
+            case Received(sender, ResendRequest()) if sender in agreement.validators:
+                return send_all([sender], self._collected_commitments())
             case Received() | TimerFired():
                 return self._ledger.handle(event) or []
         return []
 
-    def _store_pledges(self, sender: NodeId, batch: Pledges) -> list[Effect]:
+    def _store_commitments(self, sender: NodeId, batch: CommitmentBatch) -> list[Effect]:
         """Store the first commitment of each site."""
         agreement = self._agreement
-        new = _first_pledges(batch, sender, agreement, self.pledges)
-        self.pledges |= {signed.site: signed for signed in new}
-        return [Persist(Pledges(agreement.day, new))] if new else []
+        new = _new_commitments(batch, sender, agreement, self.commitments)
+        self.commitments |= {signed.site: signed for signed in new}
+        return [Persist(CommitmentBatch(agreement.day, new))] if new else []
 
-    def _collected_pledges(self) -> Pledges:
-        present = [bus_of(client) for client in self.view.present]
-        commitments = [self.pledges[bus] for bus in present if bus in self.pledges]
-        return Pledges(self._agreement.day, commitments)
+    def _collected_commitments(self) -> CommitmentBatch:
+        present = [bus_of(client) for client in self.view.active_sites]
+        commitments = [self.commitments[bus] for bus in present if bus in self.commitments]
+        return CommitmentBatch(self._agreement.day, commitments)
 
-    def _fetch(self) -> list[Effect]:
+    def _request_missing(self) -> list[Effect]:
         """Request the messages that were lost in a restart or never arrived."""
-        request, effects = FetchWord(self._agreement.day), list[Effect]()
-        if self.words.agreed is None:
-            effects += send_all(self.words.parties, request)
+        request, effects = ResendRequest(self._agreement.day), list[Effect]()
+        if self.reports.accepted is None:
+            effects += send_all(self.reports.parties, request)
         processes = {
-            self._agreement.groups[bus]
+            self._agreement.process_by_bus[bus]
             for bus in self._agreement.buses
-            if bus not in self.pledges and client_of(bus) not in self.view.excluded
+            if bus not in self.commitments and client_of(bus) not in self.view.excluded
         }
         return (
             effects
-            if self.words.agreed is None
+            if self.reports.accepted is None
             else [*effects, *send_all(sorted(processes), request)]
         )
 
-    def _act(self) -> list[Effect]:
-        view, report, day = self.view, self.words.agreed, self._agreement.day
+    def _take_due_actions(self) -> list[Effect]:
+        view, report, day = self.view, self.reports.accepted, self._agreement.day
         if self._is_over or report is None:
             return []
-        if not report.opened:
+        if not report.outputs_digest:
             return self._stop()
         if not view.is_open:
             return []
         if self._status:
             self._is_over = True
             last = self._ledger.clients.checkpoint(str(self.me))
-            return [*last, Decide(Recorded({"status": self._status}))]
+            return [*last, Decide(RecordingOutcome({"status": self._status}))]
         if view.is_bidding:
             return self._close_bids(report)
         if mismatched_clients(view, report):
             return []  # The validators must exclude these sites first.
         if view.iteration == 1:
             return self._propose(outcome_proposal(day, report))
-        collected = self._collected_pledges().pledges
-        if len(collected) < len(view.present):
+        collected = self._collected_commitments().commitments
+        if len(collected) < len(view.active_sites):
             return []
-        sends = send_all(self._agreement.validators, Pledges(day, collected))
+        sends = send_all(self._agreement.validators, CommitmentBatch(day, collected))
         proposal = self._propose(payments_proposal(day, collected))
         return [*sends, *proposal] if proposal else []
 
-    def _close_bids(self, report: Word) -> list[Effect]:
+    def _close_bids(self, report: ResultReport) -> list[Effect]:
         """Close bidding when all sites have written their entry or the timeout has expired."""
         due = {client_of(bus) for bus in report.bids} - set(self.view.excluded)
         effects: list[Effect] = []
         if self._is_first_time("wait"):
-            effects.append(SetTimer(_BIDS, self._agreement.patience.bids_ns))
+            effects.append(SetTimer(_BIDS_TIMER, self._agreement.timeouts.bids_ns))
         is_due = due <= set(self.view.bids) or self._are_bids_late
         if is_due and self.view.bids and self._is_first_time("close"):
             effects += self._ledger.clients.submit(str(self.me), CloseBids(self._agreement.day))
@@ -370,16 +382,18 @@ class SealedValidator(Recorder):
     def __init__(
         self,
         replica: DayReplica,
-        agreement: LedgerAgreement,
-        words: Words,
+        agreement: LedgerMembership,
+        reports: ReportCollector,
         records: Sequence[Any] = (),
     ) -> None:
         super().__init__(agreement)
-        self._replica, self.words, self.view = replica, words, replica.view
-        batches = [record for record in records if isinstance(record, Pledges)]
-        self._received = {signed.site: signed for batch in batches for signed in batch.pledges}
-        self._offered: list[Pledge] = []
-        self._are_pledges_late = False
+        self._replica, self.reports, self.view = replica, reports, replica.view
+        batches = [record for record in records if isinstance(record, CommitmentBatch)]
+        self._received_commitments = {
+            signed.site: signed for batch in batches for signed in batch.commitments
+        }
+        self._proposed_commitments: list[SignedCommitment] = []
+        self._are_commitments_late = False
 
     def __getattr__(self, name: str) -> Any:
         """Forward attribute access to the replica, which the attestation gate needs."""
@@ -390,37 +404,37 @@ class SealedValidator(Recorder):
     def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
         match event:
-            case Received(sender, Word() as report):
-                return self.words.take(sender, report)
-            case Received(sender, Pledges() as batch) if sender == agreement.operator:
+            case Received(sender, ResultReport() as report):
+                return self.reports.record(sender, report)
+            case Received(sender, CommitmentBatch() as batch) if sender == agreement.operator:
                 if batch.day == agreement.day:
-                    self._offered = [
-                        signed for signed in batch.pledges if is_genuine(signed, agreement)
+                    self._proposed_commitments = [
+                        signed for signed in batch.commitments if is_authentic(signed, agreement)
                     ]
                 return []
-            case Received(sender, Pledges() as batch):
-                new = _first_pledges(batch, sender, agreement, self._received)
-                self._received |= {signed.site: signed for signed in new}
-                return [Persist(Pledges(agreement.day, new))] if new else []
-            case Received(_, FetchWord()):
+            case Received(sender, CommitmentBatch() as batch):
+                new = _new_commitments(batch, sender, agreement, self._received_commitments)
+                self._received_commitments |= {signed.site: signed for signed in new}
+                return [Persist(CommitmentBatch(agreement.day, new))] if new else []
+            case Received(_, ResendRequest()):
                 return []
-            case TimerFired(name) if name == _PLEDGES:
-                self._are_pledges_late = True
+            case TimerFired(name) if name == _COMMITMENTS_TIMER:
+                self._are_commitments_late = True
                 return []
         effects: list[Effect] = self._replica.handle(event)
-        if isinstance(event, TimerFired) and event.name == AGAIN and not self._is_over:
-            request = FetchWord(agreement.day)
-            if self.words.agreed is None:
-                effects += send_all(self.words.parties, request)
+        if isinstance(event, TimerFired) and event.name == RETRY_TIMER and not self._is_over:
+            request = ResendRequest(agreement.day)
+            if self.reports.accepted is None:
+                effects += send_all(self.reports.parties, request)
             elif self.view.iteration == 2:
                 effects += send_all([agreement.operator], request)
         return effects
 
-    def _act(self) -> list[Effect]:
-        view, report = self.view, self.words.agreed
-        if self._is_over or report is None or not (view.is_open or not report.opened):
+    def _take_due_actions(self) -> list[Effect]:
+        view, report = self.view, self.reports.accepted
+        if self._is_over or report is None or not (view.is_open or not report.outputs_digest):
             return []
-        if not report.opened:
+        if not report.outputs_digest:
             return self._stop()
         if self._status:
             return self._end()
@@ -431,26 +445,28 @@ class SealedValidator(Recorder):
             return self._mark_absent(mismatched)
         effects: list[Effect] = []
         if view.iteration == 2 and self._is_first_time("pledges"):
-            effects.append(SetTimer(_PLEDGES, self._agreement.patience.site_ns))
+            effects.append(SetTimer(_COMMITMENTS_TIMER, self._agreement.timeouts.site_ns))
         return [*effects, *self._vote_on_proposal(report), *self._mark_silent_absent()]
 
     def _mark_absent(self, clients: Iterable[str]) -> list[Effect]:
         day, effects = self._agreement.day, list[Effect]()
         for client in clients:
             if self._is_first_time("absent", client):
-                effects += self._submit(Absent(day, client))
+                effects += self._submit(ReportAbsent(day, client))
         return effects
 
     def _mark_silent_absent(self) -> list[Effect]:
         """Mark the sites that have sent no commitment by the timeout as missing."""
-        if self.view.iteration != 2 or not self._are_pledges_late:
+        if self.view.iteration != 2 or not self._are_commitments_late:
             return []
-        known = {signed.site for signed in self._offered} | set(self._received)
+        known = {signed.site for signed in self._proposed_commitments} | set(
+            self._received_commitments
+        )
         return self._mark_absent(
-            client for client in self.view.present if bus_of(client) not in known
+            client for client in self.view.active_sites if bus_of(client) not in known
         )
 
-    def _vote_on_proposal(self, report: Word) -> list[Effect]:
+    def _vote_on_proposal(self, report: ResultReport) -> list[Effect]:
         """Check the operator's proposal against the parties' report and the commitments."""
         proposal, day = self.view.proposal, self._agreement.day
         if not isinstance(proposal, ProposeIteration):
@@ -458,16 +474,18 @@ class SealedValidator(Recorder):
         if self.view.iteration == 1:
             is_accepted = report.is_accepted and proposal == outcome_proposal(day, report)
         else:
-            proposed_clients = sorted(client_of(signed.site) for signed in self._offered)
-            if proposed_clients != sorted(self.view.present):
+            proposed_clients = sorted(
+                client_of(signed.site) for signed in self._proposed_commitments
+            )
+            if proposed_clients != sorted(self.view.active_sites):
                 return []  # The commitments have not arrived and are requested again.
-            is_accepted = proposal == payments_proposal(day, self._offered)
-        subject = subject_of(proposal)
+            is_accepted = proposal == payments_proposal(day, self._proposed_commitments)
+        subject = proposal_digest_of(proposal)
         if not self._is_first_time("vote", subject, len(self.view.excluded)):
             return []
         return self._submit(Approve(day, subject, is_accepted))
 
-    def _submit(self, operation: Absent | Approve) -> list[Effect]:
+    def _submit(self, operation: ReportAbsent | Approve) -> list[Effect]:
         effects: list[Effect] = self._replica.clients.submit(self._replica.me, operation)
         return effects
 
@@ -479,24 +497,27 @@ class SealedValidator(Recorder):
         if checkpoint_chain is None or not _covers_day(records[:count], self._agreement.day):
             return []
         self._is_over = True
-        export = exported(self._agreement.genesis, checkpoint_chain, list(records[:count]))
-        return [Decide(Recorded({"status": self._status}, export))]
+        export = encode_export(self._agreement.genesis, checkpoint_chain, list(records[:count]))
+        return [Decide(RecordingOutcome({"status": self._status}, export))]
 
 
-def _first_pledges(
-    batch: Pledges, sender: NodeId, agreement: LedgerAgreement, known: Mapping[str, Pledge]
-) -> list[Pledge]:
+def _new_commitments(
+    batch: CommitmentBatch,
+    sender: NodeId,
+    agreement: LedgerMembership,
+    known: Mapping[str, SignedCommitment],
+) -> list[SignedCommitment]:
     """Return the authentic commitments of a process's sites for which none is known yet."""
     return [
         signed
-        for signed in batch.pledges
-        if agreement.groups.get(signed.site) == sender
+        for signed in batch.commitments
+        if agreement.process_by_bus.get(signed.site) == sender
         and signed.site not in known
-        and is_genuine(signed, agreement)
+        and is_authentic(signed, agreement)
     ]
 
 
 def _covers_day(records: Sequence[bytes], day: str) -> bool:
     """Return whether the ledger's records cover a day to its end."""
     view = build_view(day, records)
-    return view.last is not None or view.refusals > 0
+    return view.final_iteration is not None or view.rejected_proposal_count > 0

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from veilgrid.machine import Event, NodeId, Received
-from veilgrid.mpc.messages import Relay, Submission
-from veilgrid.sealed.iteration.inputs import AGENT, bus_of
-from veilgrid.sealed.messages import Agreement, Stopped
+from veilgrid.mpc.messages import RelayedBroadcast, Submission
+from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS, bus_of
+from veilgrid.sealed.messages import AbortNotice, Agreement
 
 _EARLY_MAX: Final = 256
 """The number of messages from one party that are buffered for a task or an attempt."""
@@ -25,20 +25,20 @@ class EarlyMessages:
     Each sender has its own quota. One submission is kept for each bus, from that bus's process.
     """
 
-    _tasks: dict[int, list[Received]] = field(default_factory=dict)
-    _ahead: list[Received] = field(default_factory=list)
+    _by_task: dict[int, list[Received]] = field(default_factory=dict)
+    _next_attempt: list[Received] = field(default_factory=list)
     _counts: dict[tuple[bytes, object], int] = field(default_factory=dict)
 
-    def keep(self, event: Event, session: bytes, agreement: Agreement, task: int) -> None:
+    def buffer(self, event: Event, session: bytes, agreement: Agreement, task: int) -> None:
         """Buffer a message of the next task, or of the first two tasks of the next attempt."""
         if not isinstance(event, Received):
             return
         following = replace(agreement, attempt=agreement.attempt + 1)
         if session in (following.session(0), following.session(1)):
             if self._has_room(event, session, agreement):
-                self._ahead.append(event)
+                self._next_attempt.append(event)
         elif session == agreement.session(task + 1) and self._has_room(event, session, agreement):
-            self._tasks.setdefault(task + 1, []).append(event)
+            self._by_task.setdefault(task + 1, []).append(event)
 
     def _has_room(self, event: Received, session: bytes, agreement: Agreement) -> bool:
         """Count a message against its sender's quota, and return whether it fits."""
@@ -49,22 +49,22 @@ class EarlyMessages:
         self._counts[session, owner] = count + 1
         return True
 
-    def keep_stop(self, author: NodeId, stopped: Stopped) -> None:
+    def buffer_abort_notice(self, author: NodeId, notice: AbortNotice) -> None:
         """Buffer an abort notice of the next attempt, so that nobody waits for its author."""
-        known = [event.message for event in self._ahead if event.sender == author]
-        if not any(isinstance(message, Stopped) for message in known):
-            self._ahead.append(Received(author, stopped))
+        known = [event.message for event in self._next_attempt if event.sender == author]
+        if not any(isinstance(message, AbortNotice) for message in known):
+            self._next_attempt.append(Received(author, notice))
 
-    def of_task(self, task: int) -> list[Received]:
+    def pop_for_task(self, task: int) -> list[Received]:
         """Return the buffered messages of a task that begins."""
-        if not self._ahead:
+        if not self._next_attempt:
             self._counts.clear()
-        return self._tasks.pop(task, [])
+        return self._by_task.pop(task, [])
 
-    def of_attempt(self) -> list[Received]:
+    def pop_for_attempt(self) -> list[Received]:
         """Return the buffered messages of an attempt that begins, and drop all others."""
-        buffered, self._ahead = self._ahead, []
-        self._tasks.clear()
+        buffered, self._next_attempt = self._next_attempt, []
+        self._by_task.clear()
         self._counts.clear()
         return buffered
 
@@ -77,11 +77,11 @@ def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
         bus = bus_of(event.message.client)
     except ValueError:
         return event.sender, 0
-    process = agreement.agent if bus == AGENT else agreement.groups.get(bus)
+    process = agreement.agent if bus == SETTLEMENT_AGENT_BUS else agreement.groups.get(bus)
     return bus, int(process == event.sender)
 
 
 def session_of(message: Any) -> bytes:
     """Return the session of a party's message, or empty bytes if it has none."""
-    unwrapped = message.said if isinstance(message, Relay) else message
+    unwrapped = message.broadcast if isinstance(message, RelayedBroadcast) else message
     return getattr(unwrapped, "session", b"")

@@ -11,36 +11,47 @@ from dataclasses import dataclass, field
 import msgspec
 
 from veilgrid.machine import NodeId, Received, Send
-from veilgrid.sealed.iteration.inputs import AGENT
-from veilgrid.sealed.messages import Agreement, DayEnded, DayOver, Rejoined, Stopped
-from veilgrid.sealed.party.attempts import listeners_of
+from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS
+from veilgrid.sealed.messages import (
+    AbortNotice,
+    Agreement,
+    EndOfDayNotice,
+    PartyOutcome,
+    RejoinRequest,
+)
+from veilgrid.sealed.party.attempts import client_processes
 
 
 def outputs_for(agreement: Agreement, name: NodeId, outputs: dict[int, bytes]) -> dict[int, bytes]:
     """Return the masked outputs that are meant for one process; parties receive all of them."""
-    processes = {**agreement.groups, AGENT: agreement.agent}
+    processes = {**agreement.groups, SETTLEMENT_AGENT_BUS: agreement.agent}
     is_party = name in agreement.parties
     return {bus: data for bus, data in outputs.items() if is_party or processes[bus] == name}
 
 
-def end_notice(agreement: Agreement, name: NodeId, over: DayOver) -> Send:
+def end_notice(agreement: Agreement, name: NodeId, notice: EndOfDayNotice) -> Send:
     """Return the message that notifies one process of how the day ended."""
-    return Send(name, msgspec.structs.replace(over, own=outputs_for(agreement, name, over.own)))
+    return Send(
+        name,
+        msgspec.structs.replace(
+            notice, private_outputs=outputs_for(agreement, name, notice.private_outputs)
+        ),
+    )
 
 
 def is_late_request(agreement: Agreement, event: Received) -> bool:
     """Return whether a message comes from a restarted process that missed the end of the day."""
     match event:
-        case Received(sender, Rejoined()):
-            return sender in listeners_of(agreement)
-        case Received(sender, Stopped(is_lost=True)):
+        case Received(sender, RejoinRequest()):
+            return sender in client_processes(agreement)
+        case Received(sender, AbortNotice(is_retryable=True)):
             return sender in agreement.parties
         case _:
             return False
 
 
 @dataclass
-class Ending:
+class OutcomeTracker:
     """One party's knowledge of how the day ended.
 
     Attributes
@@ -51,16 +62,18 @@ class Ending:
         The outcome that each other party has reported after this party's restart.
     """
 
-    result: DayEnded | None = None
-    reports: dict[NodeId, DayOver] = field(default_factory=dict)
+    result: PartyOutcome | None = None
+    reports: dict[NodeId, EndOfDayNotice] = field(default_factory=dict)
 
-    def keep(self, over: DayOver, round_count: int, trip_count: int, spare: str) -> DayEnded:
+    def store(
+        self, notice: EndOfDayNotice, round_count: int, message_delay_count: int, standby: str
+    ) -> PartyOutcome:
         """Store the outcome, for processes that come back later."""
-        public = msgspec.msgpack.decode(over.public)
-        self.result = DayEnded(public, round_count, trip_count, over, spare)
+        public = msgspec.msgpack.decode(notice.public)
+        self.result = PartyOutcome(public, round_count, message_delay_count, notice, standby)
         return self.result
 
-    def reaches_quorum(self, agreement: Agreement, sender: NodeId, over: DayOver) -> bool:
+    def reaches_quorum(self, agreement: Agreement, sender: NodeId, notice: EndOfDayNotice) -> bool:
         """Record a party's report, and return whether more than ``degree`` parties agree on it."""
-        self.reports[sender] = over
-        return list(self.reports.values()).count(over) > agreement.degree
+        self.reports[sender] = notice
+        return list(self.reports.values()).count(notice) > agreement.degree

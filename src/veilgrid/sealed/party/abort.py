@@ -14,60 +14,58 @@ import msgspec
 
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party
-from veilgrid.sealed.messages import Agreement, Stopped
-from veilgrid.signature import Signs, verify
+from veilgrid.sealed.messages import AbortNotice, Agreement
+from veilgrid.signature import SupportsSigning, verify
 
 _DOMAIN: Final = "sealed/1/stopped"
 
 
-def _payload(stopped: Stopped) -> bytes:
-    return msgspec.msgpack.encode(msgspec.structs.replace(stopped, signature=b""))
+def _payload(notice: AbortNotice) -> bytes:
+    return msgspec.msgpack.encode(msgspec.structs.replace(notice, signature=b""))
 
 
-def sign_abort(stopped: Stopped, signer: Signs) -> Stopped:
+def sign_abort(notice: AbortNotice, signer: SupportsSigning) -> AbortNotice:
     """Sign a party's own abort notice."""
-    signature = signer.sign(_DOMAIN, _payload(stopped))
-    return msgspec.structs.replace(stopped, signature=signature)
+    signature = signer.sign(_DOMAIN, _payload(notice))
+    return msgspec.structs.replace(notice, signature=signature)
 
 
 def author_of(
-    stopped: Stopped, parties: tuple[NodeId, ...], keys: Mapping[NodeId, bytes]
+    notice: AbortNotice, parties: tuple[NodeId, ...], keys: Mapping[NodeId, bytes]
 ) -> NodeId | None:
     """Return the party that signed an abort notice, or ``None``."""
-    payload = _payload(stopped)
+    payload = _payload(notice)
     return next(
-        (party for party in parties if verify(keys[party], _DOMAIN, payload, stopped.signature)),
+        (party for party in parties if verify(keys[party], _DOMAIN, payload, notice.signature)),
         None,
     )
 
 
 def root_cause(
-    author: NodeId, stopped: Stopped, agreement: Agreement, keys: Mapping[NodeId, bytes]
-) -> tuple[NodeId, Stopped]:
+    author: NodeId, notice: AbortNotice, agreement: Agreement, keys: Mapping[NodeId, bytes]
+) -> tuple[NodeId, AbortNotice]:
     """Return the notice that caused this one, with its author; by default the notice itself."""
     try:
-        cause = msgspec.msgpack.decode(stopped.cause, type=Stopped)
+        cause = msgspec.msgpack.decode(notice.cause, type=AbortNotice)
     except msgspec.DecodeError:
-        return author, stopped
+        return author, notice
     cause_author = author_of(cause, agreement.parties, keys)
     is_current = (cause.day, cause.attempt) == (agreement.day, agreement.attempt)
-    is_root_cause = is_current and not cause.cause and (cause.is_lost or cause.is_silence)
-    return (
-        (cause_author, cause) if cause_author is not None and is_root_cause else (author, stopped)
-    )
+    is_root_cause = is_current and not cause.cause and (cause.is_retryable or cause.is_timeout)
+    return (cause_author, cause) if cause_author is not None and is_root_cause else (author, notice)
 
 
-def at_fault(author: NodeId, stopped: Stopped, inner: Party | None) -> list[str]:
+def parties_at_fault(author: NodeId, notice: AbortNotice, computation: Party | None) -> list[str]:
     """Return the parties at fault for an abort, or an empty list if that cannot be decided.
 
-    ``inner`` is this party's view of the computation in which the author stopped.
+    ``computation`` is this party's view of the computation in which the author stopped.
     """
-    if stopped.culprits == [str(author)]:
+    if notice.culprits == [str(author)]:
         return [str(author)]
-    return [] if inner is None else inner.at_fault(author, stopped.culprits)
+    return [] if computation is None else computation.at_fault(author, notice.culprits)
 
 
-def describe_dispute(author: NodeId, stopped: Stopped) -> str:
+def describe_dispute(author: NodeId, notice: AbortNotice) -> str:
     """Describe an abort in which two parties accuse each other."""
-    others = " or ".join(stopped.culprits)
-    return f"{stopped.reason}: whether {author} or {others} is to blame could not be told"
+    others = " or ".join(notice.culprits)
+    return f"{notice.reason}: whether {author} or {others} is to blame could not be told"

@@ -25,16 +25,16 @@ from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import Effect, Event, NodeId, Persist, Received, Send, SetTimer, TimerFired
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.messages import Agreement, LogMessage, LogRecord, Rejoined
+from veilgrid.sealed.messages import Agreement, LogMessage, LogRecord, RejoinRequest
 from veilgrid.sealed.restart import RESTARTS_MAX, is_signed_restart
-from veilgrid.signature import Signs, verify
+from veilgrid.signature import SupportsSigning, verify
 
 TIMER_PREFIX: Final = "log "
 
 FAILURES_MAX: Final = 3 * elimination.PARTY_COUNT
 """Failed attempts after which the day ends without a plan: three rotations of the four triples."""
 
-_UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 class Abort(msgspec.Struct, frozen=True, tag=True):
@@ -50,7 +50,7 @@ class Abort(msgspec.Struct, frozen=True, tag=True):
 
     attempt: int
     accused: int | None = None
-    restart: Rejoined | None = None
+    restart: RejoinRequest | None = None
 
 
 class Finish(msgspec.Struct, frozen=True, tag=True):
@@ -65,9 +65,9 @@ class LogState(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    attempt, spare
+    attempt, standby
         The present attempt, and the number of its standby.
-    failed_spares, failure_count
+    failed_standbys, failure_count
         The standbys of the failed attempts of this rotation, and the number of all failed attempts.
     restarts
         The name and nonce of each restart of a site process that began a new attempt.
@@ -78,8 +78,8 @@ class LogState(msgspec.Struct, frozen=True):
     """
 
     attempt: int = 0
-    spare: int = elimination.FIRST_SPARE
-    failed_spares: tuple[int, ...] = ()
+    standby: int = msgspec.field(default=elimination.FIRST_STANDBY, name="spare")
+    failed_standbys: tuple[int, ...] = msgspec.field(default=(), name="failed_spares")
     failure_count: int = 0
     restarts: tuple[tuple[str, bytes], ...] = ()
     finishes: tuple[tuple[int, bytes], ...] = ()
@@ -90,7 +90,7 @@ class LogState(msgspec.Struct, frozen=True):
         """True if no further attempt is allowed."""
         return self.failure_count >= FAILURES_MAX
 
-    def has_seen(self, restart: Rejoined) -> bool:
+    def has_seen(self, restart: RejoinRequest) -> bool:
         """Return whether this restart has begun an attempt already."""
         return (restart.group, restart.nonce) in self.restarts
 
@@ -113,11 +113,11 @@ class AttemptRules:
         """Return the next state. Only a member of the present attempt can change it."""
         try:
             report = msgspec.msgpack.decode(operation, type=Abort | Finish)
-        except _UNREADABLE:
+        except _DECODE_ERRORS:
             return state, b""
         party = self._agreement.parties.index(NodeId(context.client)) + 1
         is_open = not state.decision and not state.is_exhausted
-        if not is_open or report.attempt != state.attempt or party == state.spare:
+        if not is_open or report.attempt != state.attempt or party == state.standby:
             return state, b""
         if isinstance(report, Finish):
             return self._finish(state, party, report.digest), b""
@@ -140,11 +140,11 @@ class AttemptRules:
             and is_signed_restart(restart, self._agreement)
         ):  # No party is at fault, so the same three continue.
             return replace(following, restarts=(*state.restarts, (restart.group, restart.nonce)))
-        failed = elimination.after_failure(state.failed_spares, state.spare)
+        failed = elimination.after_failure(state.failed_standbys, state.standby)
         return replace(
             following,
-            spare=elimination.next_spare(failed, abort.accused),
-            failed_spares=failed,
+            standby=elimination.next_standby(failed, abort.accused),
+            failed_standbys=failed,
             failure_count=state.failure_count + 1,
         )
 
@@ -160,7 +160,7 @@ class AttemptRules:
 class _DaySignatures:
     """Signatures that are valid for one day only, so that no vote can be replayed on another."""
 
-    def __init__(self, signer: Signs, day: bytes) -> None:
+    def __init__(self, signer: SupportsSigning, day: bytes) -> None:
         self._signer, self._scope = signer, hashlib.sha256(b"sealed attempts " + day).digest()
         self.verify_key = signer.verify_key
 
@@ -182,21 +182,21 @@ class AttemptLog:
         self,
         me: NodeId,
         agreement: Agreement,
-        signer: Signs,
+        signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
-        patience_ns: int,
+        party_timeout_ns: int,
         records: Sequence[LogRecord],
     ) -> None:
         self._me = me
         replicas = tuple(pbft.Member(name, verify_keys[name]) for name in agreement.parties)
         genesis, keys = pbft.Configuration(0, replicas, ()), _DaySignatures(signer, agreement.day)
         journal = [msgspec.msgpack.decode(record.payload, type=RECORDS) for record in records]
-        timeout_ns = patience_ns // 4
+        timeout_ns = party_timeout_ns // 4
         settings = ReplicaSettings(view_timeout_ns=timeout_ns, status_ns=timeout_ns)
         rules = AttemptRules(agreement)
         self._replica = Replica(me, genesis, keys, rules, journal, settings, keys.verify)
         self._client = Client(
-            me, genesis, keys, journal, patience_ns=timeout_ns, asks_all=True, verify=keys.verify
+            me, genesis, keys, journal, timeout_ns=timeout_ns, broadcasts=True, verify=keys.verify
         )
 
     @property
@@ -218,7 +218,7 @@ class AttemptLog:
         """Handle another party's message."""
         try:
             pbft_message = msgspec.msgpack.decode(message.payload, type=pbft.MESSAGES)
-        except _UNREADABLE:
+        except _DECODE_ERRORS:
             return []
         return self._route(self._deliver(sender, pbft_message))
 

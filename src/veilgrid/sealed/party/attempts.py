@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement, Began, Stopped
+from veilgrid.sealed.messages import AbortNotice, Agreement, AttemptRecord
 from veilgrid.sealed.restart import RESTARTS_MAX
 
 ATTEMPTS_MAX: Final = 3
@@ -20,55 +20,59 @@ ATTEMPTS_MAX: Final = 3
 
 
 @dataclass
-class Attempts:
+class AttemptTracker:
     """One party's record of failures and restarts.
 
     Attributes
     ----------
-    returned, nonces
+    restarted_groups, nonces
         The site process and the nonce of each restart that began a new attempt.
-    stops
+    retryable_notices
         By party, the notice that the present attempt is over.
-    ended
+    final_notices
         By party, the notice that the whole day is over. A corrupt party may send both kinds.
     is_waiting
         Whether this party has stopped and waits for the next attempt.
-    is_closing
+    is_past_rejoin_deadline
         Whether the time has passed in which a restarted party could still reach all others.
     """
 
-    returned: list[str] = field(default_factory=list)
+    restarted_groups: list[str] = field(default_factory=list)
     nonces: list[bytes] = field(default_factory=list)
-    stops: dict[NodeId, Stopped] = field(default_factory=dict)
-    ended: dict[NodeId, Stopped] = field(default_factory=dict)
+    retryable_notices: dict[NodeId, AbortNotice] = field(default_factory=dict)
+    final_notices: dict[NodeId, AbortNotice] = field(default_factory=dict)
     is_waiting: bool = False
-    is_closing: bool = False
+    is_past_rejoin_deadline: bool = False
 
-    def record(self, attempt: int, *, is_from_bids: bool = False) -> Began:
+    def journal_record(self, attempt: int, *, repeats_bidding: bool = False) -> AttemptRecord:
         """Return the journal record for the beginning of an attempt."""
-        restarted_groups, nonces = list(self.returned), list(self.nonces)
-        return Began(attempt, restarted_groups, is_from_bids=is_from_bids, nonces=nonces)
+        restarted_groups, nonces = list(self.restarted_groups), list(self.nonces)
+        return AttemptRecord(
+            attempt, restarted_groups, repeats_bidding=repeats_bidding, nonces=nonces
+        )
 
-    def may_follow(self, attempt: int) -> bool:
+    def may_retry_after(self, attempt: int) -> bool:
         """Return whether another attempt may follow this one."""
-        return attempt + 1 < ATTEMPTS_MAX + len(self.returned)
+        return attempt + 1 < ATTEMPTS_MAX + len(self.restarted_groups)
 
     def may_restart(self, group: str) -> bool:
         """Return whether a site process may cause another attempt by restarting."""
-        return self.returned.count(group) < RESTARTS_MAX
+        return self.restarted_groups.count(group) < RESTARTS_MAX
 
     def missing_parties(self, agreement: Agreement) -> list[str]:
         """Return the parties without an abort notice, which are down or still computing."""
-        known = {*self.stops, *self.ended}
+        known = {*self.retryable_notices, *self.final_notices}
         return [str(party) for party in agreement.parties if party not in known]
 
-    def note(self, author: NodeId, stopped: Stopped) -> None:
+    def record_notice(self, author: NodeId, notice: AbortNotice) -> None:
         """Record a party's first abort notice of each kind."""
-        (self.stops if stopped.is_lost else self.ended).setdefault(author, stopped)
+        (self.retryable_notices if notice.is_retryable else self.final_notices).setdefault(
+            author, notice
+        )
 
-    def unexcused(
+    def unexplained_silences(
         self, culprits: list[str], me: NodeId
-    ) -> tuple[list[str], tuple[NodeId, Stopped] | None]:
+    ) -> tuple[list[str], tuple[NodeId, AbortNotice] | None]:
         """Return the silent parties that gave no reason, or else a notice that explains one.
 
         A party's silence is explained if it aborted because of a third party. Accusing this party
@@ -76,7 +80,7 @@ class Attempts:
         """
         explanations = {
             str(name): (name, notice)
-            for name, notice in [*self.ended.items(), *self.stops.items()]
+            for name, notice in [*self.final_notices.items(), *self.retryable_notices.items()]
             if {*notice.culprits} - {str(name), str(me)}
         }
         names = [name for name in culprits if name not in explanations]
@@ -89,11 +93,11 @@ class Attempts:
         An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps
         its own accusation, or names the parties that did not come back.
         """
-        accusations = [notice.culprits for notice in self.ended.values()]
-        for notice in self.ended.values():
+        accusations = [notice.culprits for notice in self.final_notices.values()]
+        for notice in self.final_notices.values():
             if accusations.count(notice.culprits) > agreement.degree:
                 return notice.reason, notice.culprits
-        own_notice, missing = self.stops[me], self.missing_parties(agreement)
+        own_notice, missing = self.retryable_notices[me], self.missing_parties(agreement)
         culprits = [
             name for name in own_notice.culprits if name in agreement.parties and name != me
         ]
@@ -101,23 +105,23 @@ class Attempts:
             return own_notice.reason, culprits
         return "a party did not come back", missing
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Forget the attempt that is over."""
-        self.stops.clear()
-        self.ended.clear()
-        self.is_waiting = self.is_closing = False
+        self.retryable_notices.clear()
+        self.final_notices.clear()
+        self.is_waiting = self.is_past_rejoin_deadline = False
 
 
-def are_bids_incomplete(stops: list[Stopped]) -> bool:
+def are_bids_incomplete(notices: list[AbortNotice]) -> bool:
     """Return whether some party may lack the agreed bids, according to the abort notices.
 
     All parties have the bids if one of them has reached task 2, or all have reached task 1.
     """
-    tasks = [notice.task for notice in stops]
+    tasks = [notice.task for notice in notices]
     return max(tasks) < 2 and min(tasks) < 1
 
 
-def listeners_of(agreement: Agreement) -> set[NodeId]:
+def client_processes(agreement: Agreement) -> set[NodeId]:
     """Return the site processes and the settlement agent, which are notified of attempts."""
     agents = set() if agreement.agent is None else {agreement.agent}
     return {*agreement.groups.values(), *agents}

@@ -37,31 +37,31 @@ from veilgrid.mpc import Aborted, Submission
 from veilgrid.mpc.session import elimination
 from veilgrid.sealed.iteration.inputs import accepted_bid_digests
 from veilgrid.sealed.messages import (
-    Again,
+    AbortNotice,
+    AttemptRecord,
     AttemptResult,
-    Began,
-    BidsCommitted,
-    DayEnded,
-    DayKeyKept,
-    DayOver,
+    CommittedBidsRecord,
+    EndOfDayNotice,
+    EphemeralKeyRecord,
     FetchResult,
     LogMessage,
     LogRecord,
+    NewAttemptNotice,
+    PartyOutcome,
     Record,
-    Rejoined,
-    Stopped,
+    RejoinRequest,
 )
 from veilgrid.sealed.party._finish import end_notice
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, TIMER_PREFIX, Abort, AttemptLog, Finish
-from veilgrid.sealed.party.attempts import has_valid_bid, listeners_of
-from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner, committed_bids
+from veilgrid.sealed.party.attempts import client_processes, has_valid_bid
+from veilgrid.sealed.party.task_runner import NO_RESULT_REASON, TaskRunner, persist_committed_bids
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
 from veilgrid.secret import Secret
 
-_GATE: Final = "gate"
-_FETCH: Final = "fetch result"
-_NO_QUORUM: Final = "no quorum"
+_GATE_CLOSURE_TIMER: Final = "gate"
+_FETCH_TIMER: Final = "fetch result"
+_NO_QUORUM_TIMER: Final = "no quorum"
 _QUORUM_TIMEOUTS: Final = 12
 """A party gives up when the log has not ordered its report after this many timeouts."""
 
@@ -71,35 +71,35 @@ class EliminationParty(TaskRunner):
 
     Attributes
     ----------
-    last_spare
+    last_standby
         The standby of the previous day's successful attempt. Set it before the start, so that
         the day begins with the triple that last worked.
     """
 
-    last_spare = ""
+    last_standby = ""
 
     def _restore(self, records: Sequence[Record]) -> None:
         log_records = [record for record in records if isinstance(record, LogRecord)]
-        keys = self._signer, self._keys
+        keys = self._signer, self._verify_keys
         self._log = AttemptLog(self.me, self.agreement, *keys, self._timeout_ns, log_records)
         self._results: dict[bytes, AttemptResult] = {}
-        self._stops: dict[NodeId, Stopped] = {}
-        self._entered, self._has_reported = -1, False
+        self._abort_notices: dict[NodeId, AbortNotice] = {}
+        self._entered_attempt, self._has_reported = -1, False
         committed = None
         for record in records:
             match record:
-                case DayEnded():
-                    self._ending.result = record
-                case DayKeyKept(key):
-                    self._day_key = Secret(key)
-                case Began(attempt):
-                    self._has_restarted, self._entered = True, attempt
-                case BidsCommitted():
+                case PartyOutcome():
+                    self._outcome_tracker.result = record
+                case EphemeralKeyRecord(key):
+                    self._ephemeral_key = Secret(key)
+                case AttemptRecord(attempt):
+                    self._has_restarted, self._entered_attempt = True, attempt
+                case CommittedBidsRecord():
                     committed = record
                 case AttemptResult():
                     self._results[_digest(record)] = record
         self._is_gate_closed = committed is not None
-        self._bids = self._mailbox() if committed is None else self._restored_bids(committed)
+        self._bids = self._new_mailbox() if committed is None else self._restored_bids(committed)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. The log continues after the end, for parties that lag behind."""
@@ -117,14 +117,20 @@ class EliminationParty(TaskRunner):
                 return self._handle_after_end(event)
             case Received(sender, AttemptResult() as result) if sender in parties:
                 return self._on_result(result)
-            case Received(sender, Stopped() as notice) if sender in parties:
-                return self._on_stopped(sender, notice)
-            case Received(sender, Rejoined() as request) if sender in listeners_of(self.agreement):
-                return self._on_rejoined(sender, request)
+            case Received(sender, AbortNotice() as notice) if sender in parties:
+                return self._on_abort_notice(sender, notice)
+            case Received(sender, RejoinRequest() as request) if sender in client_processes(
+                self.agreement
+            ):
+                return self._on_rejoin_request(sender, request)
             case Received(_, Submission(session=self._bids.session) as bid):
                 return self._on_bid(bid)
-            case TimerFired(name) if name in (_GATE, _FETCH, f"{_NO_QUORUM} {self._entered}"):
-                return self._on_own_timer(name)
+            case TimerFired(name) if name in (
+                _GATE_CLOSURE_TIMER,
+                _FETCH_TIMER,
+                f"{_NO_QUORUM_TIMER} {self._entered_attempt}",
+            ):
+                return self._on_recovery_timer(name)
             case _:
                 return self._handle_task_event(event)
 
@@ -137,28 +143,28 @@ class EliminationParty(TaskRunner):
 
     def _start(self) -> list[Effect]:
         effects = self._log.on_timer(START)
-        if self._ending.result is not None:
+        if self._outcome_tracker.result is not None:
             self._is_over = True
-            return [*effects, Decide(self._ending.result)]
+            return [*effects, Decide(self._outcome_tracker.result)]
         if self._has_given_up:
-            return [*effects, *self._give_up(GIVEN_UP)]
-        effects.append(SetTimer(_GATE, self._deadline_ns))
+            return [*effects, *self._give_up(NO_RESULT_REASON)]
+        effects.append(SetTimer(_GATE_CLOSURE_TIMER, self._deadline_ns))
         if not self._has_restarted:
             effects += [*self._announce_key(), *self._follow_log()]
-            is_other_triple = self.last_spare in self.agreement.parties[:-1]
-            return [*effects, *(self._abort([self.last_spare]) if is_other_triple else [])]
+            is_other_triple = self.last_standby in self.agreement.parties[:-1]
+            return [*effects, *(self._abort([self.last_standby]) if is_other_triple else [])]
         # Sites respond by resending their bids, in case the crash lost them.
-        effects += self._to_listeners(self._key_announcement)
-        self.agreement = replace(self.agreement, attempt=self._entered)
+        effects += self._send_to_clients(self._key_announcement)
+        self.agreement = replace(self.agreement, attempt=self._entered_attempt)
         # The restart lost the keys and shares of this attempt.
-        if self._entered == self._log.state.attempt:
+        if self._entered_attempt == self._log.state.attempt:
             effects += self._abort([str(self.me)])
         return [*effects, *self._follow_log()]
 
-    def _on_own_timer(self, name: str) -> list[Effect]:
-        if name == _GATE:
+    def _on_recovery_timer(self, name: str) -> list[Effect]:
+        if name == _GATE_CLOSURE_TIMER:
             return self._close_gate()
-        if name == _FETCH:
+        if name == _FETCH_TIMER:
             return self._fetch_result()
         return self._give_up("fewer than three of the four parties can be reached")
 
@@ -174,15 +180,17 @@ class EliminationParty(TaskRunner):
         if self._is_gate_closed:
             return []
         self._is_gate_closed = True
-        return [committed_bids(self._bids, b""), *self._run()]
+        return [persist_committed_bids(self._bids, b""), *self._run_task()]
 
     def _on_bids(self, result: bytes) -> list[Effect]:
         attempt = self.agreement.attempt
         if attempt == 0:
             return super()._on_bids(result)
-        self.schedule.begin_again()
-        self._again = Again(self.agreement.day, attempt, is_from_bids=False, bids=result)
-        return self._to_listeners(self._again)
+        self.schedule.restart_from_bids()
+        self._attempt_notice = NewAttemptNotice(
+            self.agreement.day, attempt, repeats_bidding=False, bids_result=result
+        )
+        return self._send_to_clients(self._attempt_notice)
 
     # -- attempts -------------------------------------------------------------------------------
 
@@ -195,22 +203,26 @@ class EliminationParty(TaskRunner):
             return self._on_decision()
         if state.is_exhausted:
             return self._give_up(f"no attempt of {FAILURES_MAX} gave a result")
-        return self._enter(state.attempt, state.spare) if state.attempt > self._entered else []
+        return (
+            self._enter_attempt(state.attempt, state.standby)
+            if state.attempt > self._entered_attempt
+            else []
+        )
 
-    def _enter(self, attempt: int, spare: int) -> list[Effect]:
+    def _enter_attempt(self, attempt: int, standby: int) -> list[Effect]:
         """Begin an attempt, as a member or as the standby, and persist that before taking part."""
-        self._entered, self._has_reported = attempt, False
+        self._entered_attempt, self._has_reported = attempt, False
         self.agreement = replace(self.agreement, attempt=attempt)
         self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
-        self._inner = self._former = self._again = None
-        self._bids.computing = elimination.triple_without(spare)
-        self._members = tuple(self.agreement.parties[k - 1] for k in self._bids.computing)
-        early = self._early.of_attempt()
-        effects: list[Effect] = [Persist(Began(attempt))] if attempt else []
-        if spare == self._number:
+        self._computation = self._previous_computation = self._attempt_notice = None
+        self._bids.computing_parties = elimination.triple_without(standby)
+        self._members = tuple(self.agreement.parties[k - 1] for k in self._bids.computing_parties)
+        early = self._early_messages.pop_for_attempt()
+        effects: list[Effect] = [Persist(AttemptRecord(attempt))] if attempt else []
+        if standby == self._party_number:
             return effects
-        effects += self._begin(self._bids)
-        effects += self._run() if self._is_gate_closed else []
+        effects += self._prepare_task(self._bids)
+        effects += self._run_task() if self._is_gate_closed else []
         for event in early:
             effects += self.handle(event)
         return effects
@@ -218,75 +230,77 @@ class EliminationParty(TaskRunner):
     def _on_aborted(self, aborted: Aborted) -> list[Effect]:
         return self._abort(aborted.culprits)
 
-    def _abort(self, accused: Sequence[str], restart: Rejoined | None = None) -> list[Effect]:
+    def _abort(self, accused: Sequence[str], restart: RejoinRequest | None = None) -> list[Effect]:
         """Leave the present attempt, and ask for the next one."""
-        self._inner = self._former = None
+        self._computation = self._previous_computation = None
         parties = self.agreement.parties
         number = parties.index(NodeId(accused[0])) + 1 if accused else None
-        return self._report(Abort(self._entered, number, restart))
+        return self._report(Abort(self._entered_attempt, number, restart))
 
     def _report(self, operation: Abort | Finish) -> list[Effect]:
-        if self._has_reported or self._number == self._log.state.spare:
+        if self._has_reported or self._party_number == self._log.state.standby:
             return []
         self._has_reported = True
-        timeout = SetTimer(f"{_NO_QUORUM} {self._entered}", _QUORUM_TIMEOUTS * self._timeout_ns)
+        timeout = SetTimer(
+            f"{_NO_QUORUM_TIMER} {self._entered_attempt}", _QUORUM_TIMEOUTS * self._timeout_ns
+        )
         return [timeout, *self._log.submit(operation)]
 
-    def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+    def _on_rejoin_request(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Answer a process that has started, with the ephemeral key or with a new attempt."""
-        if rejoined.day != self.agreement.day:
+        if request.day != self.agreement.day:
             return []
-        if rejoined.is_new and not self._is_gate_closed:
+        if request.is_new and not self._is_gate_closed:
             return [Send(group, self._key_announcement)]
         if group == self.agreement.agent:
             return []  # The agent is notified when the day ends.
-        if rejoined.is_new:
+        if request.is_new:
             return [
                 self._exclusion_notice(group, "gate closure was over when this process started")
             ]
         state = self._log.state
-        is_authentic = rejoined.group == group and is_signed_restart(rejoined, self.agreement)
-        will_be_notified = self._inner is None or (
-            self._entered > 0 and self.schedule.task.kind == BIDS
+        is_authentic = request.group == group and is_signed_restart(request, self.agreement)
+        will_be_notified = self._computation is None or (
+            self._entered_attempt > 0 and self.schedule.task.kind == BIDS
         )
-        if not is_authentic or will_be_notified or self._has_reported or state.has_seen(rejoined):
+        if not is_authentic or will_be_notified or self._has_reported or state.has_seen(request):
             return []
-        if resent := self._resend_attempt_notice(group, rejoined):
+        if resent := self._resend_attempt_notice(group, request):
             return resent
         if not has_valid_bid(self.agreement, group, self.schedule.absent):
             return [self._exclusion_notice(group, "no bid of this process counts")]
         if not state.may_restart(group):
             return [self._exclusion_notice(group, "this process was lost too often")]
-        return self._abort([], rejoined)
+        return self._abort([], request)
 
     # -- the result -----------------------------------------------------------------------------
 
-    def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
-        attempt_result = AttemptResult(over, result, dict(sorted(self.bid_digests().items())))
+    def _on_last_task(self, notice: EndOfDayNotice, result: bytes) -> list[Effect]:
+        attempt_result = AttemptResult(notice, result, dict(sorted(self.bid_digests().items())))
         digest = _digest(attempt_result)
         self._results[digest] = attempt_result
-        return [Persist(attempt_result), *self._report(Finish(over.attempt, digest))]
+        return [Persist(attempt_result), *self._report(Finish(notice.attempt, digest))]
 
     def _on_decision(self) -> list[Effect]:
         state = self._log.state
         decided = self._results.get(state.decision)
         if decided is None:
-            is_first_call = self._entered <= state.attempt
-            self._entered = state.attempt + 1  # This party enters no further attempt.
-            self._inner = self._former = None
+            is_first_call = self._entered_attempt <= state.attempt
+            self._entered_attempt = state.attempt + 1  # This party enters no further attempt.
+            self._computation = self._previous_computation = None
             return self._fetch_result() if is_first_call else []
-        self.agreement = replace(self.agreement, attempt=decided.over.attempt)
+        self.agreement = replace(self.agreement, attempt=decided.end_notice.attempt)
         groups = sorted(set(self.agreement.groups.values()))
         # A site process that has just restarted follows no task, and needs the whole outcome.
-        notices = [end_notice(self.agreement, group, decided.over) for group in groups]
-        standby = self.agreement.parties[state.spare - 1]
-        *published, decide = self._publish(decided.over, decided.last_result, standby)
+        notices = [end_notice(self.agreement, group, decided.end_notice) for group in groups]
+        standby = self.agreement.parties[state.standby - 1]
+        *published, decide = self._publish(decided.end_notice, decided.last_result, standby)
         return [*published, *notices, decide]
 
     def _fetch_result(self) -> list[Effect]:
         """Ask for the result that counts, which the standby and a lagging member do not have."""
         request = FetchResult(self._log.state.decision)
-        return [*self._to_parties(request), SetTimer(_FETCH, self._timeout_ns // 4)]
+        return [*self._send_to_parties(request), SetTimer(_FETCH_TIMER, self._timeout_ns // 4)]
 
     def _on_result(self, result: AttemptResult) -> list[Effect]:
         decision = self._log.state.decision
@@ -295,17 +309,17 @@ class EliminationParty(TaskRunner):
         self._results[decision] = result
         return [Persist(result), *self._on_decision()]
 
-    def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """End the day without a plan once two other parties have, one of which is honest."""
-        if stopped.day == self.agreement.day:
-            self._stops[sender] = stopped
-        if len(self._stops) <= self.agreement.degree or self._log.state.decision:
+        if notice.day == self.agreement.day:
+            self._abort_notices[sender] = notice
+        if len(self._abort_notices) <= self.agreement.degree or self._log.state.decision:
             return []
         return self._give_up("two other parties have ended the day without a result")
 
     def _give_up(self, reason: str) -> list[Effect]:
         return self._end_without_result(
-            self._abort_notice(reason, []), Began(self.agreement.attempt)
+            self._abort_notice(reason, []), AttemptRecord(self.agreement.attempt)
         )
 
 

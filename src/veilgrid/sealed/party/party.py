@@ -34,30 +34,30 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc import Aborted
 from veilgrid.sealed.messages import (
-    Again,
-    Began,
-    BidsCommitted,
-    DayEnded,
-    DayKeyKept,
-    DayOver,
+    AbortNotice,
+    AttemptRecord,
+    CommittedBidsRecord,
+    EndOfDayNotice,
+    EphemeralKeyRecord,
+    NewAttemptNotice,
+    PartyOutcome,
     Record,
-    Rejoined,
-    Stopped,
+    RejoinRequest,
 )
-from veilgrid.sealed.party.abort import at_fault, author_of, describe_dispute, root_cause
+from veilgrid.sealed.party.abort import author_of, describe_dispute, parties_at_fault, root_cause
 from veilgrid.sealed.party.attempts import (
-    Attempts,
+    AttemptTracker,
     are_bids_incomplete,
+    client_processes,
     has_valid_bid,
-    listeners_of,
 )
-from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner
+from veilgrid.sealed.party.task_runner import NO_RESULT_REASON, TaskRunner
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
 from veilgrid.secret import Secret
 
-_RETURN_TIMER: Final = "return"
-_CLOSE_TIMER: Final = "close"
+_GIVE_UP_TIMER: Final = "return"
+_REJOIN_DEADLINE_TIMER: Final = "close"
 """Timers after an abort: for giving up the day, and for ignoring parties that rejoin late."""
 
 
@@ -66,20 +66,22 @@ class SealedParty(TaskRunner):
 
     def _restore(self, records: Sequence[Record]) -> None:
         """Read the journal. After a restart, this party sends nothing more in that attempt."""
-        self._attempts, self._bids_result = Attempts(), b""
+        self._attempts, self._bids_result = AttemptTracker(), b""
         for record in records:
             match record:
-                case DayEnded():
-                    self._ending.result = record
-                case DayKeyKept(key):
-                    self._day_key = Secret(key)
-                case Began():
+                case PartyOutcome():
+                    self._outcome_tracker.result = record
+                case EphemeralKeyRecord(key):
+                    self._ephemeral_key = Secret(key)
+                case AttemptRecord():
                     self._has_restarted = True
-                    if record.is_from_bids:
+                    if record.repeats_bidding:
                         self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
-                    self._attempts = Attempts(list(record.returned), list(record.nonces))
+                    self._attempts = AttemptTracker(
+                        list(record.restarted_groups), list(record.nonces)
+                    )
                     self.agreement = replace(self.agreement, attempt=record.attempt)
-                case BidsCommitted():
+                case CommittedBidsRecord():
                     self.schedule = copy.deepcopy(self._initial_schedule)
                     self._mailboxes[0], self._bids_result = (
                         self._restored_bids(record),
@@ -96,16 +98,20 @@ class SealedParty(TaskRunner):
                 return (
                     self._announce_restart()
                     if self._has_restarted
-                    else [*self._announce_key(), *self._begin()]
+                    else [*self._announce_key(), *self._prepare_task()]
                 )
-            case Received(sender, Rejoined() as request) if sender in listeners_of(self.agreement):
-                return self._on_rejoined(sender, request)
-            case TimerFired(name) if name.startswith((_CLOSE_TIMER, _RETURN_TIMER)):
+            case Received(sender, RejoinRequest() as request) if sender in client_processes(
+                self.agreement
+            ):
+                return self._on_rejoin_request(sender, request)
+            case TimerFired(name) if name.startswith((_REJOIN_DEADLINE_TIMER, _GIVE_UP_TIMER)):
                 return self._on_wait_timer(name)
-            case Received(sender, Stopped() as notice) if sender in self.agreement.parties:
-                return self._on_stopped(sender, notice)
-            case Received(sender, DayOver() as notice_of_end) if sender in self.agreement.parties:
-                return self._on_over(sender, notice_of_end)
+            case Received(sender, AbortNotice() as notice) if sender in self.agreement.parties:
+                return self._on_abort_notice(sender, notice)
+            case Received(sender, EndOfDayNotice() as notice_of_end) if (
+                sender in self.agreement.parties
+            ):
+                return self._on_end_notice(sender, notice_of_end)
             case _:
                 return self._handle_task_event(event)
 
@@ -113,187 +119,208 @@ class SealedParty(TaskRunner):
         self._bids_result = result
         return super()._on_bids(result)
 
-    def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
-        return self._publish(over, result)
+    def _on_last_task(self, notice: EndOfDayNotice, result: bytes) -> list[Effect]:
+        return self._publish(notice, result)
 
     # -- recovery from timeouts and restarts [sealed 4.6] ------------------------------------------
 
     def _on_aborted(self, aborted: Aborted) -> list[Effect]:
         """End the day, or wait for a silent party to come back."""
         if aborted.kind != "silent":
-            return self._stop(aborted.reason, aborted.culprits, is_lost=False)
-        names, cause = self._attempts.unexcused(aborted.culprits, self.me)
-        return self._stop_on_timeout(names, aborted.reason, cause)
+            return self._abort(aborted.reason, aborted.culprits, is_retryable=False)
+        names, cause = self._attempts.unexplained_silences(aborted.culprits, self.me)
+        return self._abort_on_timeout(names, aborted.reason, cause)
 
-    def _stop_on_timeout(
-        self, culprits: list[str], reason: str, cause: tuple[NodeId, Stopped] | None
+    def _abort_on_timeout(
+        self, culprits: list[str], reason: str, cause: tuple[NodeId, AbortNotice] | None
     ) -> list[Effect]:
         """Abort because a party is silent, or because another aborted, whose notice is attached."""
-        may_retry = self._attempts.may_follow(self.agreement.attempt)
+        may_retry = self._attempts.may_retry_after(self.agreement.attempt)
         encoded = b"" if cause is None else msgspec.msgpack.encode(cause[1])
         if cause is not None and not culprits:
             reason = describe_dispute(*cause)
-        return self._stop(reason, culprits, is_lost=may_retry, is_silence=True, cause=encoded)
+        return self._abort(reason, culprits, is_retryable=may_retry, is_timeout=True, cause=encoded)
 
-    def _stop(
+    def _abort(
         self,
         reason: str,
         culprits: list[str],
         *,
-        is_lost: bool,
-        is_silence: bool = False,
+        is_retryable: bool,
+        is_timeout: bool = False,
         cause: bytes = b"",
-        restart: Rejoined | None = None,
+        restart: RejoinRequest | None = None,
     ) -> list[Effect]:
         """Abort this attempt; the arguments are the fields of the abort notice."""
         agreement = self.agreement
         notice = self._abort_notice(
-            reason, culprits, is_lost=is_lost, is_silence=is_silence, cause=cause, restart=restart
+            reason,
+            culprits,
+            is_retryable=is_retryable,
+            is_timeout=is_timeout,
+            cause=cause,
+            restart=restart,
         )
-        if not is_lost:
-            return self._end_without_result(notice, self._attempts.record(agreement.attempt))
-        effects = [*self._to_listeners(notice), *self._to_parties(notice)]
-        self._attempts.is_waiting, self._inner, self._former = True, None, None
-        self._attempts.stops[self.me] = notice
+        if not is_retryable:
+            return self._end_without_result(
+                notice, self._attempts.journal_record(agreement.attempt)
+            )
+        effects = [*self._send_to_clients(notice), *self._send_to_parties(notice)]
+        self._attempts.is_waiting, self._computation, self._previous_computation = True, None, None
+        self._attempts.retryable_notices[self.me] = notice
         # A party that returns at the last moment for one peer would be too late for another.
-        effects.append(SetTimer(f"{_CLOSE_TIMER} {agreement.attempt}", 5 * self._timeout_ns // 2))
-        effects.append(SetTimer(f"{_RETURN_TIMER} {agreement.attempt}", 3 * self._timeout_ns))
-        return [*effects, *self._retry_if_all_stopped()]
+        effects.append(
+            SetTimer(f"{_REJOIN_DEADLINE_TIMER} {agreement.attempt}", 5 * self._timeout_ns // 2)
+        )
+        effects.append(SetTimer(f"{_GIVE_UP_TIMER} {agreement.attempt}", 3 * self._timeout_ns))
+        return [*effects, *self._retry_if_all_aborted()]
 
     def _announce_restart(self) -> list[Effect]:
         """Notify the other parties of a restart, after which the attempt cannot continue."""
-        if self._ending.result is not None:
+        if self._outcome_tracker.result is not None:
             self._is_over = True
-            return [Decide(self._ending.result)]
+            return [Decide(self._outcome_tracker.result)]
         if self._has_given_up:
-            return self._stop(GIVEN_UP, [], is_lost=False)
-        if not self._attempts.may_follow(self.agreement.attempt):
-            return self._stop("a party was lost too often", [str(self.me)], is_lost=False)
-        return self._stop("a party restarted", [str(self.me)], is_lost=True)
+            return self._abort(NO_RESULT_REASON, [], is_retryable=False)
+        if not self._attempts.may_retry_after(self.agreement.attempt):
+            return self._abort("a party was lost too often", [str(self.me)], is_retryable=False)
+        return self._abort("a party restarted", [str(self.me)], is_retryable=True)
 
-    def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+    def _on_rejoin_request(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Begin another attempt for a site process that has restarted and lost its state."""
-        if rejoined.is_new:
-            return self._on_new_process(group, rejoined)
+        if request.is_new:
+            return self._on_new_process(group, request)
         if group == self.agreement.agent:
-            return [Send(group, self._again)] if self._again else []
-        if rejoined.day != self.agreement.day or self._attempts.is_waiting:
+            return [Send(group, self._attempt_notice)] if self._attempt_notice else []
+        if request.day != self.agreement.day or self._attempts.is_waiting:
             return []  # Another attempt follows anyway.
-        if rejoined.group != group or not self._is_new_restart(rejoined):
+        if request.group != group or not self._is_new_restart(request):
             return []
-        if resent := self._resend_attempt_notice(group, rejoined):
+        if resent := self._resend_attempt_notice(group, request):
             return resent
-        if rejection := self._restart_refusal(rejoined.group):
+        if rejection := self._restart_rejection_reason(request.group):
             return [self._exclusion_notice(group, rejection)]
-        return self._stop_for_restart(rejoined)
+        return self._abort_for_restart(request)
 
-    def _is_new_restart(self, restart: Rejoined) -> bool:
+    def _is_new_restart(self, restart: RejoinRequest) -> bool:
         is_counted = restart.nonce in self._attempts.nonces
         return not is_counted and is_signed_restart(restart, self.agreement)
 
-    def _on_new_process(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+    def _on_new_process(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Send this party's ephemeral key to a new site process, unless the gate is closed."""
-        if rejoined.day != self.agreement.day or self._attempts.is_waiting:
+        if request.day != self.agreement.day or self._attempts.is_waiting:
             return []  # The keys are announced to everyone when the next attempt begins.
         if self.schedule.task.kind == BIDS and not self._is_running:
-            attempt_notice = [] if self._again is None else [Send(group, self._again)]
+            attempt_notice = (
+                [] if self._attempt_notice is None else [Send(group, self._attempt_notice)]
+            )
             return [*attempt_notice, Send(group, self._key_announcement)]
         if group == self.agreement.agent:
             return []  # The agent is notified when the day ends.
         return [self._exclusion_notice(group, "gate closure was over when this process started")]
 
-    def _restart_refusal(self, group: str) -> str:
+    def _restart_rejection_reason(self, group: str) -> str:
         """Return why a restarted site process gets no new attempt, or an empty string."""
         if not has_valid_bid(self.agreement, group, self.schedule.absent):
             return "no bid of this process counts"
         return "" if self._attempts.may_restart(group) else "this process was lost too often"
 
-    def _stop_for_restart(self, restart: Rejoined) -> list[Effect]:
-        self._attempts.returned.append(restart.group)
+    def _abort_for_restart(self, restart: RejoinRequest) -> list[Effect]:
+        self._attempts.restarted_groups.append(restart.group)
         self._attempts.nonces.append(restart.nonce)
         reason = "a process of sites restarted"
-        return self._stop(reason, [restart.group], is_lost=True, restart=restart)
+        return self._abort(reason, [restart.group], is_retryable=True, restart=restart)
 
-    def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
+    def _on_end_notice(self, sender: NodeId, notice: EndOfDayNotice) -> list[Effect]:
         """Accept the outcome of the day once more than ``degree`` parties report it."""
-        if not self._attempts.is_waiting or over.day != self.agreement.day:
+        if not self._attempts.is_waiting or notice.day != self.agreement.day:
             return []
-        has_quorum = self._ending.reaches_quorum(self.agreement, sender, over)
-        return self._end(over) if has_quorum else []
+        has_quorum = self._outcome_tracker.reaches_quorum(self.agreement, sender, notice)
+        return self._end(notice) if has_quorum else []
 
-    def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         agreement, attempts = self.agreement, self._attempts
-        author = author_of(stopped, agreement.parties, self._keys)
-        if author is None or author == self.me or stopped.day != agreement.day:
+        author = author_of(notice, agreement.parties, self._verify_keys)
+        if author is None or author == self.me or notice.day != agreement.day:
             return []
-        if stopped.attempt == agreement.attempt + 1:
-            self._early.keep_stop(author, stopped)
+        if notice.attempt == agreement.attempt + 1:
+            self._early_messages.buffer_abort_notice(author, notice)
             return []
-        is_late = attempts.is_closing and author == sender and author not in attempts.stops
-        if stopped.attempt != agreement.attempt or (is_late and stopped.is_lost):
+        is_late = (
+            attempts.is_past_rejoin_deadline
+            and author == sender
+            and author not in attempts.retryable_notices
+        )
+        if notice.attempt != agreement.attempt or (is_late and notice.is_retryable):
             return []
-        attempts.note(author, stopped)
+        attempts.record_notice(author, notice)
         if not attempts.is_waiting:
-            return self._on_first_stop(author, stopped)
-        have_others_ended = len(attempts.ended) > agreement.degree
-        return self._give_up() if have_others_ended else self._retry_if_all_stopped()
+            return self._on_first_abort_notice(author, notice)
+        have_others_ended = len(attempts.final_notices) > agreement.degree
+        return self._give_up() if have_others_ended else self._retry_if_all_aborted()
 
-    def _on_first_stop(self, author: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_first_abort_notice(self, author: NodeId, notice: AbortNotice) -> list[Effect]:
         """Abort after another party has timed out or restarted.
 
         Failed checks are not handled here, because the MPC protocol reports them itself.
         """
-        if not (stopped.is_lost or stopped.is_silence):
+        if not (notice.is_retryable or notice.is_timeout):
             return []
-        author, cause = root_cause(author, stopped, self.agreement, self._keys)
-        self._attempts.note(author, cause)
+        author, cause = root_cause(author, notice, self.agreement, self._verify_keys)
+        self._attempts.record_notice(author, cause)
         if cause.restart is not None and is_signed_restart(cause.restart, self.agreement):
-            if self._is_new_restart(cause.restart) and not self._restart_refusal(
+            if self._is_new_restart(cause.restart) and not self._restart_rejection_reason(
                 cause.restart.group
             ):
-                return self._stop_for_restart(cause.restart)
+                return self._abort_for_restart(cause.restart)
             # Its author may have heard of that restart late, so neither it nor the site is blamed.
-            return self._stop_on_timeout(
+            return self._abort_on_timeout(
                 [], "a party reported a restart that was already counted", None
             )
-        computation = self._former if cause.task < self.schedule.task.number else self._inner
+        computation = (
+            self._previous_computation
+            if cause.task < self.schedule.task.number
+            else self._computation
+        )
         if computation is not None and computation.state.is_aborted:
             return []  # This party has aborted as well, and reports that by itself.
-        return self._stop_on_timeout(
-            at_fault(author, cause, computation), cause.reason, (author, cause)
+        return self._abort_on_timeout(
+            parties_at_fault(author, cause, computation), cause.reason, (author, cause)
         )
 
-    def _retry_if_all_stopped(self) -> list[Effect]:
+    def _retry_if_all_aborted(self) -> list[Effect]:
         """Begin the next attempt once all parties have stopped, from the bids if all have them."""
-        abort_notices = list(self._attempts.stops.values())
+        abort_notices = list(self._attempts.retryable_notices.values())
         if not self._attempts.is_waiting or len(abort_notices) < len(self.agreement.parties):
             return []
         has_bids = 0 in self._mailboxes and self.schedule.task.number > 0
         repeats_bidding = are_bids_incomplete(abort_notices) or not has_bids
         # Forward the notices, so that if one party can begin the next attempt, all of them can.
         others = [party for party in self.agreement.parties if party != self.me]
-        notices = self._attempts.stops.items()
+        notices = self._attempts.retryable_notices.items()
         effects: list[Effect] = [
             Send(to, notice) for name, notice in notices for to in others if to != name
         ]
         self.agreement = replace(self.agreement, attempt=self.agreement.attempt + 1)
-        self._attempts.begin()
-        buffered = self._early.of_attempt()
+        self._attempts.reset()
+        buffered = self._early_messages.pop_for_attempt()
         if repeats_bidding:
             self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
         else:
-            self.schedule.begin_again()
+            self.schedule.restart_from_bids()
             self._mailboxes = {0: self._mailboxes[0]}
         attempt = self.agreement.attempt
         bids_result = b"" if repeats_bidding else self._bids_result
-        attempt_notice = Again(self.agreement.day, attempt, repeats_bidding, bids_result)
-        effects.append(Persist(self._attempts.record(attempt, is_from_bids=repeats_bidding)))
-        self._again = attempt_notice
+        attempt_notice = NewAttemptNotice(self.agreement.day, attempt, repeats_bidding, bids_result)
+        effects.append(
+            Persist(self._attempts.journal_record(attempt, repeats_bidding=repeats_bidding))
+        )
+        self._attempt_notice = attempt_notice
         effects += [
-            *self._to_listeners(self._key_announcement),
-            *self._to_listeners(attempt_notice),
+            *self._send_to_clients(self._key_announcement),
+            *self._send_to_clients(attempt_notice),
         ]
-        effects += self._begin()
+        effects += self._prepare_task()
         for event in buffered:
             effects += self.handle(event)
         return effects
@@ -302,12 +329,12 @@ class SealedParty(TaskRunner):
         kind, _, attempt = name.partition(" ")
         if attempt != str(self.agreement.attempt):
             return []
-        self._attempts.is_closing = True
-        return self._give_up() if kind == _RETURN_TIMER else []
+        self._attempts.is_past_rejoin_deadline = True
+        return self._give_up() if kind == _GIVE_UP_TIMER else []
 
     def _give_up(self) -> list[Effect]:
         """End the day, because a party did not come back or the others have ended it."""
         if not self._attempts.is_waiting:
             return []
         reason, culprits = self._attempts.verdict(self.agreement, self.me)
-        return self._stop(reason, culprits, is_lost=False)
+        return self._abort(reason, culprits, is_retryable=False)

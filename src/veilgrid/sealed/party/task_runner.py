@@ -23,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.machine import (
     START,
     Decide,
@@ -40,10 +40,10 @@ from veilgrid.mpc import Aborted, Finished, Mailbox, Party
 from veilgrid.mpc.inputs.client import LaterMailbox
 from veilgrid.mpc.messages import Message as MpcMessage
 from veilgrid.mpc.messages import Submission
-from veilgrid.mpc.preprocessing import NO_STOCK
+from veilgrid.mpc.preprocessing import NO_PREPROCESSING
 from veilgrid.sealed.ephemeral_keys import public_key
 from veilgrid.sealed.iteration.inputs import (
-    BID,
+    BID_LABEL,
     PRIVATE_OUTPUTS,
     accepted_bid_digests,
     bus_of,
@@ -51,31 +51,36 @@ from veilgrid.sealed.iteration.inputs import (
 )
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.messages import (
-    Again,
+    AbortNotice,
     Agreement,
-    Began,
-    BidsCommitted,
-    DayKey,
-    DayKeyKept,
-    DayOver,
-    Notice,
+    AttemptRecord,
+    CommittedBidsRecord,
+    EndOfDayNotice,
+    EphemeralKeyRecord,
+    KeyAnnouncement,
+    NewAttemptNotice,
     Record,
-    Rejoined,
-    Stopped,
+    RejoinRequest,
+    TaskOutput,
 )
 from veilgrid.sealed.party._early_messages import EarlyMessages, session_of
-from veilgrid.sealed.party._finish import Ending, end_notice, is_late_request, outputs_for
+from veilgrid.sealed.party._finish import OutcomeTracker, end_notice, is_late_request, outputs_for
 from veilgrid.sealed.party.abort import sign_abort
-from veilgrid.sealed.party.attempts import listeners_of
-from veilgrid.sealed.party.tasks import clients_of, program_of, public_numbers, with_public_check
+from veilgrid.sealed.party.attempts import client_processes
+from veilgrid.sealed.party.tasks import (
+    clients_of,
+    program_of,
+    public_values_digest,
+    with_public_check,
+)
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.task_kinds import BIDS, DONE
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-_DEADLINE: Final = "deadline"
-GIVEN_UP: Final = "the day ended without a result"
-_INNER: Final = "inner "
+_DEADLINE_TIMER: Final = "deadline"
+NO_RESULT_REASON: Final = "the day ended without a result"
+_COMPUTATION_TIMER_PREFIX: Final = "inner "
 _RETRANSMIT_REQUESTS: Final = 4
 """Retransmission requests before a timeout; with fewer, a blocked party cannot tell who is late."""
 
@@ -109,41 +114,45 @@ class TaskRunner(ABC):
         me: NodeId,
         agreement: Agreement,
         schedule: TaskSchedule,
-        shapes: tuple[Shape, ...],
-        limits: Tolerances,
+        shapes: tuple[ProblemShape, ...],
+        tolerances: Tolerances,
         *,
-        box_key: Secret[bytes],
-        signer: Signs,
+        decryption_key: Secret[bytes],
+        signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
         randomness: Randomness,
-        patience_ns: int = 20_000_000_000,
+        timeout_ns: int = 20_000_000_000,
         records: Sequence[Record] = (),
     ) -> None:
         self.me, self.agreement, self.schedule = me, agreement, schedule
-        self._shapes, self._tolerances = shapes, limits
-        self._box_key, self._signer, self._keys = box_key, signer, dict(verify_keys)
-        self._randomness, self._timeout_ns = randomness, patience_ns
-        self._number = agreement.parties.index(me) + 1
+        self._shapes, self._tolerances = shapes, tolerances
+        self._long_term_key, self._signer, self._verify_keys = (
+            decryption_key,
+            signer,
+            dict(verify_keys),
+        )
+        self._randomness, self._timeout_ns = randomness, timeout_ns
+        self._party_number = agreement.parties.index(me) + 1
         self._members = agreement.parties
         self._mailboxes: dict[int, Mailbox] = {}
-        self._inner: Party | None = None
-        self._former: Party | None = None
+        self._computation: Party | None = None
+        self._previous_computation: Party | None = None
         self._is_running = self._is_over = self._has_restarted = False
         self._has_given_up = any(
-            isinstance(record, Began) and record.is_given_up for record in records
+            isinstance(record, AttemptRecord) and record.is_given_up for record in records
         )
-        self._early = EarlyMessages()
+        self._early_messages = EarlyMessages()
         self._initial_schedule = copy.deepcopy(schedule)
-        self._ending = Ending()
-        self._again: Again | None = None
-        self._day_key = Secret(randomness.octets(32))
+        self._outcome_tracker = OutcomeTracker()
+        self._attempt_notice: NewAttemptNotice | None = None
+        self._ephemeral_key = Secret(randomness.random_bytes(32))
         # The sites' wait for the ephemeral keys is the first message delay.
-        self.round_count, self._trip_count = 0, 1
+        self.round_count, self._message_delay_count = 0, 1
         # Without its key, a party that has given up can no longer read the bids in its journal.
         self._restore([record for record in records if not self._is_unreadable(record)])
 
     def _is_unreadable(self, record: Record) -> bool:
-        return self._has_given_up and isinstance(record, BidsCommitted)
+        return self._has_given_up and isinstance(record, CommittedBidsRecord)
 
     @abstractmethod
     def handle(self, event: Event) -> list[Effect]:
@@ -158,7 +167,7 @@ class TaskRunner(ABC):
         """React to a task that ended without a result."""
 
     @abstractmethod
-    def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
+    def _on_last_task(self, notice: EndOfDayNotice, result: bytes) -> list[Effect]:
         """React to the result of the last task, which the sites have not received yet."""
 
     def bid_digests(self) -> dict[int, bytes]:
@@ -167,16 +176,16 @@ class TaskRunner(ABC):
 
     def _handle_task_event(self, event: Event) -> list[Effect]:
         match event:
-            case Received(sender, DayKey(_, party) as key) if sender == party:
-                return self._to_listeners(key)
-            case TimerFired(name) if name == f"{_DEADLINE} {self._tag}":
-                return self._run()
-            case TimerFired(name) if name.startswith(_INNER):
-                return self._on_timer(name.removeprefix(_INNER))
+            case Received(sender, KeyAnnouncement(_, party) as key) if sender == party:
+                return self._send_to_clients(key)
+            case TimerFired(name) if name == f"{_DEADLINE_TIMER} {self._task_tag}":
+                return self._run_task()
+            case TimerFired(name) if name.startswith(_COMPUTATION_TIMER_PREFIX):
+                return self._on_timer(name.removeprefix(_COMPUTATION_TIMER_PREFIX))
             case Received(_, Submission() as submission):
                 return self._on_submission(event, submission)
             case Received(sender, message) if sender in self.agreement.parties:
-                return self._on_inner(event, message)
+                return self._on_mpc_message(event, message)
             case _:
                 return []
 
@@ -184,27 +193,27 @@ class TaskRunner(ABC):
 
     def _announce_key(self) -> list[Effect]:
         """Persist the ephemeral key, which is erased when the day ends, and announce it."""
-        record = DayKeyKept(self._day_key.reveal_to("own encrypted journal"))
+        record = EphemeralKeyRecord(self._ephemeral_key.reveal_to("own encrypted journal"))
         sends = [
-            *self._to_listeners(self._key_announcement),
-            *self._to_parties(self._key_announcement),
+            *self._send_to_clients(self._key_announcement),
+            *self._send_to_parties(self._key_announcement),
         ]
-        return [Persist(Began(0)), Persist(record), *sends]
+        return [Persist(AttemptRecord(0)), Persist(record), *sends]
 
     @property
-    def _key_announcement(self) -> DayKey:
-        return DayKey(self.agreement.day, str(self.me), public_key(self._day_key))
+    def _key_announcement(self) -> KeyAnnouncement:
+        return KeyAnnouncement(self.agreement.day, str(self.me), public_key(self._ephemeral_key))
 
-    def _to_listeners(self, message: object) -> list[Effect]:
-        return [Send(name, message) for name in sorted(listeners_of(self.agreement))]
+    def _send_to_clients(self, message: object) -> list[Effect]:
+        return [Send(name, message) for name in sorted(client_processes(self.agreement))]
 
-    def _to_parties(self, message: object) -> list[Effect]:
+    def _send_to_parties(self, message: object) -> list[Effect]:
         return [Send(name, message) for name in self.agreement.parties if name != self.me]
 
     # -- one task -------------------------------------------------------------------------------
 
     @property
-    def _tag(self) -> str:
+    def _task_tag(self) -> str:
         """The name of the present task in timers."""
         return f"{self.agreement.attempt}/{self.schedule.task.number}"
 
@@ -218,12 +227,12 @@ class TaskRunner(ABC):
         """
         return 5 * self._timeout_ns // 4
 
-    def _begin(self, mailbox: Mailbox | None = None) -> list[Effect]:
+    def _prepare_task(self, mailbox: Mailbox | None = None) -> list[Effect]:
         """Prepare the present task, with an empty mailbox unless one is given."""
         task = self.schedule.task
         self._is_running = False
-        self._mailboxes[task.number] = mailbox = mailbox or self._mailbox()
-        self._former = self._inner
+        self._mailboxes[task.number] = mailbox = mailbox or self._new_mailbox()
+        self._previous_computation = self._computation
         program = program_of(
             self.schedule,
             self._mailboxes,
@@ -231,49 +240,53 @@ class TaskRunner(ABC):
             self._tolerances,
             self.agreement.session,
         )
-        public = public_numbers(self.schedule)
-        if self._former is not None:
-            program = with_public_check(program, public, is_beside=bool(mailbox.clients))
-        self._inner = Party(
+        public = public_values_digest(self.schedule)
+        if self._previous_computation is not None:
+            program = with_public_check(program, public, is_concurrent=bool(mailbox.clients))
+        self._computation = Party(
             self.me,
             self._members,
             self.agreement.degree,
             program,
             signer=self._signer,
-            verify_keys=self._keys,
+            verify_keys=self._verify_keys,
             randomness=self._randomness,
             session=self.agreement.session(task.number),
             public=public,
-            patience_ns=self._timeout_ns // 2,
-            patience_count=_RETRANSMIT_REQUESTS,
-            former=None if self._former is None else self._former.state.keyring,
-            stock=NO_STOCK if self._former is None else self._former.stock,
+            timeout_ns=self._timeout_ns // 2,
+            retry_count=_RETRANSMIT_REQUESTS,
+            previous_keys=None
+            if self._previous_computation is None
+            else self._previous_computation.state.keyring,
+            preprocessing=NO_PREPROCESSING
+            if self._previous_computation is None
+            else self._previous_computation.preprocessing,
         )
-        effects: list[Effect] = [SetTimer(f"{_DEADLINE} {self._tag}", self._deadline_ns)]
-        early = self._early.of_task(task.number)
+        effects: list[Effect] = [SetTimer(f"{_DEADLINE_TIMER} {self._task_tag}", self._deadline_ns)]
+        early = self._early_messages.pop_for_task(task.number)
         if not mailbox.clients:
-            effects += self._run()
+            effects += self._run_task()
         for event in early:
             effects += self.handle(event)
         return effects
 
-    def _mailbox(self, session: bytes = b"") -> Mailbox:
+    def _new_mailbox(self, session: bytes = b"") -> Mailbox:
         """Return an empty mailbox for the present task, or for the bids of an earlier session."""
         agreement, schedule = self.agreement, self.schedule
         session = session or agreement.session(schedule.task.number)
         clients = clients_of(schedule, agreement, self._shapes)
         if schedule.task.kind != BIDS:
-            names = {name: client_of(bus_of(name), BID) for name in clients}
+            names = {name: client_of(bus_of(name), BID_LABEL) for name in clients}
             return LaterMailbox(self._mailboxes[schedule.bid_task], session, clients, names)
-        committee = self._number, len(agreement.parties), agreement.degree
-        return Mailbox(*committee, session, clients, self._day_key, self._box_key)
+        committee = self._party_number, len(agreement.parties), agreement.degree
+        return Mailbox(*committee, session, clients, self._ephemeral_key, self._long_term_key)
 
-    def _restored_bids(self, record: BidsCommitted) -> Mailbox:
+    def _restored_bids(self, record: CommittedBidsRecord) -> Mailbox:
         """Return the mailbox of gate closure from the journal. The schedule is at its start."""
-        mailbox = self._mailbox(record.session)
+        mailbox = self._new_mailbox(record.session)
         for submission in record.submissions:
             mailbox.accept(submission)
-        for name, members, seed in record.shown:
+        for name, members, seed in record.forwarded_seeds:
             mailbox.received[name].seeds[members] = seed
         return mailbox
 
@@ -284,46 +297,52 @@ class TaskRunner(ABC):
         if self._is_running:
             return []
         mailbox.accept(submission)
-        return self._run() if len(mailbox.received) == len(mailbox.clients) else []
+        return self._run_task() if len(mailbox.received) == len(mailbox.clients) else []
 
-    def _on_inner(self, event: Event, message: MpcMessage) -> list[Effect]:
+    def _on_mpc_message(self, event: Event, message: MpcMessage) -> list[Effect]:
         session = session_of(message)
-        if self._former is not None and session == self._former.session:
+        if self._previous_computation is not None and session == self._previous_computation.session:
             # A party that is still in the last task asks for a message, or has aborted.
             sends: list[Effect] = [
-                effect for effect in self._former.handle(event) if isinstance(effect, Send)
+                effect
+                for effect in self._previous_computation.handle(event)
+                if isinstance(effect, Send)
             ]
-            if self._former.state.is_aborted and self._inner is not None:
-                sends += self._passed(self._inner.abort_after(self._former))
+            if self._previous_computation.state.is_aborted and self._computation is not None:
+                sends += self._forward_effects(
+                    self._computation.abort_after(self._previous_computation)
+                )
             return sends
-        if self._inner is None or session != self._inner.session:
+        if self._computation is None or session != self._computation.session:
             return self._buffer(event, session)
-        return self._passed(self._inner.handle(event))
+        return self._forward_effects(self._computation.handle(event))
 
     def _buffer(self, event: Event, session: bytes) -> list[Effect]:
-        self._early.keep(event, session, self.agreement, self.schedule.task.number)
+        self._early_messages.buffer(event, session, self.agreement, self.schedule.task.number)
         return []
 
-    def _run(self) -> list[Effect]:
+    def _run_task(self) -> list[Effect]:
         """Start the computation, because all inputs have arrived or their deadline has passed."""
-        if self._is_running or self._inner is None:
+        if self._is_running or self._computation is None:
             return []
         self._is_running = True
-        return self._passed(self._inner.handle(TimerFired(START)))
+        return self._forward_effects(self._computation.handle(TimerFired(START)))
 
     def _on_timer(self, name: str) -> list[Effect]:
         tag, _, timer_name = name.partition(" ")
-        if self._inner is None or tag != self._tag:
+        if self._computation is None or tag != self._task_tag:
             return []
-        return self._passed(self._inner.handle(TimerFired(timer_name)))
+        return self._forward_effects(self._computation.handle(TimerFired(timer_name)))
 
-    def _passed(self, effects: list[Effect]) -> list[Effect]:
+    def _forward_effects(self, effects: list[Effect]) -> list[Effect]:
         """Forward the computation's effects, and prefix its timers with this task's name."""
         forwarded: list[Effect] = []
         for effect in effects:
             match effect:
                 case SetTimer(name, delay_ns):
-                    forwarded.append(SetTimer(f"{_INNER}{self._tag} {name}", delay_ns))
+                    forwarded.append(
+                        SetTimer(f"{_COMPUTATION_TIMER_PREFIX}{self._task_tag} {name}", delay_ns)
+                    )
                 case Decide(Finished() as finished):
                     forwarded += self._on_finished(finished)
                 case Decide(Aborted() as aborted):
@@ -336,39 +355,48 @@ class TaskRunner(ABC):
         agreement, task = self.agreement, self.schedule.task
         mailbox = self._mailboxes[task.number]
         self.round_count += finished.round_count
-        self._trip_count += finished.round_count + (2 if mailbox.clients else 0)
+        self._message_delay_count += finished.round_count + (2 if mailbox.clients else 0)
         public_output = dict(finished.result)
         outputs = public_output.pop(PRIVATE_OUTPUTS, {})
         result = msgspec.msgpack.encode(public_output)
         self.schedule.advance(msgspec.msgpack.decode(result))
-        self._forget()
+        self._drop_old_mailboxes()
         if self.schedule.task.kind == DONE:
             public = msgspec.msgpack.encode(self.schedule.outcome())
-            notice = DayOver(agreement.day, agreement.attempt, task.number + 1, public, outputs)
+            notice = EndOfDayNotice(
+                agreement.day, agreement.attempt, task.number + 1, public, outputs
+            )
             return self._on_last_task(notice, result)
         if task.kind == BIDS:
-            return [committed_bids(mailbox, result), *self._on_bids(result), *self._begin()]
-        return [*self._notices(agreement.attempt, task.number, result, outputs), *self._begin()]
+            return [
+                persist_committed_bids(mailbox, result),
+                *self._on_bids(result),
+                *self._prepare_task(),
+            ]
+        return [
+            *self._output_messages(agreement.attempt, task.number, result, outputs),
+            *self._prepare_task(),
+        ]
 
     def _on_bids(self, result: bytes) -> list[Effect]:
         """Send the result of gate closure to the sites."""
-        return self._notices(self.agreement.attempt, 0, result, {})
+        return self._output_messages(self.agreement.attempt, 0, result, {})
 
-    def _notices(
+    def _output_messages(
         self, attempt: int, task: int, result: bytes, outputs: dict[int, bytes]
     ) -> list[Effect]:
         agreement = self.agreement
         return [
             Send(
                 group,
-                Notice(
+                TaskOutput(
                     agreement.day, task, result, outputs_for(agreement, group, outputs), attempt
                 ),
             )
             for group in sorted(set(agreement.groups.values()))
         ]
 
-    def _forget(self) -> None:
+    def _drop_old_mailboxes(self) -> None:
         """Drop the mailboxes that no later task reads."""
         needed = self.schedule.tasks_needed
         self._mailboxes = {
@@ -379,29 +407,42 @@ class TaskRunner(ABC):
 
     # -- the end of the day ---------------------------------------------------------------------
 
-    def _publish(self, over: DayOver, result: bytes, spare: str = "") -> list[Effect]:
+    def _publish(self, notice: EndOfDayNotice, result: bytes, standby: str = "") -> list[Effect]:
         """End the day, and send the result of its last task to sites and settlement agent.
 
-        ``spare`` names the one of four parties that took no part in the attempt.
+        ``standby`` names the one of four parties that took no part in the attempt.
         """
         agent = self.agreement.agent
-        agent_notice = [] if agent is None else [end_notice(self.agreement, agent, over)]
-        notices = self._notices(over.attempt, over.task - 1, result, over.own)
+        agent_notice = [] if agent is None else [end_notice(self.agreement, agent, notice)]
+        notices = self._output_messages(
+            notice.attempt, notice.task - 1, result, notice.private_outputs
+        )
         # Sites act on the result, so it is persisted first; no party may then restart the day.
-        persist, decide = self._end(over, spare)
+        persist, decide = self._end(notice, standby)
         return [persist, *notices, *agent_notice, decide]
 
-    def _end(self, over: DayOver, spare: str = "") -> list[Effect]:
+    def _end(self, notice: EndOfDayNotice, standby: str = "") -> list[Effect]:
         """Persist how the day ended, for participants that come back later."""
         self._is_over = True
-        outcome = self._ending.keep(over, self.round_count, self._trip_count, spare)
-        return [Persist(outcome, instead_of=(DayKeyKept,)), Decide(outcome)]
+        outcome = self._outcome_tracker.store(
+            notice, self.round_count, self._message_delay_count, standby
+        )
+        return [Persist(outcome, replaces=(EphemeralKeyRecord,)), Decide(outcome)]
 
-    def _end_without_result(self, stopped: Stopped, began: Began) -> list[Effect]:
+    def _end_without_result(
+        self, notice: AbortNotice, attempt_record: AttemptRecord
+    ) -> list[Effect]:
         """Notify everyone and erase the ephemeral key. A restart does not resume the day."""
         self._is_over = True
-        erased = Persist(msgspec.structs.replace(began, is_given_up=True), (DayKeyKept,))
-        return [*self._to_listeners(stopped), *self._to_parties(stopped), erased, Decide(stopped)]
+        erased = Persist(
+            msgspec.structs.replace(attempt_record, is_given_up=True), (EphemeralKeyRecord,)
+        )
+        return [
+            *self._send_to_clients(notice),
+            *self._send_to_parties(notice),
+            erased,
+            Decide(notice),
+        ]
 
     def _exclusion_notice(self, name: NodeId, reason: str) -> Effect:
         """Notify one process that the day continues, or has continued, without it."""
@@ -412,31 +453,31 @@ class TaskRunner(ABC):
         reason: str,
         culprits: list[str],
         *,
-        is_lost: bool = False,
-        is_silence: bool = False,
+        is_retryable: bool = False,
+        is_timeout: bool = False,
         cause: bytes = b"",
-        restart: Rejoined | None = None,
-    ) -> Stopped:
+        restart: RejoinRequest | None = None,
+    ) -> AbortNotice:
         """Return this party's signed abort notice for the current task."""
-        unsigned = Stopped(
+        unsigned = AbortNotice(
             self.agreement.day,
             self.schedule.task.number,
             reason,
             culprits,
             self.agreement.attempt,
-            is_lost=is_lost,
-            is_silence=is_silence,
+            is_retryable=is_retryable,
+            is_timeout=is_timeout,
             cause=cause,
             restart=restart,
         )
         return sign_abort(unsigned, self._signer)
 
-    def _resend_attempt_notice(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+    def _resend_attempt_notice(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Announce this attempt to a restarted process, if it cannot have sent anything in it."""
-        attempt_notice = self._again
-        if attempt_notice is None or rejoined.attempt >= attempt_notice.attempt:
+        attempt_notice = self._attempt_notice
+        if attempt_notice is None or request.attempt >= attempt_notice.attempt:
             return []
-        is_first_task = self.schedule.task.number == (0 if attempt_notice.is_from_bids else 1)
+        is_first_task = self.schedule.task.number == (0 if attempt_notice.repeats_bidding else 1)
         return [Send(group, attempt_notice)] if is_first_task else []
 
     def _handle_after_end(self, event: Event) -> list[Effect]:
@@ -444,17 +485,21 @@ class TaskRunner(ABC):
         if not isinstance(event, Received):
             return []
         if is_late_request(self.agreement, event):
-            if self._ending.result is None:
-                return [self._exclusion_notice(event.sender, GIVEN_UP)]
-            return [end_notice(self.agreement, event.sender, self._ending.result.over)]
+            if self._outcome_tracker.result is None:
+                return [self._exclusion_notice(event.sender, NO_RESULT_REASON)]
+            return [
+                end_notice(self.agreement, event.sender, self._outcome_tracker.result.end_notice)
+            ]
         # A party that is still in the last task cannot end without this one's messages.
-        computation = self._inner
+        computation = self._computation
         if computation is None or session_of(event.message) != computation.session:
             return []
         return [effect for effect in computation.handle(event) if isinstance(effect, Send)]
 
 
-def committed_bids(mailbox: Mailbox, result: bytes) -> Persist:
+def persist_committed_bids(mailbox: Mailbox, result: bytes) -> Persist:
     """Return the journal entry with the bids, which a party needs after a restart."""
     submissions = [mailbox.received[name].submission for name in sorted(mailbox.received)]
-    return Persist(BidsCommitted(mailbox.session, submissions, result, mailbox.shown_seeds()))
+    return Persist(
+        CommittedBidsRecord(mailbox.session, submissions, result, mailbox.forwarded_seeds())
+    )

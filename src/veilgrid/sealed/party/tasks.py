@@ -17,52 +17,78 @@ the sites' payments. A *price unit* is the highest tariff, rounded up to a power
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from veilgrid.coordination.public.sparsity import Shape
-from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Shares, Steps, together
+from veilgrid.coordination.public.sparsity import ProblemShape
+from veilgrid.mpc import (
+    Engine,
+    EnrolledClient,
+    Mailbox,
+    MpcCoroutine,
+    Program,
+    Shares,
+    run_concurrently,
+)
 from veilgrid.sealed.anderson import Mixture
 from veilgrid.sealed.iteration.balance import find_unbalanced_intervals
 from veilgrid.sealed.iteration.dual import coefficients_digest
-from veilgrid.sealed.iteration.inputs import AGENT, BID, Pads, client_of, fallback_demands
-from veilgrid.sealed.iteration.past_states import Submissions, mixing_products, step_square
+from veilgrid.sealed.iteration.inputs import (
+    BID_LABEL,
+    SETTLEMENT_AGENT_BUS,
+    OneTimePads,
+    client_of,
+    fallback_demands,
+)
+from veilgrid.sealed.iteration.past_states import (
+    Submissions,
+    reveal_mixing_products,
+    reveal_squared_residual,
+)
 from veilgrid.sealed.iteration.program import (
-    Measurement,
-    PricedStep,
+    SideComputation,
+    StoredNetworkStep,
     Tolerances,
-    answer_program,
     bids_program,
     draw_coin,
     ray_program,
     site_gap_program,
+    solution_program,
     state_program,
 )
 from veilgrid.sealed.messages import Agreement
 from veilgrid.sealed.proofs.infeasibility import SuspectedInfeasibility, infeasibility_program
-from veilgrid.sealed.proofs.settlement import LastReported, certificate_program
-from veilgrid.sealed.proofs.spot_check import Challenge, CheckedIteration, challenge_program
+from veilgrid.sealed.proofs.settlement import LastReports, certificate_program
+from veilgrid.sealed.proofs.spot_check import CheckedIteration, SpotCheckInputs, spot_check_program
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.stall_watch import FIRST_PROVABLE
-from veilgrid.sealed.task_kinds import ANSWER, BIDS, CHALLENGE, INFEASIBILITY, RAY, SITE_GAP, STATE
+from veilgrid.sealed.stall_watch import FIRST_PROVABLE_ITERATION
+from veilgrid.sealed.task_kinds import (
+    BIDS,
+    INFEASIBILITY,
+    RAY,
+    SITE_GAP,
+    SOLUTION,
+    SPOT_CHECK,
+    STATE,
+)
 
 
 def clients_of(
-    schedule: TaskSchedule, agreement: Agreement, shapes: tuple[Shape, ...]
-) -> dict[str, Enrolled]:
+    schedule: TaskSchedule, agreement: Agreement, shapes: tuple[ProblemShape, ...]
+) -> dict[str, EnrolledClient]:
     """Return the clients that submit inputs to the current task, with their keys and lengths."""
     task = schedule.task
-    label = BID if task.kind == BIDS else f"{task.kind} {task.number}"
+    label = BID_LABEL if task.kind == BIDS else f"{task.kind} {task.number}"
     clients = {
-        client_of(bus, label): Enrolled(agreement.site_keys[bus], length)
-        for bus, length in schedule.lengths(shapes).items()
+        client_of(bus, label): EnrolledClient(agreement.site_keys[bus], length)
+        for bus, length in schedule.input_lengths(shapes).items()
     }
     if task.kind == BIDS and agreement.agent is not None:
-        clients[client_of(AGENT, BID)] = Enrolled(agreement.agent_key, 1)
+        clients[client_of(SETTLEMENT_AGENT_BUS, BID_LABEL)] = EnrolledClient(agreement.agent_key, 1)
     return clients
 
 
 def program_of(
     schedule: TaskSchedule,
     mailboxes: Mapping[int, Mailbox],
-    shapes: tuple[Shape, ...],
+    shapes: tuple[ProblemShape, ...],
     tolerances: Tolerances,
     session_of: Callable[[int], bytes],
 ) -> Program:
@@ -88,28 +114,31 @@ def program_of(
     mailbox = mailboxes[task.number]
     if task.kind == BIDS:
         return lambda mpc: bids_program(mpc, mailbox, shapes)
-    bids, params = mailboxes[schedule.bid_task], schedule.register
-    fixed_buses, absent = list(schedule.fixed_sites), frozenset(schedule.absent)
-    pads = Pads(bids, absent, session_of(task.number))
+    bids, params = mailboxes[schedule.bid_task], schedule.public_parameters
+    fixed_buses, absent = list(schedule.fallback_buses), frozenset(schedule.absent)
+    pads = OneTimePads(bids, absent, session_of(task.number))
 
     def fixed_sites(mpc: Engine) -> dict[int, Shares]:
         return fallback_demands(mpc, params, bids, fixed_buses, absent)
 
-    def stored_step_of(step: int) -> PricedStep:
+    def stored_step_of(step: int) -> StoredNetworkStep:
         """Return the network step of an iteration."""
         session = session_of(schedule.state_tasks[step])
-        return PricedStep(
-            schedule.registers[step], schedule.bindings[step], schedule.kept[step], session
+        return StoredNetworkStep(
+            schedule.params_by_iteration[step],
+            schedule.active_sets[step],
+            schedule.masked_prices[step],
+            session,
         )
 
     submissions = _submissions(schedule, mailboxes)
-    side_computations = _measurements(schedule, submissions, stored_step_of)
+    side_computations = _side_computations(schedule, submissions, stored_step_of)
     if task.kind == STATE:
         previous_step = stored_step_of(task.iteration - 1) if task.iteration > 1 else None
-        scope, active_set = schedule.check_scope, schedule.binding
+        scope, active_set = schedule.check_scope, schedule.initial_active_set
         first_shapes, recently_changed = (
             shapes if task.iteration == 1 else (),
-            schedule.fresh(task.iteration),
+            schedule.recently_changed_intervals(task.iteration),
         )
         return lambda mpc: state_program(
             mpc,
@@ -119,23 +148,23 @@ def program_of(
             active_set,
             pads,
             scope=scope,
-            fresh=recently_changed,
-            before=previous_step,
+            recently_changed=recently_changed,
+            previous_step=previous_step,
             shapes=first_shapes,
-            measurements=side_computations,
+            side_computations=side_computations,
         )
     if task.kind == SITE_GAP:
         return lambda mpc: site_gap_program(mpc, mailbox)
 
-    if task.kind == CHALLENGE:
-        spot_check = _challenge(
+    if task.kind == SPOT_CHECK:
+        spot_check = _spot_check_inputs(
             schedule, submissions, stored_step_of, _allowed_gap(schedule, tolerances)
         )
-        return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, spot_check)
+        return lambda mpc: spot_check_program(mpc, shapes, bids, mailbox, spot_check)
     stored_step = stored_step_of(schedule.pricing_step)
-    if task.kind == ANSWER:
+    if task.kind == SOLUTION:
         defers_limit_check = schedule.defers_limit_check
-        return lambda mpc: answer_program(
+        return lambda mpc: solution_program(
             mpc,
             params,
             mailbox,
@@ -143,19 +172,19 @@ def program_of(
             fixed_sites(mpc),
             tolerances,
             defers_limit_check=defers_limit_check,
-            measurements=side_computations,
+            side_computations=side_computations,
         )
     if task.kind == RAY:
-        members = schedule.members
+        members = schedule.participating_buses
         return lambda mpc: ray_program(mpc, stored_step, members, pads)
     if task.kind == INFEASIBILITY:
         suspicion = SuspectedInfeasibility(stored_step, absent, _allowed_gap(schedule, tolerances))
         return lambda mpc: infeasibility_program(mpc, shapes, bids, mailbox, suspicion)
     solutions, site_gaps = (
-        submissions.answers.get(task.iteration),
+        submissions.solutions.get(task.iteration),
         submissions.site_gaps.get(task.iteration),
     )
-    reported = LastReported(
+    reported = LastReports(
         solutions, site_gaps, absent, _allowed_gap(schedule, tolerances), schedule.may_replan
     )
     return lambda mpc: certificate_program(
@@ -167,92 +196,108 @@ def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Su
     """Return the messages of the present run that the party still holds."""
     states, answers, site_gaps = (
         {iteration: mailboxes[number] for iteration, number in tasks.items() if number in mailboxes}
-        for tasks in (schedule.state_tasks, schedule.answer_tasks, schedule.site_gap_tasks)
+        for tasks in (schedule.state_tasks, schedule.solution_tasks, schedule.site_gap_tasks)
     )
-    interval_count = schedule.register.interval_count
+    interval_count = schedule.public_parameters.interval_count
     return Submissions(
-        schedule.members, interval_count, states, answers, site_gaps, frozenset(schedule.rebased)
+        schedule.participating_buses,
+        interval_count,
+        states,
+        answers,
+        site_gaps,
+        frozenset(schedule.iterations_with_start_state),
     )
 
 
-def _measurements(
-    schedule: TaskSchedule, sent: Submissions, stored_step_of: Callable[[int], PricedStep]
-) -> list[Measurement]:
+def _side_computations(
+    schedule: TaskSchedule,
+    submissions: Submissions,
+    stored_step_of: Callable[[int], StoredNetworkStep],
+) -> list[SideComputation]:
     """Return what the parties compute from the shared states alongside the current task."""
-    task, rule = schedule.task, schedule.rule
-    params = schedule.register
-    side_computations: list[Measurement] = []
-    if not sent.buses:
+    task, rule = schedule.task, schedule.mixing_rule
+    params = schedule.public_parameters
+    side_computations: list[SideComputation] = []
+    if not submissions.buses:
         return side_computations
     if task.kind == STATE and schedule.is_safeguard_due:
-        side_computations.append(lambda mpc: step_square(mpc, params, sent, task.iteration))
-    if iterations := schedule.balanced_moves:
+        side_computations.append(
+            lambda mpc: reveal_squared_residual(mpc, params, submissions, task.iteration)
+        )
+    if iterations := schedule.balancing_iterations:
         network_steps = {
             step: stored_step_of(step) for step in range(iterations[0] - 1, iterations[-1] + 1)
         }
         side_computations.append(
-            lambda mpc: find_unbalanced_intervals(mpc, sent, network_steps, iterations)
+            lambda mpc: find_unbalanced_intervals(mpc, submissions, network_steps, iterations)
         )
-    if task.kind == ANSWER and rule.unmeasured:
-        window, new_count = tuple(rule.window), len(rule.unmeasured)
-        side_computations.append(lambda mpc: mixing_products(mpc, params, sent, window, new_count))
-    if task.kind == ANSWER and schedule.is_review_due:
+    if task.kind == SOLUTION and rule.pending_iterations:
+        window, new_count = tuple(rule.window), len(rule.pending_iterations)
+        side_computations.append(
+            lambda mpc: reveal_mixing_products(mpc, params, submissions, window, new_count)
+        )
+    if task.kind == SOLUTION and schedule.is_review_due:
         side_computations.append(draw_coin)
     return side_computations
 
 
-def _challenge(
+def _spot_check_inputs(
     schedule: TaskSchedule,
-    sent: Submissions,
-    stored_step_of: Callable[[int], PricedStep],
-    allowed: float,
-) -> Challenge:
+    submissions: Submissions,
+    stored_step_of: Callable[[int], StoredNetworkStep],
+    allowed_gap: float,
+) -> SpotCheckInputs:
     """Return the inputs of the spot check that is due."""
     checked = {}
     for number in schedule.spot_check.iterations:
         before, origin = number - 1, schedule.mixtures[number - 1]
-        is_unmixed = origin == Mixture(before) and before not in schedule.answer_tasks
+        is_unmixed = origin == Mixture(before) and before not in schedule.solution_tasks
         checked[number] = CheckedIteration(
             number,
             stored_step_of(before),
             schedule.params_of(number),
-            origin=None if is_unmixed or before < FIRST_PROVABLE else origin,
-            has_image=schedule.mixtures[number].base == number or number in schedule.answer_tasks,
+            start_mixture=None if is_unmixed or before < FIRST_PROVABLE_ITERATION else origin,
+            has_updated_state=schedule.mixtures[number].base == number
+            or number in schedule.solution_tasks,
         )
-    return Challenge(schedule.spot_check, checked, sent, schedule.settings.relaxation, allowed)
+    return SpotCheckInputs(
+        schedule.spot_check, checked, submissions, schedule.settings.relaxation, allowed_gap
+    )
 
 
-def public_numbers(schedule: TaskSchedule) -> bytes:
+def public_values_digest(schedule: TaskSchedule) -> bytes:
     """Return bytes that identify the public numbers with which the current task begins.
 
     The parties compare them before they share anything, because shares computed from different
     public numbers would leak secrets.
     """
     if schedule.task.kind == BIDS:
-        return schedule.register.digest
-    current = coefficients_digest(schedule.register, schedule.binding.active())
+        return schedule.public_parameters.digest
+    current = coefficients_digest(schedule.public_parameters, schedule.initial_active_set.unpack())
     if schedule.task.kind == STATE:
         return current
-    steps = {schedule.pricing_step, schedule.task.iteration - 1} & set(schedule.bindings)
+    steps = {schedule.pricing_step, schedule.task.iteration - 1} & set(schedule.active_sets)
     step_digests = [
-        coefficients_digest(schedule.registers[step], schedule.bindings[step].active())
+        coefficients_digest(schedule.params_by_iteration[step], schedule.active_sets[step].unpack())
         for step in sorted(steps)
     ]
-    mixtures = repr(schedule.mixtures).encode() if schedule.task.kind == CHALLENGE else b""
+    mixtures = repr(schedule.mixtures).encode() if schedule.task.kind == SPOT_CHECK else b""
     return b"".join([current, *step_digests, mixtures])
 
 
-def with_public_check(program: Program, public: bytes, *, is_beside: bool) -> Program:
+def with_public_check(program: Program, public_digest: bytes, *, is_concurrent: bool) -> Program:
     """Compare public numbers before a program shares anything.
 
-    Set ``is_beside`` if the program's first round only announces which submissions have arrived.
-    The comparison then takes place in that same round.
+    Set ``is_concurrent`` if the program's first round only announces which submissions have
+    arrived. The comparison then takes place in that same round.
     """
 
-    def run(mpc: Engine) -> Steps[Any]:
-        if is_beside:
-            return (yield from together(mpc.same(public), program(mpc)))[1]
-        yield from mpc.same(public)
+    def run(mpc: Engine) -> MpcCoroutine[Any]:
+        if is_concurrent:
+            return (
+                yield from run_concurrently(mpc.check_same_public(public_digest), program(mpc))
+            )[1]
+        yield from mpc.check_same_public(public_digest)
         return (yield from program(mpc))
 
     return run
@@ -260,4 +305,4 @@ def with_public_check(program: Program, public: bytes, *, is_beside: bool) -> Pr
 
 def _allowed_gap(schedule: TaskSchedule, tolerances: Tolerances) -> float:
     """Return how large the gap may be, in price units."""
-    return tolerances.allowed(schedule.history[-1].cost)
+    return tolerances.allowed_gap(schedule.history[-1].cost)

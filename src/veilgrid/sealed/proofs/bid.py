@@ -14,17 +14,17 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import (
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
     POWER_MAX,
     Integers,
 )
-from veilgrid.coordination.public.sparsity import FACTOR_MAX, PRICE_MAX, entries_of
+from veilgrid.coordination.public.sparsity import COEFFICIENT_MAX, PRICE_MAX, matrix_entries_of
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
-SLACK: Final = 4
+ROUNDING_MARGIN: Final = 4
 """Fixed-point units that are added to a proof's multipliers to absorb rounding errors."""
 
 
@@ -33,7 +33,7 @@ def fallback_of(site: Site) -> tuple[Floats, Floats]:
     return site.demand_p(site.uncontrolled), site.demand_q(site.uncontrolled)
 
 
-def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
+def bid_of(site: Site, unit: float, standalone_plan: Floats) -> Integers:
     """Return a site's bid as one vector of integers, in the order of :attr:`Shape.bid_parts`.
 
     Parameters
@@ -42,7 +42,7 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
         The site's problem.
     unit
         The price unit of the public parameters.
-    alone : (variable,), per-unit
+    standalone_plan : (variable,), per-unit
         The site's stand-alone plan at the tariff, against which its gain is measured.
 
     Raises
@@ -50,7 +50,7 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
     InputError
         A number exceeds the fixed-point range; the message names the site.
     """
-    _, _, entries = entries_of(site)
+    _, _, entries = matrix_entries_of(site)
     reactive = site.inject_q.tocoo()
     bounds = [
         np.where(np.isfinite(part), part, 0.0)
@@ -63,9 +63,11 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
     parts = [
         *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in powers),
         _to_fixed_point(site, fallback_cost, POWER_BITS, PRICE_MAX),
-        _to_fixed_point(site, np.clip(alone, site.lower, site.upper), POWER_BITS, POWER_MAX),
+        _to_fixed_point(
+            site, np.clip(standalone_plan, site.lower, site.upper), POWER_BITS, POWER_MAX
+        ),
         *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in bounds),
-        *(_to_fixed_point(site, part, FACTOR_BITS, FACTOR_MAX) for part in coefficients),
+        *(_to_fixed_point(site, part, COEFFICIENT_BITS, COEFFICIENT_MAX) for part in coefficients),
         _to_fixed_point(site, site.linear / unit, POWER_BITS, PRICE_MAX),
     ]
     return np.concatenate(parts)
@@ -84,7 +86,7 @@ def _to_fixed_point(site: Site, values: Floats, bits: int, bound: int) -> Intege
 def proof_of(
     site: Site,
     x: Floats,
-    point: Floats,
+    linearisation_point: Floats,
     row_multipliers: Floats,
     price_p: Floats,
     price_q: Floats,
@@ -98,11 +100,11 @@ def proof_of(
         The site's problem.
     x : (variable,), per-unit
         The plan.
-    point : (variable,), per-unit
+    linearisation_point : (variable,), per-unit
         The site's optimal response to the prices, at which its cost is linearised.
     row_multipliers : (row,), currency
-        The multipliers of the site's own constraints at ``point``; positive where a lower bound
-        binds.
+        The multipliers of the site's own constraints at ``linearisation_point``; positive where a
+        lower bound binds.
     price_p, price_q : (interval,), currency per per-unit
         The agreed prices.
     unit
@@ -123,10 +125,12 @@ def proof_of(
         np.where(is_equality, 0.0, upper_multipliers),
     )
     quadratic_columns = np.flatnonzero(site.quadratic)
-    curvature_term = _quantise(site.quadratic / unit, FACTOR_BITS) * _quantise(point, POWER_BITS)
+    curvature_term = _quantise(site.quadratic / unit, COEFFICIENT_BITS) * _quantise(
+        linearisation_point, POWER_BITS
+    )
     matrix, reactive = site.matrix.copy(), site.inject_q.copy()
-    matrix.data = _quantise(matrix.data, FACTOR_BITS)
-    reactive.data = _quantise(reactive.data, FACTOR_BITS)
+    matrix.data = _quantise(matrix.data, COEFFICIENT_BITS)
+    reactive.data = _quantise(reactive.data, COEFFICIENT_BITS)
     reduced_costs = (
         curvature_term
         + _quantise(site.linear / unit, POWER_BITS)
@@ -136,14 +140,14 @@ def proof_of(
     )
     scale = 2.0**POWER_BITS
     rounded = np.rint(reduced_costs * scale).astype(np.int64)
-    lower_bound_multipliers = np.maximum(rounded, 0) + SLACK
+    lower_bound_multipliers = np.maximum(rounded, 0) + ROUNDING_MARGIN
     rows = [
         np.rint(part * scale).astype(np.int64) for part in (lower_multipliers, upper_multipliers)
     ]
     return np.concatenate(
         [
             _to_fixed_point(site, x, POWER_BITS, POWER_MAX),
-            _to_fixed_point(site, point[quadratic_columns], POWER_BITS, POWER_MAX),
+            _to_fixed_point(site, linearisation_point[quadratic_columns], POWER_BITS, POWER_MAX),
             lower_bound_multipliers,
             lower_bound_multipliers - rounded,
             *rows,
@@ -156,7 +160,7 @@ def _quantise(values: Floats, bits: int) -> Floats:
     return np.asarray(np.rint(np.asarray(values) * 2.0**bits) / 2.0**bits)
 
 
-def parts_of(vector: Integers, parts: dict[str, int]) -> dict[str, Integers]:
+def split_into_parts(vector: Integers, parts: dict[str, int]) -> dict[str, Integers]:
     """Cut a vector into its named parts."""
     ends = np.cumsum(list(parts.values()))
     invariant(len(vector) == int(ends[-1]), "a vector is as long as its parts together")

@@ -25,24 +25,24 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import FACTOR_BITS, POWER_BITS
-from veilgrid.coordination.public.sparsity import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Mailbox, Shares, Steps
+from veilgrid.coordination.public.public_parameters import COEFFICIENT_BITS, POWER_BITS
+from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.sealed.iteration.dual import StepResult, to_fixed_point
 from veilgrid.sealed.iteration.inputs import accept_inputs, check_ranges, committed_bids_of
-from veilgrid.sealed.iteration.network_step import reveal_excess
-from veilgrid.sealed.iteration.program import PricedStep
+from veilgrid.sealed.iteration.network_step import reveal_violation_amounts
+from veilgrid.sealed.iteration.program import StoredNetworkStep
 from veilgrid.sealed.proofs.kkt import (
     COST_BITS,
     check_assumed_ranges,
     check_kkt,
     payments,
-    round_to_narrow,
+    round_to_scale_32,
 )
 from veilgrid.sealed.proofs.optimality import order_by_bus
-from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.proof_layout import StackedSites
 
 INFEASIBILITY_MIN: Final = 2.0**-14
 """Margin in price units, far above rounding, by which the minimum must exceed the limits.
@@ -50,7 +50,7 @@ INFEASIBILITY_MIN: Final = 2.0**-14
 The gaps that the proofs are allowed are added to it.
 """
 
-HONEST_MAX: Final = 2**77
+HONEST_VALUE_MAX: Final = 2**77
 """Bound of honest surpluses and proof gaps at scale 2**65: 4,096 price units."""
 
 
@@ -60,46 +60,48 @@ class SuspectedInfeasibility:
 
     Attributes
     ----------
-    priced
+    stored_step
         The network step whose constraints appear to be unsatisfiable.
     absent
         Buses without a valid bid.
-    allowed : price units
+    allowed_gap : price units
         The total optimality gap that all proofs together may have.
     """
 
-    priced: PricedStep
+    stored_step: StoredNetworkStep
     absent: frozenset[int]
-    allowed: float
+    allowed_gap: float
 
 
 def infeasibility_program(
     mpc: Engine,
-    shapes: Sequence[Shape],
+    shapes: Sequence[ProblemShape],
     bids: Mailbox,
     proofs: Mailbox,
     suspicion: SuspectedInfeasibility,
-) -> Steps[dict[str, Any]]:
+) -> MpcCoroutine[dict[str, Any]]:
     """Reveal whether the binding constraints are infeasible, and which sites' proofs fail.
 
     If they are infeasible, the violations that remain under the most relieving demands are opened
     too, coarsely rounded.
     """
     proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
-    stored_step, params = suspicion.priced, suspicion.priced.register
-    segments = {bus: shapes[bus].proof_runs for bus in proof_inputs.vectors}
+    stored_step, params = suspicion.stored_step, suspicion.stored_step.public_parameters
+    segments = {bus: shapes[bus].proof_bounds for bus in proof_inputs.vectors}
     proof_inputs = yield from check_ranges(mpc, proof_inputs, segments)
-    if proof_inputs.flags:
+    if proof_inputs.rejection_reasons:
         return proof_inputs.failure_result
-    step = stored_step.step(mpc)
+    step = stored_step.recover(mpc)
     site_bids = committed_bids_of(mpc, shapes, bids, suspicion.absent)
     stack = _without_costs(
         mpc,
-        Stack.of(shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in range(len(shapes))]),
+        StackedSites.of(
+            shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in range(len(shapes))]
+        ),
     )
     buses = np.arange(len(shapes), dtype=np.int64)
-    ray_p = yield from round_to_narrow(mpc, step.prices(buses, is_ray=True))
-    ray_q = yield from round_to_narrow(mpc, step.prices(buses, is_reactive=True))
+    ray_p = yield from round_to_scale_32(mpc, step.prices(buses, is_ray=True))
+    ray_q = yield from round_to_scale_32(mpc, step.prices(buses, is_reactive=True))
     kkt = yield from check_kkt(mpc, stack, ray_p, ray_q)
     out_of_range = yield from check_assumed_ranges(mpc, kkt.assumed_ranges)
     weighted_loads = yield from payments(mpc, stack, ray_p, ray_q, kkt.demand_p, kkt.demand_q)
@@ -107,19 +109,21 @@ def infeasibility_program(
         mpc, step, kkt.gaps, weighted_loads, suspicion, sorted(proof_inputs.vectors)
     )
     failed = (
-        {bus for bus, count in enumerate(kkt.failed) if count} | set(out_of_range) | set(large_gaps)
+        {bus for bus, count in enumerate(kkt.failure_counts) if count}
+        | set(out_of_range)
+        | set(large_gaps)
     )
     if failed or not is_exceeded:
         return {"unproved": sorted(failed), "is_unmet": False}
-    rows = stored_step.binding.active().binding()
+    rows = stored_step.active_set.unpack().binding_rows()
     demand_p, demand_q = (
         order_by_bus(mpc, params, buses, part) for part in (kkt.demand_p, kkt.demand_q)
     )
-    violations = yield from reveal_excess(mpc, params, demand_p, demand_q, rows)
+    violations = yield from reveal_violation_amounts(mpc, params, demand_p, demand_q, rows)
     return {"unproved": [], "is_unmet": True, "unmet": violations}
 
 
-def _without_costs(mpc: Engine, stack: Stack) -> Stack:
+def _without_costs(mpc: Engine, stack: StackedSites) -> StackedSites:
     """Return the same sites with devices that cost nothing."""
     zeros = {name: mpc.constant([0] * len(stack.bids[name])) for name in ("quadratic", "linear")}
     return replace(stack, bids={**stack.bids, **zeros})
@@ -131,24 +135,24 @@ def _check_gaps_and_limits(
     gaps: Shares,
     weighted_loads: Shares,
     suspicion: SuspectedInfeasibility,
-    members: Sequence[int],
-) -> Steps[tuple[list[int], bool]]:
+    buses: Sequence[int],
+) -> MpcCoroutine[tuple[list[int], bool]]:
     """Reveal which sites' gaps are too large, and whether the joint minimum exceeds the limits."""
     subtract = PRIME_FIELD.subtract
-    tolerance = to_fixed_point(suspicion.allowed / max(len(members), 1), COST_BITS + 1)
-    site_gaps = np.ascontiguousarray(gaps.data[list(members)])
-    tolerances = mpc.constant([tolerance] * len(members)).data
+    tolerance = to_fixed_point(suspicion.allowed_gap / max(len(buses), 1), COST_BITS + 1)
+    site_gaps = np.ascontiguousarray(gaps.data[list(buses)])
+    tolerances = mpc.constant([tolerance] * len(buses)).data
     # No honest gap is negative; subtracting a negative one would increase the total.
     slacks = np.concatenate(
         [subtract(tolerances, site_gaps), PRIME_FIELD.add(tolerances, site_gaps)]
     )
-    rescale = encode([2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)])
-    bound = PRIME_FIELD.scale(rescale, step.rent().data)
+    rescale = encode([2 ** (COST_BITS + 1 - POWER_BITS - COEFFICIENT_BITS)])
+    bound = PRIME_FIELD.scale(rescale, step.congestion_rent().data)
     minimum = subtract(weighted_loads.sum().data, gaps.sum().data)
     excess = subtract(minimum, bound)
-    margin = to_fixed_point(INFEASIBILITY_MIN + suspicion.allowed, COST_BITS + 1)
+    margin = to_fixed_point(INFEASIBILITY_MIN + suspicion.allowed_gap, COST_BITS + 1)
     excess_over_margin = subtract(excess, mpc.constant([margin]).data)
-    values = mpc.wrap(np.concatenate([slacks, excess_over_margin]), HONEST_MAX)
-    *verdicts, is_exceeded = yield from not_negative(mpc, values, HONEST_MAX)
-    pairs = zip([*members, *members], verdicts, strict=True)
+    values = mpc.wrap(np.concatenate([slacks, excess_over_margin]), HONEST_VALUE_MAX)
+    *verdicts, is_exceeded = yield from not_negative(mpc, values, HONEST_VALUE_MAX)
+    pairs = zip([*buses, *buses], verdicts, strict=True)
     return sorted({bus for bus, is_valid in pairs if not is_valid}), is_exceeded

@@ -17,31 +17,31 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.grid.lindistflow import Correction, Limits
-from veilgrid.grid.loss_margins import STEP_PU, extrapolate_error
+from veilgrid.grid.lindistflow import Limits, LimitTightening
+from veilgrid.grid.loss_margins import EXTRA_MARGIN_PU, extrapolate_error
 from veilgrid.grid.network import Floats
 
 REPLANS_MAX: Final = 6
 """Maximum number of re-plans; the AC verdict on the plan after that is final."""
 
-SHOWN_BITS: Final = 13
+REVEALED_BITS: Final = 13
 """Fractional bits of opened differences, in per-unit squared or relative to a squared rating."""
 
-ROUNDING_ERROR: Final = 2.0 ** -(SHOWN_BITS + 1)
+ROUNDING_ERROR: Final = 2.0 ** -(REVEALED_BITS + 1)
 """The largest amount by which a difference may have been rounded down."""
 
-OVER_MAX: Final = 0.75
+OVERLOAD_ERROR_MAX: Final = 0.75
 """Cap on the difference of a squared loading, so that a rating is halved at most."""
 
 Locations = Sequence[Sequence[float]]
 """Entries of a bus, an interval and the values there."""
 
 
-def narrowed(
+def tighten_by_losses(
     limits: Limits,
     voltage_limits: tuple[Floats | None, Floats | None],
     interval_count: int,
-    shown: Mapping[str, Locations],
+    model_errors: Mapping[str, Locations],
 ) -> Limits:
     """Tighten the limits at the locations where a plan was rejected.
 
@@ -53,7 +53,7 @@ def narrowed(
         The limits that the AC power flow must meet.
     interval_count
         The number of intervals in the day.
-    shown
+    model_errors
         ``low``, ``high``: bus, interval, squared voltage in LinDistFlow less that in AC, per-unit;
         ``over``: branch, interval, squared apparent power in AC (the larger end) less that in
         LinDistFlow, per-unit of the squared rating.
@@ -66,7 +66,7 @@ def narrowed(
     """
     tree = limits.tree
     zeros = np.zeros((len(tree), interval_count))
-    before = limits.by_interval(interval_count).correction or Correction(zeros, zeros, zeros)
+    before = limits.by_interval(interval_count).correction or LimitTightening(zeros, zeros, zeros)
     parts = [part.copy() for part in before]
     squared_slack_voltage = tree.slack_voltage_pu * tree.slack_voltage_pu
     planned = (limits.squared_min, limits.squared_max)
@@ -74,9 +74,9 @@ def narrowed(
         by_bus, planned_limit = voltage_limits[side], planned[side]
         if by_bus is None or planned_limit is None:
             continue
-        for bus, interval, difference in shown.get(name, ()):
+        for bus, interval, difference in model_errors.get(name, ()):
             location, limit = (int(bus), int(interval)), float(by_bus[int(bus)])
-            margin = 2.0 * limit * STEP_PU - sign * (planned_limit - limit * limit)
+            margin = 2.0 * limit * EXTRA_MARGIN_PU - sign * (planned_limit - limit * limit)
             drop = np.array(squared_slack_voltage - (planned_limit + sign * before[side][location]))
             error = float(
                 extrapolate_error(np.array(difference), drop, squared_slack_voltage - limit * limit)
@@ -84,19 +84,19 @@ def narrowed(
             parts[side][location] = max(
                 parts[side][location], sign * error + ROUNDING_ERROR + margin
             )
-    for branch, interval, difference in shown.get("over", ()):
+    for branch, interval, difference in model_errors.get("over", ()):
         location, rating = (int(branch), int(interval)), float(tree.rating_pu[int(branch)])
-        square = min(max(difference + ROUNDING_ERROR, 0.0), OVER_MAX)
-        reduction = rating * (square / (1.0 + math.sqrt(1.0 - square)) + STEP_PU)
+        square = min(max(difference + ROUNDING_ERROR, 0.0), OVERLOAD_ERROR_MAX)
+        reduction = rating * (square / (1.0 + math.sqrt(1.0 - square)) + EXTRA_MARGIN_PU)
         parts[2][location] = max(parts[2][location], reduction)
     return Limits(
         tree=tree,
         squared_min=limits.squared_min,
         squared_max=limits.squared_max,
-        correction=Correction(*parts),
+        correction=LimitTightening(*parts),
     )
 
 
-def has_violations(shown: Mapping[str, Any]) -> bool:
+def has_violations(power_flow_result: Mapping[str, Any]) -> bool:
     """Return whether the plan violated a limit at any location."""
-    return any(shown.get(name) for name in ("low", "high", "over"))
+    return any(power_flow_result.get(name) for name in ("low", "high", "over"))

@@ -20,9 +20,9 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
-from veilgrid.mpc.rounds import together
+from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.proofs.kkt import COST_BITS, AssumedRange, check_assumed_ranges
 
 AMOUNT_BITS: Final = 28
@@ -57,103 +57,123 @@ class Payments:
     ----------
     payments : (site,), on shares, scale 2**65
         The payment of each site. The substation receives their balance.
-    worse_off
+    worse_off_count
         The number of sites that pay more than alone, which is zero unless the community does.
     """
 
     payments: Shares
-    worse_off: int
+    worse_off_count: int
 
 
-def settle(
-    mpc: Engine, paid: Shares, device_costs: Shares, standalone_costs: Shares, exchange: Shares
-) -> Steps[Payments]:
+def compute_payments(
+    mpc: Engine,
+    marginal_payments: Shares,
+    device_costs: Shares,
+    standalone_costs: Shares,
+    exchange_cost: Shares,
+) -> MpcCoroutine[Payments]:
     """Return each site's payment, correctly for arbitrary bids; all inputs have scale 2**65.
 
     Parameters
     ----------
     mpc
         The engine.
-    paid, device_costs, standalone_costs : (site,)
+    marginal_payments, device_costs, standalone_costs : (site,)
         Each site's payment at marginal prices, its device cost, and its total stand-alone cost.
-    exchange : one element
+    exchange_cost : one element
         The cost of the substation's exchange with the upstream grid.
     """
-    count = len(paid)
+    count = len(marginal_payments)
     amounts = concatenate(
-        [standalone_costs - device_costs - paid, paid.claim(GAIN_MAX).sum() - exchange]
+        [
+            standalone_costs - device_costs - marginal_payments,
+            marginal_payments.with_bound(GAIN_MAX).sum() - exchange_cost,
+        ]
     )
     owners = np.arange(count + 1, dtype=np.int64)
     out_of_range = yield from check_assumed_ranges(
         mpc, [AssumedRange(amounts.data, owners, GAIN_MAX, 1)]
     )
-    amounts = amounts.claim(2 * GAIN_MAX) * [int(k not in out_of_range) for k in range(count + 1)]
-    return (yield from apply_make_whole(mpc, paid, amounts[:count], amounts[count:]))
+    amounts = amounts.with_bound(2 * GAIN_MAX) * [
+        int(k not in out_of_range) for k in range(count + 1)
+    ]
+    return (yield from apply_make_whole(mpc, marginal_payments, amounts[:count], amounts[count:]))
 
 
-def apply_make_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Payments]:
+def apply_make_whole(
+    mpc: Mpc, marginal_payments: Shares, gains: Shares, rent: Shares
+) -> MpcCoroutine[Payments]:
     """Return what each site pays, and reveal how many pay more than their stand-alone cost.
 
     Parameters
     ----------
     mpc
         The engine.
-    paid, gains : (site,), scale 2**65
+    marginal_payments, gains : (site,), scale 2**65
         Each site's payment at marginal prices, and its saving at those prices.
     rent : one element, scale 2**65
         The congestion rent.
     """
-    count = len(paid)
+    count = len(marginal_payments)
     untruncated = concatenate([gains, rent]) + 2 ** (SHIFT - 1)
-    amounts = yield from mpc.truncate(untruncated.claim(2 * GAIN_MAX), SHIFT)
-    gains, rent = amounts[:count].claim(AMOUNT_MAX), amounts[count:].claim(AMOUNT_MAX)
+    amounts = yield from mpc.truncate(untruncated.with_bound(2 * GAIN_MAX), SHIFT)
+    gains, rent = amounts[:count].with_bound(AMOUNT_MAX), amounts[count:].with_bound(AMOUNT_MAX)
     signs = yield from mpc.is_negative(gains)
-    losses = -(yield from mpc.multiply(signs, gains)).claim(AMOUNT_MAX)
-    positive_gains = (gains + losses).claim(AMOUNT_MAX)
-    total_gain, total_loss = positive_gains.sum().claim(TOTAL_MAX), losses.sum().claim(TOTAL_MAX)
-    shortfalls = concatenate([total_loss - rent, total_loss - rent - total_gain]).claim(TOTAL_MAX)
-    negative_parts = yield from mpc.where_negative(shortfalls, shortfalls)
+    losses = -(yield from mpc.multiply(signs, gains)).with_bound(AMOUNT_MAX)
+    positive_gains = (gains + losses).with_bound(AMOUNT_MAX)
+    total_gain, total_loss = (
+        positive_gains.sum().with_bound(TOTAL_MAX),
+        losses.sum().with_bound(TOTAL_MAX),
+    )
+    shortfalls = concatenate([total_loss - rent, total_loss - rent - total_gain]).with_bound(
+        TOTAL_MAX
+    )
+    negative_parts = yield from mpc.select_if_negative(shortfalls, shortfalls)
     shortfalls = shortfalls - negative_parts
     uncovered = shortfalls[1:]
-    numerators = concatenate([shortfalls[:1] - uncovered, total_loss - uncovered]).claim(TOTAL_MAX)
-    ratios, worse_off_count = yield from together(
+    numerators = concatenate([shortfalls[:1] - uncovered, total_loss - uncovered]).with_bound(
+        TOTAL_MAX
+    )
+    ratios, worse_off_count = yield from run_concurrently(
         proportions(mpc, numerators, concatenate([total_gain, total_loss])),
         _count_losers(mpc, uncovered, signs.sum()),
     )
     factors = concatenate([ratios[:1].repeat(count), ratios[1:].repeat(count)])
     transfers = yield from mpc.multiply(concatenate([positive_gains, losses]), factors)
     # Round up: a site that gains pays the last unit, and one that lost does not receive it.
-    net = (transfers[:count] - transfers[count:]).claim(AMOUNT_MAX << RATIO_BITS) + (
+    net = (transfers[:count] - transfers[count:]).with_bound(AMOUNT_MAX << RATIO_BITS) + (
         2**RATIO_BITS - 1
     )
-    adjustment = yield from mpc.truncate(net.claim(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
-    rescaled = (adjustment.claim(AMOUNT_MAX) * 2**SHIFT).data
-    return Payments(mpc.wrap(PRIME_FIELD.add(paid.data, rescaled), BOUND_MAX), worse_off_count)
+    adjustment = yield from mpc.truncate(net.with_bound(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
+    rescaled = (adjustment.with_bound(AMOUNT_MAX) * 2**SHIFT).data
+    return Payments(
+        mpc.wrap(PRIME_FIELD.add(marginal_payments.data, rescaled), BOUND_MAX), worse_off_count
+    )
 
 
-def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> Steps[int]:
+def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> MpcCoroutine[int]:
     """Reveal how many sites lose if not all losses are covered, and zero otherwise."""
-    is_uncovered = yield from mpc.is_negative((LOSS_TOLERANCE - uncovered).claim(TOTAL_MAX))
+    is_uncovered = yield from mpc.is_negative((LOSS_TOLERANCE - uncovered).with_bound(TOTAL_MAX))
     opened = yield from mpc.open((yield from mpc.multiply(is_uncovered, count)))
     return int(opened[0])
 
 
-def proportions(mpc: Mpc, parts: Shares, wholes: Shares) -> Steps[Shares]:
+def proportions(mpc: Mpc, numerators: Shares, denominators: Shares) -> MpcCoroutine[Shares]:
     """Return each numerator over its denominator, rounded down to a multiple of ``2**-36``.
 
     Numerators are between zero and their denominators. Where a denominator is zero the result is
     any number up to a little more than one, and where a numerator is negative it is zero.
     """
-    base, count = 2**DIGIT_BITS, len(parts)
+    base, count = 2**DIGIT_BITS, len(numerators)
     candidates = encode_words(np.tile(np.arange(1, base + 1, dtype=np.int64), count))
-    multiples = PRIME_FIELD.multiply(wholes.repeat(base).data, candidates)
-    remainder, quotient = parts, mpc.constant([0] * count)
+    multiples = PRIME_FIELD.multiply(denominators.repeat(base).data, candidates)
+    remainder, quotient = numerators, mpc.constant([0] * count)
     for _ in range(DIGITS):
-        remainder = (remainder * base).claim(TOTAL_MAX * base)
+        remainder = (remainder * base).with_bound(TOTAL_MAX * base)
         differences = PRIME_FIELD.subtract(remainder.repeat(base).data, multiples)
         is_too_large = yield from mpc.is_negative(mpc.wrap(differences, 2 * TOTAL_MAX * base))
         digits = base - is_too_large.sum(base)
         quotient = quotient * base + digits
-        product = yield from mpc.multiply(digits, wholes)
-        remainder = (remainder - product).claim(TOTAL_MAX)
-    return quotient.claim(2**RATIO_BITS + 2 ** (RATIO_BITS - DIGIT_BITS + 1))
+        product = yield from mpc.multiply(digits, denominators)
+        remainder = (remainder - product).with_bound(TOTAL_MAX)
+    return quotient.with_bound(2**RATIO_BITS + 2 ** (RATIO_BITS - DIGIT_BITS + 1))

@@ -19,29 +19,29 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import (
-    FACTOR_BITS,
+    COEFFICIENT_BITS,
     POWER_BITS,
     Integers,
-    Register,
+    PublicParameters,
 )
-from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
-from veilgrid.mpc.rounds import together
+from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND, StepResult
-from veilgrid.sealed.iteration.network_step import limit_checks, reveal_negative
+from veilgrid.sealed.iteration.network_step import reveal_negative, reveal_violated_rows
 from veilgrid.sealed.proofs.kkt import (
     COST_BITS,
-    NARROW,
+    SCALE_32_BOUND,
     AssumedRange,
     check_kkt,
     device_costs,
     payments,
-    round_to_narrow,
+    round_to_scale_32,
 )
-from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.proof_layout import StackedSites
 from veilgrid.sealed.proofs.standalone_cost import check_standalone
 
-ROWS_MAX: Final = 2.0**-20
+NETWORK_VIOLATION_MAX: Final = 2.0**-20
 """The largest accepted violation of a network constraint: 9.5e-7 per-unit.
 
 It is slightly above ``ExchangeSettings.excess_max``, so that a converged plan is not rejected.
@@ -57,29 +57,29 @@ class SealedCertificate:
 
     Attributes
     ----------
-    failed : (site,)
+    failure_counts : (site,)
         The number of checks that each site failed, which is zero for an honest site.
     exceeded
         The violated network constraints, as (row of the constraint matrix, interval).
     cost, gap : price units
         The cost of the plan, and its distance from the lower bound that its prices prove.
-    payments, own_costs, costs_alone, gaps : (site,), on shares, scale 2**65
+    payments, device_costs, standalone_costs, gaps : (site,), on shares, scale 2**65
         Each site's payment at marginal prices, device cost, stand-alone cost and gap. A site's gap
         is what its optimal response would save it.
-    exchanged : one element, on shares, scale 2**65
+    shared_exchange_cost : one element, on shares, scale 2**65
         The cost of the exchange with the upstream grid.
     """
 
-    failed: tuple[int, ...]
+    failure_counts: tuple[int, ...]
     exceeded: tuple[tuple[int, int], ...]
     cost: float
     gap: float
     rent: float
     exchange_cost: float
     payments: Shares
-    own_costs: Shares
-    costs_alone: Shares
-    exchanged: Shares
+    device_costs: Shares
+    standalone_costs: Shares
+    shared_exchange_cost: Shares
     gaps: Shares
     demand_p: Shares
     demand_q: Shares
@@ -87,8 +87,8 @@ class SealedCertificate:
 
 
 def certify(
-    mpc: Mpc, params: Register, stack: Stack, buses: Integers, step: StepResult
-) -> Steps[SealedCertificate]:
+    mpc: Mpc, params: PublicParameters, stack: StackedSites, buses: Integers, step: StepResult
+) -> MpcCoroutine[SealedCertificate]:
     """Check a whole day on shares.
 
     Parameters
@@ -107,31 +107,35 @@ def certify(
     unrounded = [step.prices(buses)]
     if not params.limits.are_absent:
         unrounded.append(step.prices(buses, is_reactive=True))
-    prices = yield from round_to_narrow(mpc, concatenate(unrounded))
+    prices = yield from round_to_scale_32(mpc, concatenate(unrounded))
     count = len(unrounded[0])
     price_p, price_q = (
         prices[:count],
         prices[count:] if unrounded[1:] else mpc.constant([0] * count),
     )
-    kkt, standalone = yield from together(
+    kkt, standalone = yield from run_concurrently(
         check_kkt(mpc, stack, price_p, price_q), check_standalone(mpc, params, stack)
     )
     demand_p, demand_q, failure_counts, gaps = kkt[:4]
     by_bus_p, by_bus_q = (
         order_by_bus(mpc, params, buses, demand) for demand in (demand_p, demand_q)
     )
-    site_payments, site_costs, exceeded, shared_exchange_cost = yield from together(
+    site_payments, site_costs, exceeded, shared_exchange_cost = yield from run_concurrently(
         payments(mpc, stack, price_p, price_q, demand_p, demand_q),
-        device_costs(mpc, stack, kkt.products.bent),
-        limit_checks(mpc, params, by_bus_p, by_bus_q, ROWS_MAX),
+        device_costs(mpc, stack, kkt.products.curvature_times_plan),
+        reveal_violated_rows(mpc, params, by_bus_p, by_bus_q, NETWORK_VIOLATION_MAX),
         _exchange_cost(mpc, params, by_bus_p),
     )
-    totals = yield from _totals(mpc, step, shared_exchange_cost, gaps, site_payments, site_costs)
+    totals = yield from _reveal_totals(
+        mpc, step, shared_exchange_cost, gaps, site_payments, site_costs
+    )
     cost, gap, exchange, rent = totals
     return SealedCertificate(
-        failed=tuple(
+        failure_counts=tuple(
             kkt_count + standalone_count
-            for kkt_count, standalone_count in zip(failure_counts, standalone.failed, strict=True)
+            for kkt_count, standalone_count in zip(
+                failure_counts, standalone.failure_counts, strict=True
+            )
         ),
         exceeded=tuple(exceeded),
         cost=cost,
@@ -139,9 +143,9 @@ def certify(
         rent=rent,
         exchange_cost=exchange,
         payments=site_payments,
-        own_costs=site_costs,
-        costs_alone=standalone.costs,
-        exchanged=shared_exchange_cost,
+        device_costs=site_costs,
+        standalone_costs=standalone.costs,
+        shared_exchange_cost=shared_exchange_cost,
         gaps=gaps,
         demand_p=by_bus_p,
         demand_q=by_bus_q,
@@ -149,32 +153,39 @@ def certify(
     )
 
 
-def order_by_bus(mpc: Mpc, params: Register, buses: Integers, demand: Shares) -> Shares:
+def order_by_bus(mpc: Mpc, params: PublicParameters, buses: Integers, demand: Shares) -> Shares:
     """Order the sites' demands by bus."""
     ordered = np.zeros((params.bus_count, params.interval_count, 2), np.uint64)
     ordered[buses] = demand.data.reshape(len(buses), -1, 2)
-    return mpc.wrap(ordered.reshape(-1, 2), NARROW)
+    return mpc.wrap(ordered.reshape(-1, 2), SCALE_32_BOUND)
 
 
-def _exchange_cost(mpc: Mpc, params: Register, demand_p: Shares) -> Steps[Shares]:
+def _exchange_cost(mpc: Mpc, params: PublicParameters, demand_p: Shares) -> MpcCoroutine[Shares]:
     """Return the cost of the exchange with the upstream grid, at scale 2**65."""
     by_bus = demand_p.data.reshape(params.bus_count, params.interval_count, 2)
     total = by_bus[0]
     for bus in range(1, params.bus_count):
         total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(by_bus[bus]))
     exports = yield from reveal_negative(mpc, [total])
-    tariff = np.where(np.array(exports) == 1, params.sell, params.buy) / params.unit
+    tariff = np.where(np.array(exports) == 1, params.sell, params.buy) / params.price_unit
     weights = encode_words(np.rint(2.0 * tariff * 2.0**POWER_BITS).astype(np.int64))
-    return mpc.wrap(PRIME_FIELD.inner(np.ascontiguousarray(total), weights), COMPARED_BOUND)
+    return mpc.wrap(PRIME_FIELD.inner_product(np.ascontiguousarray(total), weights), COMPARED_BOUND)
 
 
-def _totals(
-    mpc: Mpc, step: StepResult, exchange: Shares, gaps: Shares, paid: Shares, site_costs: Shares
-) -> Steps[tuple[float, float, float, float]]:
+def _reveal_totals(
+    mpc: Mpc,
+    step: StepResult,
+    exchange: Shares,
+    gaps: Shares,
+    site_payments: Shares,
+    site_costs: Shares,
+) -> MpcCoroutine[tuple[float, float, float, float]]:
     """Reveal the cost, the gap, the cost of the exchange and the rent, in price units."""
-    rent = (step.rent() * 2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)).claim(COMPARED_BOUND)
-    cost = site_costs.claim(2**70).sum() + exchange
-    gap = gaps.claim(2**70).sum() + exchange - paid.claim(2**70).sum() + rent
-    opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).claim(SUM_MAX))
+    rent = (
+        step.congestion_rent() * 2 ** (COST_BITS + 1 - POWER_BITS - COEFFICIENT_BITS)
+    ).with_bound(COMPARED_BOUND)
+    cost = site_costs.with_bound(2**70).sum() + exchange
+    gap = gaps.with_bound(2**70).sum() + exchange - site_payments.with_bound(2**70).sum() + rent
+    opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).with_bound(SUM_MAX))
     cost_, gap_, exchange_, rent_ = (value / 2.0 ** (COST_BITS + 1) for value in opened)
     return cost_, gap_, exchange_, rent_

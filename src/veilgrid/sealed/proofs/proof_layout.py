@@ -14,14 +14,14 @@ from dataclasses import dataclass
 import numpy as np
 
 from veilgrid.coordination.public.public_parameters import Integers
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import invariant
 from veilgrid.mpc import Shares, concatenate
-from veilgrid.mpc.field.fields import Words
+from veilgrid.mpc.field.fields import UInt64Array
 
 
 @dataclass(frozen=True)
-class Stack:
+class StackedSites:
     """The concatenated bids and proofs of all sites, with the public position of each part.
 
     Attributes
@@ -32,7 +32,7 @@ class Stack:
         The index of the site to which each variable and each row belongs.
     """
 
-    shapes: tuple[Shape, ...]
+    shapes: tuple[ProblemShape, ...]
     proofs: dict[str, Shares]
     bids: dict[str, Shares]
     owner_of_variable: Integers
@@ -40,8 +40,8 @@ class Stack:
 
     @classmethod
     def of(
-        cls, shapes: Sequence[Shape], bids: Sequence[Shares], proofs: Sequence[Shares | None]
-    ) -> "Stack":
+        cls, shapes: Sequence[ProblemShape], bids: Sequence[Shares], proofs: Sequence[Shares | None]
+    ) -> "StackedSites":
         """Split bids and proofs into parts and concatenate each part over all sites.
 
         A site without a proof takes its fallback. Whatever was bid, an equality gets a single
@@ -49,7 +49,7 @@ class Stack:
         reflected in the gap.
         """
         used_shapes = [
-            shape if proof is not None else shape.fixed()
+            shape if proof is not None else shape.without_flexibility()
             for shape, proof in zip(shapes, proofs, strict=True)
         ]
         used_bids = [
@@ -84,7 +84,7 @@ class Stack:
         """Convert an index attribute of all shapes to indices into the concatenated rows."""
         return self._global_indices(attribute, [shape.row_count for shape in self.shapes])
 
-    def times(self, attribute: str) -> Integers:
+    def intervals(self, attribute: str) -> Integers:
         """Convert an index attribute of all shapes to indices into the concatenated intervals."""
         return self._global_indices(attribute, [shape.interval_count for shape in self.shapes])
 
@@ -97,7 +97,7 @@ class Stack:
         return np.concatenate(parts)
 
 
-def _fallback_bid(shape: Shape, bid: Shares) -> Shares:
+def _fallback_bid(shape: ProblemShape, bid: Shares) -> Shares:
     """Return the bid of a site that takes its fallback as its load."""
     interval_count = shape.interval_count
     fallback, cost_index = bid[2 * interval_count : 4 * interval_count], 4 * interval_count
@@ -106,7 +106,7 @@ def _fallback_bid(shape: Shape, bid: Shares) -> Shares:
     return concatenate([fallback, fallback, fallback_cost])
 
 
-def _where(mask: "np.typing.NDArray[np.bool_]", data: Words, otherwise: Shares) -> Shares:
+def _where(mask: "np.typing.NDArray[np.bool_]", data: UInt64Array, otherwise: Shares) -> Shares:
     """Replace the shares at some indices."""
     mixed = np.where(mask[:, np.newaxis], data, otherwise.data)
     return Shares(np.ascontiguousarray(mixed), otherwise.bound)

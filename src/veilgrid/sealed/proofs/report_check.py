@@ -15,10 +15,10 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.mpc import Engine, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Stream
-from veilgrid.mpc.shares import public_matrix
+from veilgrid.mpc.shares import apply_public_matrix
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND, to_fixed_point
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
 from veilgrid.sealed.proofs.kkt import COST_BITS
@@ -40,34 +40,34 @@ ROUNDING: Final = 2.0**-24
 """Price units per interval that rounding and solvers may add to an honest site's amounts."""
 
 
-def amount_tolerance(allowed: float, site_count: int, interval_count: int) -> int:
+def amount_tolerance(allowed_gap: float, site_count: int, interval_count: int) -> int:
     """Return by how much a site's amount may differ from the proved one, scale 2**65.
 
     The allowed gap depends on reported costs. The floor keeps a site that misreports its cost from
     shrinking the tolerance until honest sites fail.
     """
-    tolerance = max(GAP_FRACTION * allowed / site_count, ROUNDING * interval_count)
+    tolerance = max(GAP_FRACTION * allowed_gap / site_count, ROUNDING * interval_count)
     return to_fixed_point(tolerance, COST_BITS + 1)
 
 
-def random_combinations(mpc: Engine, vectors: Sequence[Shares]) -> Steps[Shares]:
+def random_combinations(mpc: Engine, vectors: Sequence[Shares]) -> MpcCoroutine[Shares]:
     """Return :data:`COMBINATIONS` random combinations of each of some equally long vectors."""
     seed = yield from mpc.coin()
     count = COMBINATIONS * len(vectors[0])
     random_bits = Stream(seed.to_bytes(16, "little"), b"claims").words((count + 3) // 4)
     weights = random_bits.view(np.uint16)[:count].astype(np.int64).reshape(COMBINATIONS, -1)
-    sums = concatenate(public_matrix(weights, vector.claim(1)) for vector in vectors)
-    return sums.claim(COMPARED_BOUND)  # Callers compare these as numbers of any size.
+    sums = concatenate(apply_public_matrix(weights, vector.with_bound(1)) for vector in vectors)
+    return sums.with_bound(COMPARED_BOUND)  # Callers compare these as numbers of any size.
 
 
 def find_false_reports(
     mpc: Engine,
     certificate: SealedCertificate,
-    answers: Mapping[int, Shares],
+    solutions: Mapping[int, Shares],
     site_gaps: Mapping[int, Shares],
     interval_count: int,
-    allowed: float,
-) -> Steps[list[int]]:
+    allowed_gap: float,
+) -> MpcCoroutine[list[int]]:
     """Reveal the buses whose reports differ from their proofs, or whose gap is negative.
 
     Parameters
@@ -76,32 +76,35 @@ def find_false_reports(
         The MPC engine.
     certificate
         The certificate; its sites are all buses in order.
-    answers
+    solutions
         By bus, the last subproblem solution, which begins with the demands and the device cost.
     site_gaps
         By bus, the optimality gap that the site reported; empty if none was requested.
     interval_count
         Number of intervals.
-    allowed : price units
+    allowed_gap : price units
         The gap at which ADMM stops.
     """
-    if not answers:
+    if not solutions:
         return []
     differences = []
-    for bus, solution in answers.items():
+    for bus, solution in solutions.items():
         span = slice(bus * interval_count, (bus + 1) * interval_count)
         proved = concatenate([certificate.demand_p[span], certificate.demand_q[span]])
         differences.append(proved - solution[: 2 * interval_count])
     sums = yield from random_combinations(mpc, differences)
     rescale = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
     demand_tolerance = mpc.constant([DEMAND_TOLERANCE << WEIGHT_BITS])
-    cost_tolerance = mpc.constant([amount_tolerance(allowed, len(answers), interval_count)])
+    cost_tolerance = mpc.constant([amount_tolerance(allowed_gap, len(solutions), interval_count)])
     slacks, owners = [], []
-    for index, (bus, solution) in enumerate(answers.items()):
+    for index, (bus, solution) in enumerate(solutions.items()):
         demand = sums[index * COMBINATIONS : (index + 1) * COMBINATIONS]
         pairs = [
             (demand_tolerance, demand),
-            (cost_tolerance, solution[2 * interval_count] * rescale - certificate.own_costs[bus]),
+            (
+                cost_tolerance,
+                solution[2 * interval_count] * rescale - certificate.device_costs[bus],
+            ),
         ]
         if bus in site_gaps:
             pairs.append((cost_tolerance, site_gaps[bus][0] * rescale - certificate.gaps[bus]))

@@ -22,28 +22,32 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import POWER_MAX, Register
-from veilgrid.coordination.public.sparsity import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.rounds import together
+from veilgrid.coordination.public.public_parameters import POWER_MAX, PublicParameters
+from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
+from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.iteration.inputs import (
-    AGENT,
     PRIVATE_OUTPUTS,
-    Pads,
+    SETTLEMENT_AGENT_BUS,
+    OneTimePads,
     accept_inputs,
     bus_of,
     check_ranges,
     committed_bids_of,
+    input_shares,
     leading_elements,
-    vector,
 )
-from veilgrid.sealed.iteration.program import AMOUNT_MAX, CLAIM_MAX, PricedStep
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check, find_out_of_reach, untried_result
+from veilgrid.sealed.iteration.program import AMOUNT_MAX, REPORTED_AMOUNT_MAX, StoredNetworkStep
+from veilgrid.sealed.proofs.ac_power_flow import (
+    check_power_flow,
+    find_out_of_range,
+    out_of_range_result,
+)
 from veilgrid.sealed.proofs.kkt import check_assumed_ranges
-from veilgrid.sealed.proofs.make_whole import settle
+from veilgrid.sealed.proofs.make_whole import compute_payments
 from veilgrid.sealed.proofs.optimality import certify
-from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.proof_layout import StackedSites
 from veilgrid.sealed.proofs.report_check import find_false_reports
 
 GAP_FACTOR: Final = 1.5
@@ -51,20 +55,20 @@ GAP_FACTOR: Final = 1.5
 
 
 @dataclass(frozen=True)
-class LastReported:
+class LastReports:
     """The sites' last reports, and the buses without a valid bid.
 
     Attributes
     ----------
-    allowed : price units
+    allowed_gap : price units
         The gap at which ADMM stops. It is derived from the reported costs, which the proofs
         confirm, and not from the certified cost, which includes the unverified cost of fallbacks.
     """
 
-    answers: Mailbox | None
+    solutions: Mailbox | None
     site_gaps: Mailbox | None
     absent: Collection[int]
-    allowed: float
+    allowed_gap: float
     may_replan: bool = False
 
 
@@ -72,61 +76,62 @@ def _shared_inputs(mpc: Engine, mailbox: Mailbox | None) -> dict[int, Shares]:
     if mailbox is None:
         return {}
     return {
-        bus_of(name): vector(mpc, mailbox, name, AMOUNT_MAX) for name in sorted(mailbox.received)
+        bus_of(name): input_shares(mpc, mailbox, name, AMOUNT_MAX)
+        for name in sorted(mailbox.received)
     }
 
 
 def certificate_program(
     mpc: Engine,
-    params: Register,
-    shapes: Sequence[Shape],
+    params: PublicParameters,
+    shapes: Sequence[ProblemShape],
     bids: Mailbox,
     proofs: Mailbox,
-    priced: PricedStep,
-    reported: LastReported,
-    pads: Pads,
-) -> Steps[dict[str, Any]]:
+    stored_step: StoredNetworkStep,
+    last_reports: LastReports,
+    pads: OneTimePads,
+) -> MpcCoroutine[dict[str, Any]]:
     """Check the day against the bids; output each payment to its site and the settlement agent."""
     proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
     solutions, site_gaps = (
-        _shared_inputs(mpc, mailbox) for mailbox in (reported.answers, reported.site_gaps)
+        _shared_inputs(mpc, mailbox) for mailbox in (last_reports.solutions, last_reports.site_gaps)
     )
     interval_count = params.interval_count
-    segments = {bus: shapes[bus].proof_runs for bus in proof_inputs.vectors}
-    report_segments = [(2 * interval_count, POWER_MAX), (1, CLAIM_MAX)]
+    segments = {bus: shapes[bus].proof_bounds for bus in proof_inputs.vectors}
+    report_segments = [(2 * interval_count, POWER_MAX), (1, REPORTED_AMOUNT_MAX)]
     reports = {"answer": (leading_elements(solutions, 2 * interval_count + 1), report_segments)}
-    reports["site_gap"] = (site_gaps, [(1, CLAIM_MAX)])
+    reports["site_gap"] = (site_gaps, [(1, REPORTED_AMOUNT_MAX)])
     proof_inputs = yield from check_ranges(mpc, proof_inputs, segments, reports)
-    if proof_inputs.flags:
+    if proof_inputs.rejection_reasons:
         return proof_inputs.failure_result
-    step = priced.step(mpc)
+    step = stored_step.recover(mpc)
     buses = range(params.bus_count)
-    site_bids = committed_bids_of(mpc, shapes, bids, reported.absent)
-    stack = Stack.of(shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in buses])
+    site_bids = committed_bids_of(mpc, shapes, bids, last_reports.absent)
+    stack = StackedSites.of(shapes, site_bids, [proof_inputs.vectors.get(bus) for bus in buses])
     # The stack holds copies, and the next step needs the most memory of the day.
     del site_bids, proof_inputs
     certificate = yield from certify(
         mpc, params, stack, np.arange(len(buses), dtype=np.int64), step
     )
-    allowed_gap = reported.allowed
+    allowed_gap = last_reports.allowed_gap
     plan = certificate.demand_p, certificate.demand_q
-    out_of_range, false_reports, locations = yield from together(
+    out_of_range, false_reports, locations = yield from run_concurrently(
         check_assumed_ranges(mpc, certificate.assumed_ranges),
         find_false_reports(mpc, certificate, solutions, site_gaps, interval_count, allowed_gap),
-        find_out_of_reach(mpc, params, *plan),
+        find_out_of_range(mpc, params, *plan),
     )
-    failed = [count + (bus in out_of_range) for bus, count in enumerate(certificate.failed)]
+    failed = [count + (bus in out_of_range) for bus, count in enumerate(certificate.failure_counts)]
     result: dict[str, Any] = {
         "failed": failed,
         "unlike": false_reports,
         "is_close": certificate.gap <= GAP_FACTOR * allowed_gap and not certificate.exceeded,
         "exceeded": [list(location) for location in certificate.exceeded],
-        "cost": certificate.cost * params.unit,
-        "gap": certificate.gap * params.unit,
-        "rent": certificate.rent * params.unit,
-        "exchange_cost": certificate.exchange_cost * params.unit,
+        "cost": certificate.cost * params.price_unit,
+        "gap": certificate.gap * params.price_unit,
+        "rent": certificate.rent * params.price_unit,
+        "exchange_cost": certificate.exchange_cost * params.price_unit,
         "worse_off": 0,
-        "electrical": untried_result(locations) if locations else {},
+        "electrical": out_of_range_result(locations) if locations else {},
         PRIVATE_OUTPUTS: {},
     }
     # No payments are made for this plan.
@@ -134,43 +139,49 @@ def certificate_program(
         return result | {"electrical": {}}
     amounts = (
         certificate.payments,
-        certificate.own_costs,
-        certificate.costs_alone,
-        certificate.exchanged,
+        certificate.device_costs,
+        certificate.standalone_costs,
+        certificate.shared_exchange_cost,
     )
     proved_values = [*plan, *amounts]
     del stack, certificate  # They are the largest arrays of the day.
-    return (yield from _settle(mpc, params, proved_values, pads, result, reported.may_replan))
+    return (
+        yield from _check_flow_and_pay(
+            mpc, params, proved_values, pads, result, last_reports.may_replan
+        )
+    )
 
 
-def _settle(
+def _check_flow_and_pay(
     mpc: Engine,
-    params: Register,
-    proved: Sequence[Shares],
-    pads: Pads,
+    params: PublicParameters,
+    proved_values: Sequence[Shares],
+    pads: OneTimePads,
     result: dict[str, Any],
     may_replan: bool,
-) -> Steps[dict[str, Any]]:
+) -> MpcCoroutine[dict[str, Any]]:
     """Run the AC power flow on the proved demands, unless it must fail, and output payments."""
-    demand_p, demand_q, *amounts = proved
+    demand_p, demand_q, *amounts = proved_values
     power_flow_result = result["electrical"]
     if power_flow_result:
-        final_payments = yield from settle(mpc, *amounts)
+        final_payments = yield from compute_payments(mpc, *amounts)
     else:
-        power_flow_check = electrical_check(mpc, params, demand_p, demand_q, is_shown=may_replan)
-        power_flow_result, final_payments = yield from together(
-            power_flow_check, settle(mpc, *amounts)
+        power_flow_check = check_power_flow(
+            mpc, params, demand_p, demand_q, reveals_model_errors=may_replan
         )
-    outputs: dict[int, Words] = {}
+        power_flow_result, final_payments = yield from run_concurrently(
+            power_flow_check, compute_payments(mpc, *amounts)
+        )
+    outputs: dict[int, UInt64Array] = {}
     if "shown" not in power_flow_result:  # No payments for a plan that will be replaced.
         outputs = {
             bus: concatenate([final_payments.payments[bus], amounts[1][bus]]).data
-            for bus in pads.buses_of(range(params.bus_count))
+            for bus in pads.recipients_among(range(params.bus_count))
         }
-        outputs[AGENT] = final_payments.payments.data
+        outputs[SETTLEMENT_AGENT_BUS] = final_payments.payments.data
     _, masked = yield from pads.open(mpc, PRIME_FIELD.zeros(0), outputs)
     return result | {
-        "worse_off": final_payments.worse_off,
+        "worse_off": final_payments.worse_off_count,
         "electrical": power_flow_result,
         PRIVATE_OUTPUTS: masked,
     }

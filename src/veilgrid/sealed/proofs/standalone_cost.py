@@ -15,25 +15,25 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
-from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.coordination.public.public_parameters import POWER_BITS, PublicParameters
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
-from veilgrid.mpc.rounds import together
+from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND
 from veilgrid.sealed.proofs.kkt import (
-    NARROW,
-    PRODUCT_GROUP,
     PRODUCT_MAX,
+    PRODUCTS_PER_CHECK,
+    SCALE_32_BOUND,
     AssumedRange,
     Slack,
     active_demands,
     count_violations,
     device_costs,
-    product_of,
+    multiply_vectors,
     row_slacks,
     sum_by_index,
 )
-from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.proof_layout import StackedSites
 
 
 class StandaloneResult(NamedTuple):
@@ -43,48 +43,50 @@ class StandaloneResult(NamedTuple):
     ----------
     costs : (site,), on shares, scale 2**65
         The cost of each site's devices and of its net demand at the tariff.
-    failed : (site,)
+    failure_counts : (site,)
         The number of its own constraints that each site's plan violates.
     assumed_ranges
         The range assumptions that must be verified before the result is valid.
     """
 
     costs: Shares
-    failed: list[int]
+    failure_counts: list[int]
     assumed_ranges: list[AssumedRange]
 
 
-def check_standalone(mpc: Mpc, params: Register, committed: Stack) -> Steps[StandaloneResult]:
+def check_standalone(
+    mpc: Mpc, params: PublicParameters, committed: StackedSites
+) -> MpcCoroutine[StandaloneResult]:
     """Check each site's stand-alone plan against its committed bid, and compute its cost."""
     bids, x = committed.bids, committed.bids["alone"]
     stack = replace(committed, proofs={**committed.proofs, "x": x})
     rows, quadratic_columns = stack.rows("rows"), stack.columns("curved")
     left = concatenate([bids["matrix"], bids["quadratic"]])
     right = concatenate([x[stack.columns("columns")], x[quadratic_columns]])
-    products = (yield from product_of(mpc, left, right)).data
+    products = (yield from multiply_vectors(mpc, left, right)).data
     activity = sum_by_index(products[: len(rows)], rows, len(stack.owner_of_row))
     curvature_times_plan = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
-    bound_slacks = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
+    bound_slacks = concatenate([x - bids["lower"], bids["upper"] - x]).with_bound(SCALE_32_BOUND)
     bounds = Slack(bound_slacks, [stack.owner_of_variable] * 2)
     violation_check = count_violations(mpc, stack, bounds, row_slacks(mpc, stack, activity))
     demand = active_demands(stack)
-    failure_counts, site_costs, exports = yield from together(
+    failure_counts, site_costs, exports = yield from run_concurrently(
         violation_check,
         device_costs(mpc, stack, curvature_times_plan),
-        mpc.where_negative(demand, demand),
+        mpc.select_if_negative(demand, demand),
     )
     assumptions = [
-        AssumedRange(activity, stack.owner_of_row, PRODUCT_MAX, PRODUCT_GROUP),
+        AssumedRange(activity, stack.owner_of_row, PRODUCT_MAX, PRODUCTS_PER_CHECK),
         AssumedRange(
             curvature_times_plan.data,
             stack.owner_of_variable[quadratic_columns],
             PRODUCT_MAX,
-            PRODUCT_GROUP,
+            PRODUCTS_PER_CHECK,
         ),
     ]
     costs = site_costs.data
     for part, prices in ((demand, params.buy), (exports, params.sell - params.buy)):
-        weights = np.rint(2.0 * prices / params.unit * 2.0**POWER_BITS).astype(np.int64)
+        weights = np.rint(2.0 * prices / params.price_unit * 2.0**POWER_BITS).astype(np.int64)
         tiled = encode_words(np.tile(weights, len(stack.shapes)))
         energy_costs = mpc.wrap(PRIME_FIELD.multiply(part.data, tiled), COMPARED_BOUND)
         costs = PRIME_FIELD.add(costs, energy_costs.sum(params.interval_count).data)

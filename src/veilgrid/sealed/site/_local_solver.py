@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.baselines import stack, unstack
-from veilgrid.coordination.site_step import SiteAnswer, SiteSteps
+from veilgrid.coordination.baselines import split_setpoints, stack_site_problems
+from veilgrid.coordination.site_step import SiteSolutions, SiteSolver
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.qp.problem import QuadraticProgram
@@ -31,7 +31,7 @@ def solve_best_responses(sites: list[Site], price_p: Floats, price_q: Floats) ->
 
     A multiplier is positive where the lower bound of its constraint binds.
     """
-    problem = stack(sites)
+    problem = stack_site_problems(sites)
     revenues = [
         site.inject_p.T @ price_p[index] + site.inject_q.T @ price_q[index]
         for index, site in enumerate(sites)
@@ -50,7 +50,7 @@ def solve_best_responses(sites: list[Site], price_p: Floats, price_q: Floats) ->
     multipliers = np.split(-solution.multipliers[: ends[-1]], ends[:-1])
     setpoints = [
         np.clip(x, site.lower, site.upper)
-        for site, x in zip(sites, unstack(sites, solution.x), strict=True)
+        for site, x in zip(sites, split_setpoints(sites, solution.x), strict=True)
     ]
     return BestResponses(setpoints, multipliers)
 
@@ -67,7 +67,7 @@ def without_costs(site: Site) -> Site:
 
 
 def solve_proximal(
-    steps: SiteSteps, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
-) -> SiteAnswer:
+    subproblems: SiteSolver, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
+) -> SiteSolutions:
     """Solve the proximal ADMM subproblems for prices and targets of shape (site, interval)."""
-    return steps.answer(price_p, price_q, target_p, target_q)
+    return subproblems.solve(price_p, price_q, target_p, target_q)

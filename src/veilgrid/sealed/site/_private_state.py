@@ -22,15 +22,15 @@ from typing import NamedTuple
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.public.float_bytes import decode_doubles, octets_of
+from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
 from veilgrid.coordination.public.public_parameters import (
     POWER_BITS,
     PRICE_ACCEPTED_MAX,
     Integers,
-    Register,
-    power_steps,
+    PublicParameters,
+    power_to_fixed_point,
 )
-from veilgrid.coordination.site_step import SiteSteps
+from veilgrid.coordination.site_step import SiteSolver
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.sealed.anderson import Mixture
@@ -44,7 +44,7 @@ Vectors = dict[int, Integers | list[int]]
 """The vector that each site secret-shares, by bus."""
 
 
-class _Answer(NamedTuple):
+class _PastSolution(NamedTuple):
     """The last shared states, their prices, and the set-points that responded to them."""
 
     state: Floats
@@ -59,7 +59,7 @@ class LocalSites:
     ----------
     sites : by bus
         The sites' own problems.
-    own
+    buses
         Buses that take part, in the order of all arrays.
     params
         The public parameters.
@@ -69,57 +69,62 @@ class LocalSites:
     Attributes
     ----------
     price_p, price_q, ray_p, ray_q : (site, interval), currency per per-unit
-    state, image, demand : (active then reactive, site, interval), per-unit
-    alone_steps, steps
+    state, updated_state, demand : (active then reactive, site, interval), per-unit
+    unpenalised_subproblems, subproblems
         The subproblems from which states are computed, without penalties and with the current ones.
-    is_stepped
+    is_updated
         Whether the updated state has been computed from the present states.
     """
 
     def __init__(
         self,
         sites: Mapping[int, Site],
-        own: Sequence[int],
-        params: Register,
+        buses: Sequence[int],
+        params: PublicParameters,
         executor: ThreadPoolExecutor,
     ) -> None:
-        self.own = list(own)
-        self.members = [sites[bus] for bus in self.own]
-        zeros = np.zeros(len(self.own))
-        self.alone_steps = SiteSteps(self.members, zeros, zeros, executor)
-        self._indices = {bus: index for index, bus in enumerate(self.own)}
+        self.buses = list(buses)
+        self.problems = [sites[bus] for bus in self.buses]
+        zeros = np.zeros(len(self.buses))
+        self.unpenalised_subproblems = SiteSolver(self.problems, zeros, zeros, executor)
+        self._indices = {bus: index for index, bus in enumerate(self.buses)}
         self._set_penalties(params)
-        shape = (len(self.own), params.interval_count)
-        self.price_p, self.price_q = np.tile(params.buy, (len(self.own), 1)), np.zeros(shape)
+        shape = (len(self.buses), params.interval_count)
+        self.price_p, self.price_q = np.tile(params.buy, (len(self.buses), 1)), np.zeros(shape)
         self.ray_p, self.ray_q = np.zeros(shape), np.zeros(shape)
-        self.state = self.image = self.demand = self._shared = np.zeros((2, *shape))
-        self._points: dict[int, Floats] = {}
-        self._images: dict[int, Floats] = {}
-        self._answers: dict[int, _Answer] = {}
-        self.setpoints: list[Floats] = []
-        self.is_stepped = False
-
-    def _set_penalties(self, params: Register) -> None:
-        """Adopt the penalties of the public parameters; arrays are (part, site, interval)."""
-        self.register = params
-        inverse_penalty = np.stack(
-            [params.inverse_penalty_p[self.own], params.inverse_penalty_q[self.own]]
+        self.state = self.updated_state = self.demand = self._last_shared_state = np.zeros(
+            (2, *shape)
         )
-        self._inverse_penalty = inverse_penalty[:, :, np.newaxis] * params.softness
+        self._start_states: dict[int, Floats] = {}
+        self._updated_states: dict[int, Floats] = {}
+        self._past_solutions: dict[int, _PastSolution] = {}
+        self.setpoints: list[Floats] = []
+        self.is_updated = False
+
+    def _set_penalties(self, params: PublicParameters) -> None:
+        """Adopt the penalties of the public parameters; arrays are (part, site, interval)."""
+        self.public_parameters = params
+        inverse_penalty = np.stack(
+            [params.inverse_penalty_p[self.buses], params.inverse_penalty_q[self.buses]]
+        )
+        self._inverse_penalty = inverse_penalty[:, :, np.newaxis] * params.inverse_penalty_scale
         penalty = np.divide(
             1.0,
             self._inverse_penalty,
             out=np.zeros_like(self._inverse_penalty),
             where=self._inverse_penalty > 0.0,
         )
-        self.steps = self.alone_steps.with_penalties(penalty[0], penalty[1])
+        self.subproblems = self.unpenalised_subproblems.with_penalties(penalty[0], penalty[1])
 
-    def has_other_parameters(self, params: Register) -> bool:
+    def has_other_parameters(self, params: PublicParameters) -> bool:
         """Return whether the penalties or the safety margin to the limits have changed."""
-        current = self.register
-        return params.stiffness is not current.stiffness or params.inner != current.inner
+        current = self.public_parameters
+        return (
+            params.penalty_scale is not current.penalty_scale
+            or params.tightening_margin != current.tightening_margin
+        )
 
-    def update_penalties(self, params: Register) -> None:
+    def update_penalties(self, params: PublicParameters) -> None:
         """Continue from the same targets and prices with new penalties."""
         targets = self.targets
         self._set_penalties(params)
@@ -132,9 +137,9 @@ class LocalSites:
 
         Prices out of range, which only a state out of range can cause, are clipped.
         """
-        bound = PRICE_ACCEPTED_MAX * self.register.unit
+        bound = PRICE_ACCEPTED_MAX * self.public_parameters.price_unit
         prices = np.minimum(np.maximum(prices, -bound), bound)
-        index, interval_count = self._indices[bus], self.register.interval_count
+        index, interval_count = self._indices[bus], self.public_parameters.interval_count
         active, reactive = (self.ray_p, self.ray_q) if is_ray else (self.price_p, self.price_q)
         active[index] = prices[:interval_count]
         if len(prices) > interval_count:
@@ -147,7 +152,7 @@ class LocalSites:
     def pack(self) -> bytes:
         """Return targets and prices as float64 bytes, which are independent of the penalties."""
         values = np.concatenate([self.targets, np.stack([self.price_p, self.price_q])])
-        return octets_of(values)
+        return encode_doubles(values)
 
     def restore(self, data: bytes) -> bool:
         """Resume from the result of :meth:`pack`; return whether it belongs to these sites."""
@@ -167,7 +172,7 @@ class LocalSites:
             self.state - self._inverse_penalty * np.stack([self.price_p, self.price_q])
         )
 
-    def take(self, setpoints: list[Floats]) -> None:
+    def store_solutions(self, setpoints: list[Floats]) -> None:
         """Store the subproblem solutions for the current prices."""
         self.setpoints, self.demand = setpoints, self._demands(setpoints)
 
@@ -178,41 +183,53 @@ class LocalSites:
     @cached_property
     def _stacked_model(self) -> tuple[Floats, sparse.csr_matrix]:
         """The loads of all sites, and the matrix that maps their set-points to injections."""
-        active = [site.load_p for site in self.members], [site.inject_p for site in self.members]
-        reactive = [site.load_q for site in self.members], [site.inject_q for site in self.members]
+        active = [site.load_p for site in self.problems], [site.inject_p for site in self.problems]
+        reactive = (
+            [site.load_q for site in self.problems],
+            [site.inject_q for site in self.problems],
+        )
         blocks = [sparse.block_diag(matrices, format="csr") for _, matrices in (active, reactive)]
         return np.array([active[0], reactive[0]]), sparse.vstack(blocks, format="csr")
 
     def set_first_state(self) -> None:
         """Set the first state: the active demand at the tariff, and the reactive load."""
-        load_q = np.array([site.load_q for site in self.members])
+        load_q = np.array([site.load_q for site in self.problems])
         start = np.stack([self.demand[0], load_q.reshape(self.demand[0].shape)])
         self.state = start + np.stack([self.price_p, self.price_q]) * self._inverse_penalty
-        self.image = self._quantise(self.state)
+        self.updated_state = self._quantise(self.state)
 
-    def update(self, iteration: int, relaxation: float, *, is_rebased: bool = False) -> None:
+    def update(
+        self, iteration: int, relaxation: float, *, has_own_start_state: bool = False
+    ) -> None:
         """Compute the updated states from the solutions, and remember the iteration.
 
-        Set ``is_rebased`` if the iteration did not start at the states that were last shared.
+        Set ``has_own_start_state`` if the iteration did not start at the states that were last
+        shared.
         """
         residual = relaxation * np.where(
             self._inverse_penalty > 0.0, self.demand - self.targets, 0.0
         )
-        self.image = self._images[iteration] = self._quantise(self.state + residual)
-        self._points[iteration] = self._quantise(self.state) if is_rebased else self._shared
-        self._answers[iteration] = _Answer(
-            self._shared, np.stack([self.price_p, self.price_q]), self.setpoints
+        self.updated_state = self._updated_states[iteration] = self._quantise(self.state + residual)
+        self._start_states[iteration] = (
+            self._quantise(self.state) if has_own_start_state else self._last_shared_state
         )
-        self.is_stepped = True
+        self._past_solutions[iteration] = _PastSolution(
+            self._last_shared_state, np.stack([self.price_p, self.price_q]), self.setpoints
+        )
+        self.is_updated = True
 
-    def forget(self, oldest: int) -> None:
+    def drop_history_before(self, oldest: int) -> None:
         """Drop the iterations before the oldest one that can still be needed."""
-        for iteration in [number for number in self._answers if number < oldest]:
-            del self._points[iteration], self._images[iteration], self._answers[iteration]
+        for iteration in [number for number in self._past_solutions if number < oldest]:
+            del (
+                self._start_states[iteration],
+                self._updated_states[iteration],
+                self._past_solutions[iteration],
+            )
 
     def _quantise(self, state: Floats) -> Floats:
         """Round a state as it is shared; it stays in range whatever prices others have caused."""
-        bound = self.register.state_max[:, self.own]
+        bound = self.public_parameters.state_max[:, self.buses]
         return np.asarray(
             np.clip(np.rint(state * 2.0**POWER_BITS), -bound, bound) / 2.0**POWER_BITS
         )
@@ -221,29 +238,33 @@ class LocalSites:
 
     def next_states(self, mixture: Mixture | None) -> Vectors:
         """Move the states as a mixture prescribes, or not at all, and return them."""
-        moved = self.state if mixture is None else mixture.apply(self._points, self._images)
-        self.state = self._shared = self._quantise(moved)
-        self.is_stepped = False
+        moved = (
+            self.state
+            if mixture is None
+            else mixture.apply(self._start_states, self._updated_states)
+        )
+        self.state = self._last_shared_state = self._quantise(moved)
+        self.is_updated = False
         return dict(self._vectors_by_bus(self.state))
 
-    def with_points(self, states: Vectors, iteration: int) -> Vectors:
+    def with_start_states(self, states: Vectors, iteration: int) -> Vectors:
         """Append the states at which an iteration started."""
-        start_states = self._vectors_by_bus(self._points[iteration])
-        return {bus: np.concatenate([states[bus], start_states[bus]]) for bus in self.own}
+        start_states = self._vectors_by_bus(self._start_states[iteration])
+        return {bus: np.concatenate([states[bus], start_states[bus]]) for bus in self.buses}
 
     def _vectors_by_bus(self, values: Floats) -> dict[int, Integers]:
         """Return one fixed-point vector per bus, active then reactive."""
-        return dict(zip(self.own, np.hstack(list(power_steps(values))), strict=True))
+        return dict(zip(self.buses, np.hstack(list(power_to_fixed_point(values))), strict=True))
 
-    def answers(self) -> Vectors:
+    def solution_vectors(self) -> Vectors:
         """Return each site's demands, device cost and updated state."""
         demands, updated_states = (
             self._vectors_by_bus(self.demand),
-            self._vectors_by_bus(self.image),
+            self._vectors_by_bus(self.updated_state),
         )
         vectors: Vectors = {}
-        for site, x, bus in zip(self.members, self.setpoints, self.own, strict=True):
-            cost = round(site.cost(x) / self.register.unit * 2.0**AMOUNT_BITS)
+        for site, x, bus in zip(self.problems, self.setpoints, self.buses, strict=True):
+            cost = round(site.cost(x) / self.public_parameters.price_unit * 2.0**AMOUNT_BITS)
             vectors[bus] = [*demands[bus].tolist(), cost, *updated_states[bus].tolist()]
         return vectors
 
@@ -252,9 +273,9 @@ class LocalSites:
 
     def site_gaps(self, responses: BestResponses) -> Vectors:
         """Return each site's optimality gap: what its best response to the prices would save."""
-        unit, vectors = self.register.unit, Vectors()
-        for index, (bus, x) in enumerate(zip(self.own, responses.setpoints, strict=True)):
-            site = self.members[index]
+        unit, vectors = self.public_parameters.price_unit, Vectors()
+        for index, (bus, x) in enumerate(zip(self.buses, responses.setpoints, strict=True)):
+            site = self.problems[index]
             current = site.cost(self.setpoints[index]) + self._payment(index, self.demand[:, index])
             minimum = site.cost(x) + self._payment(
                 index, np.stack([site.demand_p(x), site.demand_q(x)])
@@ -262,14 +283,16 @@ class LocalSites:
             vectors[bus] = [round((current - minimum) / unit * 2.0**AMOUNT_BITS)]
         return vectors
 
-    def excess_proofs(self, responses: BestResponses) -> Vectors:
+    def infeasibility_proofs(self, responses: BestResponses) -> Vectors:
         """Return each site's proof of the demands that minimise the weighted violation."""
         vectors: Vectors = {}
-        for index, bus in enumerate(self.own):
-            site, x = self.members[index], responses.setpoints[index]
+        for index, bus in enumerate(self.buses):
+            site, x = self.problems[index], responses.setpoints[index]
             ray = (self.ray_p[index], self.ray_q[index])
             rows = responses.row_multipliers[index]
-            proof = proof_of(without_costs(site), x, x, rows, *ray, self.register.unit)
+            proof = proof_of(
+                without_costs(site), x, x, rows, *ray, self.public_parameters.price_unit
+            )
             # Without device costs the linearisation point is irrelevant, but the shape requires
             # one.
             zeros = np.zeros(np.count_nonzero(site.quadratic), dtype=np.int64)
@@ -279,36 +302,36 @@ class LocalSites:
     def proofs(self, responses: BestResponses) -> Vectors:
         """Return each site's plan with the multipliers that prove it at the present prices."""
         price = np.stack([self.price_p, self.price_q])
-        return dict(zip(self.own, self._proofs(self.setpoints, responses, price), strict=True))
+        return dict(zip(self.buses, self._proofs(self.setpoints, responses, price), strict=True))
 
-    def checked_prices(
-        self, check: SpotCheck, params_of: Callable[[int], Register]
+    def spot_check_prices(
+        self, check: SpotCheck, params_of: Callable[[int], PublicParameters]
     ) -> list[Floats]:
         """Return the prices (part, site, interval) at which each proof of a spot check holds."""
         prices = []
         for number in check.iterations:
-            state, price, setpoints = self._answers[number]
+            state, price, setpoints = self._past_solutions[number]
             plans = [
                 fixed_point_demands(site, x)
-                for site, x in zip(self.members, setpoints, strict=True)
+                for site, x in zip(self.problems, setpoints, strict=True)
             ]
             demand = np.array(plans).swapaxes(0, 1)
             parameter_sets = params_of(number - 1), params_of(number)
-            prices.append(marginal_prices(*parameter_sets, self.own, price, state, demand))
-        if check.site_gap_at is not None:
-            prices.append(self._answers[check.site_gap_at].price)
+            prices.append(marginal_prices(*parameter_sets, self.buses, price, state, demand))
+        if check.site_gap_iteration is not None:
+            prices.append(self._past_solutions[check.site_gap_iteration].price)
         return prices
 
-    def checked_proofs(
+    def spot_check_proofs(
         self, check: SpotCheck, prices: Sequence[Floats], responses: Sequence[BestResponses]
     ) -> Vectors:
         """Return the proofs of a spot check; that of a site gap is about the cheapest plan."""
-        plans = [self._answers[number].setpoints for number in check.iterations]
+        plans = [self._past_solutions[number].setpoints for number in check.iterations]
         plans += [response.setpoints for response in responses[len(plans) :]]
         proofs = [
             self._proofs(*arguments) for arguments in zip(plans, responses, prices, strict=True)
         ]
-        return dict(zip(self.own, map(np.concatenate, zip(*proofs, strict=True)), strict=True))
+        return dict(zip(self.buses, map(np.concatenate, zip(*proofs, strict=True)), strict=True))
 
     def _proofs(
         self, plans: list[Floats], responses: BestResponses, price: Floats
@@ -321,7 +344,7 @@ class LocalSites:
                 responses.row_multipliers[index],
                 price[0, index],
                 price[1, index],
-                self.register.unit,
+                self.public_parameters.price_unit,
             )
-            for index, site in enumerate(self.members)
+            for index, site in enumerate(self.problems)
         ]

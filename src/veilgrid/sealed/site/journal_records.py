@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from veilgrid.sealed.messages import Began, SplittingStates
+from veilgrid.sealed.messages import AdmmStates, AttemptRecord
 
 
 class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
@@ -33,7 +33,7 @@ class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
     public: dict[str, Any]
 
 
-class Proved(msgspec.Struct, frozen=True, tag=True):
+class PlanRecord(msgspec.Struct, frozen=True, tag="Proved"):
     """The sites' journal record of the plan that they are about to prove, without payments.
 
     Attributes
@@ -47,4 +47,4 @@ class Proved(msgspec.Struct, frozen=True, tag=True):
     plan: SiteOutcome
 
 
-SiteRecord = Began | SplittingStates | Proved | SiteOutcome
+SiteRecord = AttemptRecord | AdmmStates | PlanRecord | SiteOutcome

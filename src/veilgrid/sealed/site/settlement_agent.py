@@ -32,30 +32,30 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.inputs.client import Seeds, submit_with_seeds
 from veilgrid.mpc.messages import Submission
-from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, DayKeys
-from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, EphemeralKeys
+from veilgrid.sealed.iteration.inputs import BID_LABEL, SETTLEMENT_AGENT_BUS, client_of
 from veilgrid.sealed.messages import (
-    Again,
+    AbortNotice,
+    AgentOutcome,
+    AgentSubmissionRecord,
     Agreement,
-    Collected,
-    Collecting,
-    DayKey,
-    DayOver,
-    Rejoined,
-    Stopped,
+    EndOfDayNotice,
+    KeyAnnouncement,
+    NewAttemptNotice,
+    RejoinRequest,
 )
 from veilgrid.sealed.proofs.kkt import COST_BITS
-from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNotices, quorum_value
+from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNoticeCollector, quorum_value
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signs
+from veilgrid.signature import SupportsSigning
 
-AgentRecord = Collecting | Collected
+AgentRecord = AgentSubmissionRecord | AgentOutcome
 
 MICRO: Final = 1_000_000
 _SET_KEYS_TIMER: Final = SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS)
 
 
-def balanced(payments: Mapping[int, float], substation: int) -> dict[int, float]:
+def balance_payments(payments: Mapping[int, float], substation: int) -> dict[int, float]:
     """Return payments that sum to zero: the substation receives what all others pay.
 
     Parameters
@@ -92,26 +92,26 @@ class SettlementAgent:
         agreement: Agreement,
         unit: float,
         *,
-        signer: Signs,
+        signer: SupportsSigning,
         randomness: Randomness,
         records: Sequence[AgentRecord] = (),
     ) -> None:
         self.me, self.agreement, self._unit = me, agreement, unit
         self._signer, self._randomness = signer, randomness
-        self._commitment: Collecting | None = None
-        self.collected: Collected | None = None
-        self._attempt_notices: dict[NodeId, Again] = {}
-        self._end_notices: dict[NodeId, DayOver] = {}
-        self._stops = AbortNotices()
-        self._is_over = self._is_waiting = False
-        self._day_keys = DayKeys(agreement)
+        self._commitment: AgentSubmissionRecord | None = None
+        self.outcome: AgentOutcome | None = None
+        self._attempt_notices: dict[NodeId, NewAttemptNotice] = {}
+        self._end_notices: dict[NodeId, EndOfDayNotice] = {}
+        self._abort_notices = AbortNoticeCollector()
+        self._is_over = self._is_waiting_for_keys = False
+        self._ephemeral_keys = EphemeralKeys(agreement)
         for record in records:
             match record:
-                case Collecting(attempt):
+                case AgentSubmissionRecord(attempt):
                     self._commitment = record
                     self.agreement = replace(agreement, attempt=attempt)
-                case Collected():
-                    self.collected = record
+                case AgentOutcome():
+                    self.outcome = record
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -121,32 +121,34 @@ class SettlementAgent:
         match event:
             case TimerFired(name) if name == START:
                 return self._begin()
-            case Received(sender, DayKey() as announcement) if sender in parties:
-                self._day_keys.take(sender, announcement)
-                is_due = self._is_waiting and self._day_keys.are_known
+            case Received(sender, KeyAnnouncement() as announcement) if sender in parties:
+                self._ephemeral_keys.record(sender, announcement)
+                is_due = self._is_waiting_for_keys and self._ephemeral_keys.are_all_known
                 return self._commit_now() if is_due else []
-            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting:
-                is_due = self._day_keys.are_enough
+            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting_for_keys:
+                is_due = self._ephemeral_keys.are_enough_known
                 return (
                     self._commit_now()
                     if is_due
                     else [*self._request_state(is_new=True), _SET_KEYS_TIMER]
                 )
-            case Received(sender, Again() as attempt_notice) if sender in parties:
-                return self._on_again(sender, attempt_notice)
-            case Received(sender, DayOver() as end_notice) if sender in parties:
-                return self._on_over(sender, end_notice)
-            case Received(sender, Stopped() as abort_notice) if sender in parties:
-                return self._on_stopped(sender, abort_notice)
-            case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
+            case Received(sender, NewAttemptNotice() as attempt_notice) if sender in parties:
+                return self._on_attempt_notice(sender, attempt_notice)
+            case Received(sender, EndOfDayNotice() as end_notice) if sender in parties:
+                return self._on_end_notice(sender, end_notice)
+            case Received(sender, AbortNotice() as abort_notice) if sender in parties:
+                return self._on_abort_notice(sender, abort_notice)
+            case TimerFired(name) if (
+                name == ABORT_TIMER and self._abort_notices.conclusion is not None
+            ):
                 return self._stop()
             case _:
                 return []
 
     def _begin(self) -> list[Effect]:
-        if self.collected is not None:
+        if self.outcome is not None:
             self._is_over = True
-            return [Decide(self.collected)]
+            return [Decide(self.outcome)]
         if self._commitment is None:
             return self._commit()
         # The first copy may never have been sent; parties that have it drop the duplicate.
@@ -154,78 +156,78 @@ class SettlementAgent:
 
     def _request_state(self, *, is_new: bool = False) -> list[Effect]:
         """Ask for the state of the day, or for ephemeral keys that were sent before a restart."""
-        request = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
+        request = RejoinRequest(self.agreement.day, self.agreement.attempt, is_new)
         return [Send(party, request) for party in self.agreement.parties]
 
     def _commit(self) -> list[Effect]:
         """Commit once the parties' ephemeral keys are known or the timeout has expired."""
-        if self._day_keys.are_known:
+        if self._ephemeral_keys.are_all_known:
             return self._commit_now()
-        self._is_waiting = True
+        self._is_waiting_for_keys = True
         return [_SET_KEYS_TIMER]
 
     def _commit_now(self) -> list[Effect]:
         """Share seeds with the parties; they encode a zero that is never used."""
-        agreement, self._is_waiting = self.agreement, False
+        agreement, self._is_waiting_for_keys = self.agreement, False
         submission, seeds = submit_with_seeds(
             agreement.session(0),
-            client_of(AGENT, BID),
+            client_of(SETTLEMENT_AGENT_BUS, BID_LABEL),
             [0],
             degree=agreement.degree,
-            box_keys=self._day_keys.keys,
+            encryption_keys=self._ephemeral_keys.keys,
             signer=self._signer,
             randomness=self._randomness,
         )
-        data = seeds.octets.reveal_to("own encrypted journal")
-        self._commitment = Collecting(agreement.attempt, data, submission)
+        data = seeds.data.reveal_to("own encrypted journal")
+        self._commitment = AgentSubmissionRecord(agreement.attempt, data, submission)
         return [Persist(self._commitment), *self._broadcast(submission)]
 
     def _broadcast(self, submission: Submission) -> list[Effect]:
         return [Send(party, submission) for party in self.agreement.parties]
 
-    def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
+    def _on_attempt_notice(self, sender: NodeId, notice: NewAttemptNotice) -> list[Effect]:
         """Commit again if gate closure is repeated; otherwise the commitment stands."""
         agreement = self.agreement
-        if again.day != agreement.day or again.attempt <= agreement.attempt:
+        if notice.day != agreement.day or notice.attempt <= agreement.attempt:
             return []
-        self._attempt_notices[sender] = again
-        if quorum_value(self._attempt_notices, agreement) != again or not again.is_from_bids:
+        self._attempt_notices[sender] = notice
+        if quorum_value(self._attempt_notices, agreement) != notice or not notice.repeats_bidding:
             return []
         self._attempt_notices.clear()
-        self.agreement = replace(agreement, attempt=again.attempt)
+        self.agreement = replace(agreement, attempt=notice.attempt)
         return self._commit()
 
-    def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
+    def _on_end_notice(self, sender: NodeId, notice: EndOfDayNotice) -> list[Effect]:
         """Unmask the payments once more than ``degree`` parties report the same output."""
-        if over.day != self.agreement.day:
+        if notice.day != self.agreement.day:
             return []
-        self._end_notices[sender] = over
-        if quorum_value(self._end_notices, self.agreement) != over:
+        self._end_notices[sender] = notice
+        if quorum_value(self._end_notices, self.agreement) != notice:
             return []
         payments: dict[int, float] = {}
-        if AGENT in over.own and self._commitment is not None:
-            session = replace(self.agreement, attempt=over.attempt).session(over.task - 1)
+        if SETTLEMENT_AGENT_BUS in notice.private_outputs and self._commitment is not None:
+            session = replace(self.agreement, attempt=notice.attempt).session(notice.task - 1)
             n, degree = len(self.agreement.parties), self.agreement.degree
             seeds = Seeds(n, degree, Secret(self._commitment.seeds))
-            amounts = seeds.unpadded(over.own[AGENT], session)
+            amounts = seeds.remove_pads(notice.private_outputs[SETTLEMENT_AGENT_BUS], session)
             scale = self._unit / 2.0 ** (COST_BITS + 1)
             payments = {bus: amount * scale for bus, amount in enumerate(amounts)}
         self._is_over = True
-        self.collected = Collected(payments, msgspec.msgpack.decode(over.public))
-        return [Persist(self.collected), Decide(self.collected)]
+        self.outcome = AgentOutcome(payments, msgspec.msgpack.decode(notice.public))
+        return [Persist(self.outcome), Decide(self.outcome)]
 
-    def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """End once more than ``degree`` parties report that the day was aborted."""
-        is_conclusive = self._stops.take(sender, stopped, self.agreement)
-        if not is_conclusive and self._stops.last is not None:
+        is_conclusive = self._abort_notices.record(sender, notice, self.agreement)
+        if not is_conclusive and self._abort_notices.conclusion is not None:
             return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)]
         return self._stop() if is_conclusive else []
 
     @property
-    def stopped(self) -> Stopped | None:
+    def abort_conclusion(self) -> AbortNotice | None:
         """The conclusion from the parties' abort notices, if enough have arrived."""
-        return self._stops.last
+        return self._abort_notices.conclusion
 
     def _stop(self) -> list[Effect]:
         self._is_over = True
-        return [Decide(self._stops.last)]
+        return [Decide(self._abort_notices.conclusion)]

@@ -28,10 +28,10 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.public.float_bytes import octets_of
-from veilgrid.coordination.public.public_parameters import FACTOR_BITS, POWER_BITS, Integers
-from veilgrid.coordination.public.sparsity import Shape
-from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.public.float_bytes import encode_doubles
+from veilgrid.coordination.public.public_parameters import COEFFICIENT_BITS, POWER_BITS, Integers
+from veilgrid.coordination.public.sparsity import ProblemShape
+from veilgrid.coordination.site_step import SiteSolutions
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
@@ -54,32 +54,32 @@ from veilgrid.mpc.inputs.client import (
     LaterInput,
     Seeds,
     digest_of,
+    remove_pads_of_each,
     submit_each,
     submit_with_seeds,
-    unpadded_each,
 )
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, DayKeys
-from veilgrid.sealed.iteration.inputs import BID, client_of
-from veilgrid.sealed.iteration.program import Binding
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, EphemeralKeys
+from veilgrid.sealed.iteration.inputs import BID_LABEL, client_of
+from veilgrid.sealed.iteration.program import PackedActiveSet
 from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.messages import (
-    Again,
+    AbortNotice,
+    AdmmStates,
     Agreement,
-    Began,
-    DayKey,
-    DayOver,
-    Notice,
-    Rejoined,
-    SplittingStates,
-    Stopped,
+    AttemptRecord,
+    EndOfDayNotice,
+    KeyAnnouncement,
+    NewAttemptNotice,
+    RejoinRequest,
+    TaskOutput,
 )
 from veilgrid.sealed.proofs.bid import bid_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
-from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNotices, quorum_value
+from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNoticeCollector, quorum_value
 from veilgrid.sealed.restart import sign_restart, signing_bus
-from veilgrid.sealed.schedule import LIMIT, TaskSchedule
+from veilgrid.sealed.schedule import ITERATION_LIMIT, TaskSchedule
 from veilgrid.sealed.site._local_solver import (
     BestResponses,
     solve_best_responses,
@@ -88,27 +88,27 @@ from veilgrid.sealed.site._local_solver import (
     without_costs,
 )
 from veilgrid.sealed.site._private_state import LocalSites
-from veilgrid.sealed.site.journal_records import Proved, SiteOutcome, SiteRecord
+from veilgrid.sealed.site.journal_records import PlanRecord, SiteOutcome, SiteRecord
 from veilgrid.sealed.task_kinds import (
-    ANSWER,
     CERTIFICATE,
-    CHALLENGE,
     DONE,
     INFEASIBILITY,
     RAY,
     SITE_GAP,
+    SOLUTION,
+    SPOT_CHECK,
     STATE,
 )
 from veilgrid.secret import Randomness, Secret
 
-_ANSWERED: Final = "answered"
-_CHEAPEST: Final = "cheapest"
+_PROXIMAL_JOB: Final = "answered"
+_BEST_RESPONSE_JOB: Final = "cheapest"
 CHECKPOINT_INTERVAL: Final = 4
 """Iterations between two journal records of the sites' ADMM states."""
 
 
 def _bytes_by_bus(buses: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
-    return {bus: octets_of(array) for bus, array in zip(buses, arrays, strict=True)}
+    return {bus: encode_doubles(array) for bus, array in zip(buses, arrays, strict=True)}
 
 
 class SiteGroup:
@@ -143,46 +143,50 @@ class SiteGroup:
         agreement: Agreement,
         schedule: TaskSchedule,
         sites: Mapping[int, Site],
-        plans_alone: Mapping[int, Floats],
+        standalone_plans: Mapping[int, Floats],
         *,
         keys: Mapping[int, SiteKeys],
         randomness: Randomness,
         executor: ThreadPoolExecutor,
         records: Sequence[SiteRecord] = (),
-        start: SplittingStates | None = None,
+        start: AdmmStates | None = None,
     ) -> None:
         self.me, self.agreement, self.schedule = me, agreement, schedule
-        self._sites, self._standalone_plans, self._keys = dict(sites), dict(plans_alone), dict(keys)
-        self._shapes = {bus: Shape.of(site) for bus, site in sites.items()}
+        self._sites, self._standalone_plans, self._keys = (
+            dict(sites),
+            dict(standalone_plans),
+            dict(keys),
+        )
+        self._shapes = {bus: ProblemShape.of(site) for bus, site in sites.items()}
         self._randomness, self._executor = randomness, executor
-        self._notices: dict[int, dict[NodeId, Notice]] = {}
+        self._task_outputs: dict[int, dict[NodeId, TaskOutput]] = {}
         self._seeds: dict[int, Seeds] = {}
         self._sessions: set[bytes] = set()
         self._payments: dict[int, float] = {}
-        self._own_costs: dict[int, float] = {}
+        self._device_costs: dict[int, float] = {}
         self._is_over = False
-        self._stops = AbortNotices()
+        self._abort_notices = AbortNoticeCollector()
         self._initial_schedule, self._attempt_notices = (
             copy.deepcopy(schedule),
-            dict[NodeId, Again](),
+            dict[NodeId, NewAttemptNotice](),
         )
         self._has_restarted = False
-        self._last_states: SplittingStates | None = None
-        self._start = start
-        self._ended: SiteOutcome | None = None
-        self._proved: Proved | None = None
-        self._end_notices: dict[NodeId, DayOver] = {}
+        self._last_states: AdmmStates | None = None
+        self._warm_start = start
+        self._final_outcome: SiteOutcome | None = None
+        self._plan_record: PlanRecord | None = None
+        self._end_notices: dict[NodeId, EndOfDayNotice] = {}
         self.bid_digests: dict[int, bytes] = {}
         self._bids_to_resend: list[Submission] = []
-        self._day_keys, self._is_waiting = DayKeys(agreement), False
+        self._ephemeral_keys, self._is_waiting_for_keys = EphemeralKeys(agreement), False
         self._restore(records)
-        self._arrange()
+        self._set_up_local_sites()
 
     def _restore(self, records: Sequence[SiteRecord]) -> None:
         """Restore the state from the journal; nothing more is sent in the interrupted attempt."""
         for record in records:
             match record:
-                case Began(attempt, _, bids, seeds):
+                case AttemptRecord(attempt, _, bids, seeds):
                     self.bid_digests, self._bids_to_resend = dict(bids), record.submissions
                     n, degree = len(self.agreement.parties), self.agreement.degree
                     self._seeds = {
@@ -190,17 +194,19 @@ class SiteGroup:
                     }
                     self._has_restarted = True
                     self.agreement = replace(self.agreement, attempt=attempt)
-                case SplittingStates():
+                case AdmmStates():
                     self._last_states = record
-                case Proved():
-                    self._proved = record
+                case PlanRecord():
+                    self._plan_record = record
                 case SiteOutcome():
-                    self._ended = record
+                    self._final_outcome = record
 
-    def _arrange(self) -> None:
+    def _set_up_local_sites(self) -> None:
         """Set up the numerical state for the sites that still take part."""
-        buses = [bus for bus in self.schedule.members if bus in self._sites]
-        self._mine = LocalSites(self._sites, buses, self.schedule.register, self._executor)
+        buses = [bus for bus in self.schedule.participating_buses if bus in self._sites]
+        self._local_sites = LocalSites(
+            self._sites, buses, self.schedule.public_parameters, self._executor
+        )
         self._best_responses: BestResponses | None = None
 
     # -- events ---------------------------------------------------------------------------------
@@ -212,61 +218,74 @@ class SiteGroup:
         match event:
             case TimerFired(name) if name == START:
                 return self._request_restart() if self._has_restarted else self._bid()
-            case Received(sender, DayKey() as announcement) if sender in self.agreement.parties:
+            case Received(sender, KeyAnnouncement() as announcement) if (
+                sender in self.agreement.parties
+            ):
                 return self._on_key(sender, announcement)
-            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting:
-                is_due = self._day_keys.are_enough
+            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting_for_keys:
+                is_due = self._ephemeral_keys.are_enough_known
                 return self._bid_now() if is_due else self._ask_for_keys()
-            case Received(sender, DayOver() as end_notice) if sender in self.agreement.parties:
-                return self._on_over(sender, end_notice)
-            case Received(_, Notice()) if self._has_restarted:
+            case Received(sender, EndOfDayNotice() as end_notice) if (
+                sender in self.agreement.parties
+            ):
+                return self._on_end_notice(sender, end_notice)
+            case Received(_, TaskOutput()) if self._has_restarted:
                 return []
-            case Computed((_, number), value) if number == self._job:
+            case Computed((_, number), value) if number == self._job_id:
                 return self._on_computed(value)
-            case Received(sender, Notice() as notice) if sender in self.agreement.parties:
-                return self._on_notice(sender, notice)
-            case Received(sender, Stopped() as abort_notice) if sender in self.agreement.parties:
+            case Received(sender, TaskOutput() as notice) if sender in self.agreement.parties:
+                return self._on_task_output(sender, notice)
+            case Received(sender, AbortNotice() as abort_notice) if (
+                sender in self.agreement.parties
+            ):
                 return self._on_abort_notice(sender, abort_notice)
-            case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
-                return self._on_stopped(self._stops.last)
-            case Received(sender, Again() as attempt_notice) if sender in self.agreement.parties:
-                return self._on_again(sender, attempt_notice)
+            case TimerFired(name) if (
+                name == ABORT_TIMER and self._abort_notices.conclusion is not None
+            ):
+                return self._end_with_abort(self._abort_notices.conclusion)
+            case Received(sender, NewAttemptNotice() as attempt_notice) if (
+                sender in self.agreement.parties
+            ):
+                return self._on_attempt_notice(sender, attempt_notice)
             case _:
                 return []
 
     def _request_restart(self) -> list[Effect]:
         """Request a new attempt, because an attempt cannot be continued after a restart."""
-        if self._ended is not None:
+        if self._final_outcome is not None:
             self._is_over = True
-            return [Decide(self._ended)]
-        agreement, nonce = self.agreement, self._randomness.octets(16)
+            return [Decide(self._final_outcome)]
+        agreement, nonce = self.agreement, self._randomness.random_bytes(16)
         signer = self._keys[signing_bus(agreement, self.me) or 0].signer
-        request = Rejoined(agreement.day, agreement.attempt, group=self.me, nonce=nonce)
+        request = RejoinRequest(agreement.day, agreement.attempt, group=self.me, nonce=nonce)
         messages = (*self._bids_to_resend, sign_restart(request, signer))
         return [Send(party, message) for message in messages for party in agreement.parties]
 
     def _ask_for_keys(self) -> list[Effect]:
         """Request the ephemeral keys, which may have been announced before this process began."""
-        request = Rejoined(self.agreement.day, self.agreement.attempt, is_new=True)
+        request = RejoinRequest(self.agreement.day, self.agreement.attempt, is_new=True)
         return [
             *(Send(party, request) for party in self.agreement.parties),
             SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS),
         ]
 
-    def _on_key(self, sender: NodeId, key: DayKey) -> list[Effect]:
+    def _on_key(self, sender: NodeId, key: KeyAnnouncement) -> list[Effect]:
         """Bid once all keys are known. A party that starts late gets the same bids again."""
-        self._day_keys.take(sender, key)
-        if self._is_waiting:
-            return self._bid_now() if self._day_keys.are_known else []
+        self._ephemeral_keys.record(sender, key)
+        if self._is_waiting_for_keys:
+            return self._bid_now() if self._ephemeral_keys.are_all_known else []
         is_own_key = sender == key.party and key.day == self.agreement.day
         return [Send(sender, bid) for bid in self._bids_to_resend] if is_own_key else []
 
-    def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
+    def _on_end_notice(self, sender: NodeId, end_notice: EndOfDayNotice) -> list[Effect]:
         """Finish with the proved plan, because the day ended while this process was down."""
-        if not (self._has_restarted or self._is_waiting) or over.day != self.agreement.day:
+        if (
+            not (self._has_restarted or self._is_waiting_for_keys)
+            or end_notice.day != self.agreement.day
+        ):
             return []
-        self._end_notices[sender] = over
-        notice, plan_record = quorum_value(self._end_notices, self.agreement), self._proved
+        self._end_notices[sender] = end_notice
+        notice, plan_record = quorum_value(self._end_notices, self.agreement), self._plan_record
         if notice is None:
             return []
         public_outputs, last_task = (
@@ -278,13 +297,13 @@ class SiteGroup:
         )
         if plan_record is None or not is_last or not public_outputs["certificate"]:
             reason = "the day ended while this process was down, and its results are lost"
-            return self._on_stopped(Stopped(self.agreement.day, notice.task, reason, []))
+            return self._end_with_abort(AbortNotice(self.agreement.day, notice.task, reason, []))
         session = replace(self.agreement, attempt=notice.attempt).session(plan_record.task)
-        self._read_amounts(notice.own, session)
+        self._read_amounts(notice.private_outputs, session)
         outcome = msgspec.structs.replace(
             plan_record.plan,
             payments=self._payments,
-            own_costs=self._own_costs,
+            own_costs=self._device_costs,
             public=public_outputs,
         )
         self._is_over = True
@@ -292,29 +311,29 @@ class SiteGroup:
 
     def _read_amounts(self, outputs: Mapping[int, bytes], session: bytes) -> None:
         """Read payments and costs; a site that never bid pays nothing."""
-        unit = self.schedule.register.unit
+        unit = self.schedule.public_parameters.price_unit
         self._payments = dict.fromkeys(self._sites, 0.0)
-        self._own_costs = dict.fromkeys(self._sites, 0.0)
+        self._device_costs = dict.fromkeys(self._sites, 0.0)
         for bus, data in outputs.items():
-            values = self._seeds[bus].unpadded(data, session)
+            values = self._seeds[bus].remove_pads(data, session)
             amounts = [value / 2.0 ** (COST_BITS + 1) * unit for value in values]
-            self._payments[bus], self._own_costs[bus] = amounts
+            self._payments[bus], self._device_costs[bus] = amounts
 
     def _bid(self) -> list[Effect]:
         """Bid as soon as the parties' ephemeral keys are known or the timeout has expired."""
-        if self._day_keys.are_known:
+        if self._ephemeral_keys.are_all_known:
             return self._bid_now()
-        self._is_waiting = True
+        self._is_waiting_for_keys = True
         return [SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS)]
 
     def _bid_now(self) -> list[Effect]:
-        self._is_waiting = False
-        unit = self.schedule.register.unit
+        self._is_waiting_for_keys = False
+        unit = self.schedule.public_parameters.price_unit
         bids = {
             bus: bid_of(site, unit, self._standalone_plans[bus])
             for bus, site in self._sites.items()
         }
-        submissions = self._submit(bids, BID)
+        submissions = self._submit(bids, BID_LABEL)
         parties = self.agreement.parties
         # Four parties never ask for new bids.
         if elimination.is_used(len(parties), self.agreement.degree):
@@ -322,43 +341,46 @@ class SiteGroup:
             self._bids_to_resend = [send.message for send in sends if send.to == parties[0]]
         return [Persist(self._attempt_record()), *submissions]
 
-    def _attempt_record(self) -> Began:
+    def _attempt_record(self) -> AttemptRecord:
         """Return the journal record of the current attempt, with the seeds of the bids' pads."""
         seeds = {
-            bus: site_seeds.octets.reveal_to("own encrypted journal")
+            bus: site_seeds.data.reveal_to("own encrypted journal")
             for bus, site_seeds in self._seeds.items()
         }
         attempt, resend = self.agreement.attempt, self._bids_to_resend
-        return Began(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
+        return AttemptRecord(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
 
-    def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
+    def _submit(self, vectors: Mapping[int, Integers | list[int]], task_label: str) -> list[Effect]:
         """Secret-share one vector per site for the current task."""
         session = self.agreement.session(self.schedule.task.number)
         invariant(session not in self._sessions, "a site sends only one input per session")
         self._sessions.add(session)
-        if name == BID:
+        if task_label == BID_LABEL:
             messages = [
-                self._message(session, bus, name, vector) for bus, vector in vectors.items()
+                self._bid_submission(session, bus, task_label, vector)
+                for bus, vector in vectors.items()
             ]
         else:  # Later messages derive their seeds from those of the bids [sealed 4.2].
             later = [
-                LaterInput(client_of(bus, name), vector, self._seeds[bus], self._keys[bus].signer)
+                LaterInput(
+                    client_of(bus, task_label), vector, self._seeds[bus], self._keys[bus].signer
+                )
                 for bus, vector in vectors.items()
             ]
             messages = submit_each(session, later)
         return [Send(party, message) for message in messages for party in self.agreement.parties]
 
-    def _message(
-        self, session: bytes, bus: int, name: str, vector: Integers | list[int]
+    def _bid_submission(
+        self, session: bytes, bus: int, task_label: str, vector: Integers | list[int]
     ) -> Submission:
         """Create a bid's submission with fresh, encrypted seeds."""
-        client, signer = client_of(bus, name), self._keys[bus].signer
+        client, signer = client_of(bus, task_label), self._keys[bus].signer
         submission, self._seeds[bus] = submit_with_seeds(
             session,
             client,
             vector,
             degree=self.agreement.degree,
-            box_keys=self._day_keys.keys,
+            encryption_keys=self._ephemeral_keys.keys,
             signer=signer,
             randomness=self._randomness,
         )
@@ -367,230 +389,256 @@ class SiteGroup:
 
     # -- receiving results -------------------------------------------------------------------------
 
-    def _on_notice(self, sender: NodeId, notice: Notice) -> list[Effect]:
+    def _on_task_output(self, sender: NodeId, notice: TaskOutput) -> list[Effect]:
         number = self.schedule.task.number
         if not self._is_current(notice) or not number <= notice.task <= number + 1:
             return []
-        self._notices.setdefault(notice.task, {})[sender] = notice
+        self._task_outputs.setdefault(notice.task, {})[sender] = notice
         return self._advance()
 
-    def _is_current(self, notice: Notice) -> bool:
+    def _is_current(self, notice: TaskOutput) -> bool:
         return (notice.day, notice.attempt) == (self.agreement.day, self.agreement.attempt)
 
     @property
-    def _job(self) -> tuple[int, int]:
+    def _job_id(self) -> tuple[int, int]:
         return self.agreement.attempt, self.schedule.task.number
 
-    def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
+    def _on_attempt_notice(self, sender: NodeId, notice: NewAttemptNotice) -> list[Effect]:
         """Restart from the last states once more than ``degree`` parties announce an attempt."""
         agreement = self.agreement
-        if again.day != agreement.day or again.attempt <= agreement.attempt:
+        if notice.day != agreement.day or notice.attempt <= agreement.attempt:
             return []
-        self._attempt_notices[sender] = again
-        if list(self._attempt_notices.values()).count(again) <= agreement.degree:
+        self._attempt_notices[sender] = notice
+        if list(self._attempt_notices.values()).count(notice) <= agreement.degree:
             return []
         self._attempt_notices.clear()
-        self._notices.clear()
-        self.agreement = replace(agreement, attempt=again.attempt)
+        self._task_outputs.clear()
+        self.agreement = replace(agreement, attempt=notice.attempt)
         is_warm = self.schedule.task.iteration > 1
-        previous, had_restarted, self._has_restarted = self._mine, self._has_restarted, False
+        previous, had_restarted, self._has_restarted = self._local_sites, self._has_restarted, False
         self.schedule = copy.deepcopy(self._initial_schedule)
-        if again.is_from_bids:
-            self._arrange()
+        if notice.repeats_bidding:
+            self._set_up_local_sites()
             return self._bid()
-        self._is_waiting, self._bids_to_resend = False, []
-        self.schedule.advance(msgspec.msgpack.decode(again.bids))
-        self.schedule.begin_again()
-        self._arrange()
+        self._is_waiting_for_keys, self._bids_to_resend = False, []
+        self.schedule.advance(msgspec.msgpack.decode(notice.bids_result))
+        self.schedule.restart_from_bids()
+        self._set_up_local_sites()
         if is_warm:
-            self._start = SplittingStates(previous.own, previous.pack())
+            self._warm_start = AdmmStates(previous.buses, previous.pack())
         elif had_restarted:
-            self._start = self._last_states
-        return [Persist(self._attempt_record()), *self._act()]
+            self._warm_start = self._last_states
+        return [Persist(self._attempt_record()), *self._provide_inputs()]
 
-    def _on_abort_notice(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """Stop once more than ``degree`` parties report an abort."""
-        is_conclusive = self._stops.take(sender, stopped, self.agreement)
-        if is_conclusive and self._stops.last is not None:
-            return self._on_stopped(self._stops.last)
-        return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)] if self._stops.last else []
+        is_conclusive = self._abort_notices.record(sender, notice, self.agreement)
+        if is_conclusive and self._abort_notices.conclusion is not None:
+            return self._end_with_abort(self._abort_notices.conclusion)
+        return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)] if self._abort_notices.conclusion else []
 
-    def _on_stopped(self, stopped: Stopped) -> list[Effect]:
+    def _end_with_abort(self, notice: AbortNotice) -> list[Effect]:
         self._is_over = True
-        return [Decide(stopped)]
+        return [Decide(notice)]
 
     def _advance(self) -> list[Effect]:
         """Start the next task once enough parties agree on the output of the last one."""
         task = self.schedule.task
-        notice = quorum_value(self._notices.get(task.number, {}), self.agreement)
+        notice = quorum_value(self._task_outputs.get(task.number, {}), self.agreement)
         if notice is None:
             return []
         result = msgspec.msgpack.decode(notice.result)
-        self._read_outputs(notice.own, result)
-        self._notices.pop(task.number, None)
-        before = set(self.schedule.excluded), len(self.schedule.refused)
+        self._read_outputs(notice.private_outputs, result)
+        self._task_outputs.pop(task.number, None)
+        before = set(self.schedule.excluded), len(self.schedule.rejected_plans)
         self.schedule.advance(result)
-        if (set(self.schedule.excluded), len(self.schedule.refused)) != before:
+        if (set(self.schedule.excluded), len(self.schedule.rejected_plans)) != before:
             # These states are used after a rejected plan, but do not fit after an exclusion.
-            self._start = self.stand()
-            self._arrange()
-        elif self._mine.has_other_parameters(self.schedule.register):
-            self._mine.update_penalties(self.schedule.register)
-        return self._act()
+            self._warm_start = self.current_states()
+            self._set_up_local_sites()
+        elif self._local_sites.has_other_parameters(self.schedule.public_parameters):
+            self._local_sites.update_penalties(self.schedule.public_parameters)
+        return self._provide_inputs()
 
     def _read_outputs(self, outputs: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
         """Unmask the private outputs of this group's sites."""
-        task, unit = self.schedule.task, self.schedule.register.unit
+        task, unit = self.schedule.task, self.schedule.public_parameters.price_unit
         session = self.agreement.session(task.number)
         if task.kind == CERTIFICATE:
             self._read_amounts(outputs, session)
             return
         if not outputs:
             return
-        elements = unpadded_each(
+        elements = remove_pads_of_each(
             [self._seeds[bus] for bus in outputs], list(outputs.values()), session
         )
         values = approximate(elements).reshape(len(outputs), -1)
-        prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
+        prices = values * (unit / 2.0 ** (POWER_BITS + COEFFICIENT_BITS))
         if task.kind == STATE:  # Reactive prices that are known to be zero are not sent.
-            interval_count = self.schedule.register.interval_count
-            congested = msgspec.convert(result["binding"], Binding).congested
+            interval_count = self.schedule.public_parameters.interval_count
+            congested = msgspec.convert(result["binding"], PackedActiveSet).congested_intervals
             received_prices, prices = prices, np.zeros((len(outputs), 2 * interval_count))
             prices[
                 :, [*range(interval_count), *(interval_count + interval for interval in congested)]
             ] = received_prices
         for bus, site_prices in zip(outputs, prices, strict=True):
-            self._mine.store_prices(bus, site_prices, is_ray=task.kind == RAY)
+            self._local_sites.store_prices(bus, site_prices, is_ray=task.kind == RAY)
 
     # -- computing and submitting inputs -----------------------------------------------------------
 
-    def _act(self) -> list[Effect]:
+    def _provide_inputs(self) -> list[Effect]:
         """Compute or submit the sites' inputs to the current task."""
         task = self.schedule.task
         if task.kind == DONE:
             self._is_over = True
             outcome = self._outcome()
             return [Persist(outcome), Decide(outcome)]
-        if not self._mine.own:
+        if not self._local_sites.buses:
             return []
         if task.kind == STATE:
             if task.iteration == 2:
-                self._begin_warm()
+                self._apply_warm_start()
             if task.iteration > 1:
-                return self._send_state() if self._mine.is_stepped else [self._answer()]
-            local = self._mine
+                return (
+                    self._send_state() if self._local_sites.is_updated else [self._proximal_job()]
+                )
+            local = self._local_sites
             zeros = np.zeros_like(local.price_p)
-            first_arguments = (local.alone_steps, local.price_p, local.price_q, zeros, zeros)
-            return [Compute((_ANSWERED, self._job), solve_proximal, first_arguments)]
-        if task.kind == ANSWER:
+            first_arguments = (
+                local.unpenalised_subproblems,
+                local.price_p,
+                local.price_q,
+                zeros,
+                zeros,
+            )
+            return [Compute((_PROXIMAL_JOB, self._job_id), solve_proximal, first_arguments)]
+        if task.kind == SOLUTION:
             if task.iteration == 1:
-                return self._send_answer()
-            return [self._answer()]
+                return self._send_solution()
+            return [self._proximal_job()]
         if task.kind == RAY:
             return []
         if task.kind == INFEASIBILITY:
-            sites = [without_costs(site) for site in self._mine.members]
-            ray_arguments = (sites, self._mine.ray_p, self._mine.ray_q)
-            return [Compute((_CHEAPEST, self._job), solve_best_responses, ray_arguments)]
-        if task.kind == CHALLENGE:
-            check_arguments = (self._mine.members, self._checked_prices())
-            return [Compute((_CHEAPEST, self._job), solve_best_responses_each, check_arguments)]
+            sites = [without_costs(site) for site in self._local_sites.problems]
+            ray_arguments = (sites, self._local_sites.ray_p, self._local_sites.ray_q)
+            return [
+                Compute((_BEST_RESPONSE_JOB, self._job_id), solve_best_responses, ray_arguments)
+            ]
+        if task.kind == SPOT_CHECK:
+            check_arguments = (self._local_sites.problems, self._spot_check_prices())
+            return [
+                Compute(
+                    (_BEST_RESPONSE_JOB, self._job_id), solve_best_responses_each, check_arguments
+                )
+            ]
         if task.kind in (SITE_GAP, CERTIFICATE) and self._best_responses is None:
             price_arguments = (
-                self._mine.members,
-                self._mine.price_p.copy(),
-                self._mine.price_q.copy(),
+                self._local_sites.problems,
+                self._local_sites.price_p.copy(),
+                self._local_sites.price_q.copy(),
             )
-            return [Compute((_CHEAPEST, self._job), solve_best_responses, price_arguments)]
+            return [
+                Compute((_BEST_RESPONSE_JOB, self._job_id), solve_best_responses, price_arguments)
+            ]
         return self._send_proof()
 
-    def _begin_warm(self) -> None:
+    def _apply_warm_start(self) -> None:
         """Warm-start once from the previous day or a rejected plan, as after a restart."""
-        start, self._start = self._start, None
-        if start is not None and start.own == self._mine.own:
-            self._mine.restore(start.values)
+        start, self._warm_start = self._warm_start, None
+        if start is not None and start.buses == self._local_sites.buses:
+            self._local_sites.restore(start.values)
 
-    def stand(self) -> SplittingStates:
+    def current_states(self) -> AdmmStates:
         """Return the sites' current ADMM states, which are as secret as their data."""
-        return SplittingStates(self._mine.own, self._mine.pack())
+        return AdmmStates(self._local_sites.buses, self._local_sites.pack())
 
-    def _answer(self) -> Compute:
-        local = self._mine
-        arguments = (local.steps, local.price_p, local.price_q, *local.targets)
-        return Compute((_ANSWERED, self._job), solve_proximal, arguments)
+    def _proximal_job(self) -> Compute:
+        local = self._local_sites
+        arguments = (local.subproblems, local.price_p, local.price_q, *local.targets)
+        return Compute((_PROXIMAL_JOB, self._job_id), solve_proximal, arguments)
 
-    def _on_computed(self, value: SiteAnswer | BestResponses | list[BestResponses]) -> list[Effect]:
-        if isinstance(value, SiteAnswer):
-            return self._on_answered(value)
+    def _on_computed(
+        self, value: SiteSolutions | BestResponses | list[BestResponses]
+    ) -> list[Effect]:
+        if isinstance(value, SiteSolutions):
+            return self._on_solved(value)
         if isinstance(value, list):
-            check, prices = self.schedule.spot_check, self._checked_prices()
-            return self._submit(self._mine.checked_proofs(check, prices, value), self._task_label())
+            check, prices = self.schedule.spot_check, self._spot_check_prices()
+            return self._submit(
+                self._local_sites.spot_check_proofs(check, prices, value), self._task_label()
+            )
         task = self.schedule.task
         if task.kind == INFEASIBILITY:
-            return self._submit(self._mine.excess_proofs(value), self._task_label())
+            return self._submit(self._local_sites.infeasibility_proofs(value), self._task_label())
         self._best_responses = value
         if task.kind == SITE_GAP:
-            return self._submit(self._mine.site_gaps(value), self._task_label())
+            return self._submit(self._local_sites.site_gaps(value), self._task_label())
         return self._send_proof()
 
-    def _on_answered(self, answer: SiteAnswer) -> list[Effect]:
+    def _on_solved(self, solution: SiteSolutions) -> list[Effect]:
         task = self.schedule.task
-        self._mine.take(answer.setpoints)
+        self._local_sites.store_solutions(solution.setpoints)
         self._best_responses = None
         if task.iteration > 1:
             self._update_states()
-        if task.kind == ANSWER:
-            return self._send_answer()
+        if task.kind == SOLUTION:
+            return self._send_solution()
         if task.iteration > 1:
             return self._send_state()
-        self._mine.set_first_state()
+        self._local_sites.set_first_state()
         return self._send_state()
 
     def _update_states(self) -> None:
         iteration, relaxation = self.schedule.task.iteration, self.schedule.settings.relaxation
-        self._mine.update(iteration, relaxation, is_rebased=iteration in self.schedule.rebased)
-        self._mine.forget(self.schedule.oldest_needed)
+        self._local_sites.update(
+            iteration,
+            relaxation,
+            has_own_start_state=iteration in self.schedule.iterations_with_start_state,
+        )
+        self._local_sites.drop_history_before(self.schedule.oldest_needed)
 
     def _send_state(self) -> list[Effect]:
         iteration = self.schedule.task.iteration
-        states = self._mine.next_states(self.schedule.mixtures.get(iteration))
-        if iteration in self.schedule.rebased:
-            states = self._mine.with_points(states, iteration)
+        states = self._local_sites.next_states(self.schedule.mixtures.get(iteration))
+        if iteration in self.schedule.iterations_with_start_state:
+            states = self._local_sites.with_start_states(states, iteration)
         persist: list[Effect] = []
         if iteration % CHECKPOINT_INTERVAL == 0:
-            persist.append(Persist(SplittingStates(self._mine.own, self._mine.pack())))
+            persist.append(Persist(AdmmStates(self._local_sites.buses, self._local_sites.pack())))
         return [*persist, *self._submit(states, self._task_label())]
 
     def _task_label(self) -> str:
         task = self.schedule.task
         return f"{task.kind} {task.number}"
 
-    def _send_answer(self) -> list[Effect]:
-        return self._submit(self._mine.answers(), self._task_label())
+    def _send_solution(self) -> list[Effect]:
+        return self._submit(self._local_sites.solution_vectors(), self._task_label())
 
-    def _checked_prices(self) -> list[Floats]:
-        return self._mine.checked_prices(self.schedule.spot_check, self.schedule.params_of)
+    def _spot_check_prices(self) -> list[Floats]:
+        return self._local_sites.spot_check_prices(
+            self.schedule.spot_check, self.schedule.params_of
+        )
 
     def _send_proof(self) -> list[Effect]:
         responses = self._best_responses
         invariant(responses is not None, "the best responses have been computed")
         agreement, task = self.agreement, self.schedule.task
-        persist = Persist(Proved(agreement.attempt, task.number, self._outcome()))
-        return [persist, *self._submit(self._mine.proofs(responses), self._task_label())]  # type: ignore[arg-type]
+        persist = Persist(PlanRecord(agreement.attempt, task.number, self._outcome()))
+        return [persist, *self._submit(self._local_sites.proofs(responses), self._task_label())]  # type: ignore[arg-type]
 
     def salts(self) -> dict[int, bytes]:
         """Return each site's salt of commitments on this day, from its own key [sealed 6.5]."""
         return {bus: keys.salt(self.agreement.day, bus) for bus, keys in self._keys.items()}
 
     def _outcome(self) -> SiteOutcome:
-        local = self._mine
-        if self.schedule.status == LIMIT:  # Every site takes its fallback [sealed 4.11].
+        local = self._local_sites
+        if self.schedule.status == ITERATION_LIMIT:  # Every site takes its fallback [sealed 4.11].
             return SiteOutcome({}, {}, {}, {}, {}, self.schedule.outcome())
         return SiteOutcome(
-            setpoints=_bytes_by_bus(local.own, local.setpoints),
+            setpoints=_bytes_by_bus(local.buses, local.setpoints),
             payments=self._payments,
-            own_costs=self._own_costs,
-            price_p=_bytes_by_bus(local.own, local.price_p),
-            price_q=_bytes_by_bus(local.own, local.price_q),
+            own_costs=self._device_costs,
+            price_p=_bytes_by_bus(local.buses, local.price_p),
+            price_q=_bytes_by_bus(local.buses, local.price_q),
             public=self.schedule.outcome(),
         )

@@ -28,9 +28,9 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.baselines import alone, central
-from veilgrid.coordination.neighbour.scheme import EdgeCopies, EdgeSettings, plan_neighbour
-from veilgrid.coordination.outcome import Coordination, ProgressSink, RunStatus
+from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.neighbour.scheme import ConsensusSettings, EdgeCopies, plan_neighbour
+from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback, RunStatus
 from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
@@ -60,13 +60,13 @@ from veilgrid.study.attacks.setting import (
     AttackSetting,
     fix_at_fallback,
 )
-from veilgrid.study.simulation.adversaries import cast_of
-from veilgrid.study.simulation.faults import Liar
+from veilgrid.study.simulation.adversaries import role_factories
+from veilgrid.study.simulation.faults import ByzantineNode
 
-LOAD_SHARE: Final = 0.05
+UNDERSTATED_FRACTION: Final = 0.05
 """The fraction by which a dishonest site understates its load."""
 
-REFUSES_AT: Final = 3
+REFUSAL_ITERATION: Final = 3
 """Iteration from which a refusing site stays silent."""
 
 CASES: Final = ("dishonest-site", "colluding-dispatcher", "refusing-site")
@@ -78,7 +78,7 @@ FURTHER_CASES: Final = {
 }
 """Further cases with the schemes that each can be run against, its default scheme first."""
 
-ATTACKED: Final = (
+ATTACKABLE_SCHEMES: Final = (
     "alone",
     "central",
     "ledger",
@@ -90,7 +90,7 @@ ATTACKED: Final = (
 )
 """The schemes against which the cases are implemented."""
 
-PUBLISHED: Final = {
+PAPER_OUTCOMES: Final = {
     "dishonest-site": "gains 228 CNY without verification",
     "colluding-dispatcher": "takes 2083 to 2221 CNY, cost +0.35 to +0.4 %, under a central plan",
     "refusing-site": "stops plain neighbours; excluding it costs 1.5 % under masking",
@@ -121,10 +121,10 @@ def default_site(day: Day, case: str) -> int:
         raise InputError([Finding("scenario", "no site has a flexible device to attack with")])
     if case == "refusing-site":
         return max(flexible, key=power_range)
-    return max(flexible, key=lambda i: (_has_spare_generation(day, i), costly_generation(i)))
+    return max(flexible, key=lambda i: (_has_unused_generation(day, i), costly_generation(i)))
 
 
-def _has_spare_generation(day: Day, index: int) -> bool:
+def _has_unused_generation(day: Day, index: int) -> bool:
     """Return whether a site has generation that the optimum leaves idle and a premium would run."""
     site = day.sites[index]
     marginal = site.linear + site.quadratic * site.upper
@@ -158,8 +158,10 @@ def attack(
     RunAborted
         The honest day has no plan to compare with.
     """
-    invariant(scheme in ATTACKED, f"scheme is one of {ATTACKED}, not {scheme!r}")
-    invariant(case in PUBLISHED, f"case is one of {tuple(PUBLISHED)}, not {case!r}")
+    invariant(
+        scheme in ATTACKABLE_SCHEMES, f"scheme is one of {ATTACKABLE_SCHEMES}, not {scheme!r}"
+    )
+    invariant(case in PAPER_OUTCOMES, f"case is one of {tuple(PAPER_OUTCOMES)}, not {case!r}")
     check_case(case, scheme)
     return attack_plan(plan_day(day, scheme), case, randomness, site)
 
@@ -172,7 +174,7 @@ def check_case(case: str, scheme: str) -> None:
     InputError
         The error lists the schemes that the case supports.
     """
-    schemes = FURTHER_CASES.get(case, ATTACKED)
+    schemes = FURTHER_CASES.get(case, ATTACKABLE_SCHEMES)
     if scheme not in schemes:
         problem = f"the case {case} is not implemented against {scheme}"
         raise InputError([Finding("--scheme", problem, f"use one of {', '.join(schemes)}")])
@@ -204,7 +206,7 @@ def attack_plan(
     case: str,
     randomness: Randomness,
     site: int | None = None,
-    progress: ProgressSink | None = None,
+    progress: ProgressCallback | None = None,
     party_count: int = PARTY_COUNT,
 ) -> AttackResult:
     """Run one case against the scheme of an existing honest plan."""
@@ -218,7 +220,7 @@ def attack_plan(
     setting = AttackSetting(
         day=honest.day,
         scheme=honest.scheme,
-        honest=honest,
+        honest_plan=honest,
         site=_select_attacker(honest.day, case, honest.scheme) if site is None else site,
         randomness=randomness,
         progress=progress,
@@ -254,11 +256,11 @@ def _select_attacker(day: Day, case: str, scheme: str) -> int:
 # (a) A site that departs from its registered bid.
 
 
-def falsify_day(day: Day, index: int, share: float = LOAD_SHARE) -> Day:
+def falsify_day(day: Day, index: int, fraction: float = UNDERSTATED_FRACTION) -> Day:
     """Return the day as a dishonest site pretends it to be."""
     site = day.sites[index]
     falsified = replace(
-        site, load_p=site.load_p * (1.0 - share), load_q=site.load_q * (1.0 - share)
+        site, load_p=site.load_p * (1.0 - fraction), load_q=site.load_q * (1.0 - fraction)
     )
     return replace(
         day, sites=tuple(falsified if i == index else other for i, other in enumerate(day.sites))
@@ -308,16 +310,16 @@ def _dishonest_bidder(setting: AttackSetting, falsified: Day) -> AttackResult:
     """Plan with the site's falsified data, and settle on its registered bid."""
     case, day, index = "dishonest-site", setting.day, setting.site
     if setting.scheme == "alone":
-        plan = alone(falsified)
+        plan = plan_standalone(falsified)
         account = settle_alone(day, plan.setpoints).accounts[index]
-        gain = setting.honest_account - account.cost / MICRO
+        gain = setting.honest_site_cost - account.cost / MICRO
         explanation = "its contract is metered: it pays for its actual demand"
     else:
         # The operator and the validators compare submissions with the digests from gate closure.
         matches_bids = bids_digest(falsified) == bids_digest(day)
-        plan = central(falsified if matches_bids else day, setting.limits)
+        plan = plan_central(falsified if matches_bids else day, setting.limits)
         if setting.scheme == "ledger" and plan.setpoints:
-            plan = central(falsified, setting.limits)
+            plan = plan_central(falsified, setting.limits)
             run = LedgerRun(
                 randomness=setting.randomness, solvers={"worker-0": lambda _day, _limits: plan}
             )
@@ -332,7 +334,7 @@ def _dishonest_bidder(setting: AttackSetting, falsified: Day) -> AttackResult:
     return setting.result(case, outcome, explanation, gain=gain, cost=costs)
 
 
-def _recorded_excess(day: Day, falsified: Day, outcome: Coordination) -> Floats:
+def _recorded_excess(day: Day, falsified: Day, outcome: CoordinationResult) -> Floats:
     """Return each site's deviation from the net demand of its registered bid, in per-unit."""
     recorded_p, recorded_q = falsified.demands(outcome.setpoints)
     true_p, true_q = day.demands(outcome.setpoints)
@@ -340,11 +342,17 @@ def _recorded_excess(day: Day, falsified: Day, outcome: Coordination) -> Floats:
     return np.asarray(deviation.max(axis=1))
 
 
-def _plan_masked_with_adversary(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
+def _plan_masked_with_adversary(
+    setting: AttackSetting, behaviour: str, since: int
+) -> MaskedOutcome:
     """Plan a masked day in which the attacker is a Byzantine site from a given step on."""
-    factories = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
+    factories = role_factories(
+        [ByzantineNode(node=client_of(setting.name), kind=behaviour, since=since)]
+    )
     day, limits = setting.day, setting.limits
-    return plan_masked(day, limits, setting.randomness, progress=setting.progress, cast=factories)
+    return plan_masked(
+        day, limits, setting.randomness, progress=setting.progress, factories=factories
+    )
 
 
 def _dishonest_masked(setting: AttackSetting) -> AttackResult:
@@ -382,12 +390,12 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
     if setting.scheme in ("neighbour", "neighbour-ledger"):
 
         def stop_responding(copies: EdgeCopies) -> EdgeCopies | None:
-            return copies if copies.iteration < REFUSES_AT else None
+            return copies if copies.iteration < REFUSAL_ITERATION else None
 
         plan = plan_neighbour(
             day,
             setting.limits,
-            EdgeSettings(),
+            ConsensusSettings(),
             progress=setting.progress,
             tamper={index: stop_responding},
         )
@@ -397,7 +405,7 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
         explanation = "its neighbours continued without it"
         return _report_contained(setting, cost, explanation)
     if SCHEMES[setting.scheme].uses_masking:
-        since = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
+        since = min(REFUSAL_ITERATION, max(1, setting.honest_plan.outcome.iteration_count))
         run = _plan_masked_with_adversary(setting, "silent", since)
         plan, is_excluded = run.coordination, index in run.excluded
         if plan.status is not RunStatus.CONVERGED or not is_excluded:
@@ -424,7 +432,7 @@ def _report_contained(setting: AttackSetting, cost: float | None, explanation: s
     )
 
 
-def _report_stalled(setting: AttackSetting, case: str, plan: Coordination) -> AttackResult:
+def _report_stalled(setting: AttackSetting, case: str, plan: CoordinationResult) -> AttackResult:
     """Report that there is no plan, so that every site plans alone."""
     explanation = f"stopped after iteration {plan.iteration_count}; every site plans alone"
     return setting.standalone_result(case, AttackOutcome.STALLED, explanation, plan)

@@ -14,15 +14,15 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.baselines import central
+from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.optimality_gap import certify
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import client_of
-from veilgrid.masked.assembly import MaskedCast
+from veilgrid.masked.assembly import RoleFactories
 from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.scheme import plan_masked
 from veilgrid.masked.variants.plain_ledger import LedgerRun
@@ -40,7 +40,7 @@ MASKED_PREMIUMS: Final = (0.1, 1.0)
 EXTRA_ITERATIONS: Final = 5
 """The extra iterations that a manipulated day may take, compared with the honest one."""
 
-UNNOTICED: Final = 0.004
+UNNOTICED_COST_INCREASE: Final = 0.004
 """A dispatcher who wants to stay unnoticed raises the total cost by at most this share."""
 
 
@@ -48,7 +48,7 @@ class _FavouredPlan(NamedTuple):
     """A plan that favours one site, with the site's gain and the total cost."""
 
     premium: float
-    plan: Coordination
+    plan: CoordinationResult
     gain: float
     cost: float
 
@@ -61,7 +61,7 @@ def favoured_day(day: Day, index: int, premium: float) -> Day:
     return replace(day, sites=tuple(cheaper if i == index else s for i, s in enumerate(day.sites)))
 
 
-def _mwh(day: Day) -> float:
+def _mwh_per_unit(day: Day) -> float:
     """Return the energy of one per-unit over one interval, MWh."""
     return day.horizon.hours * day.network.base_mva
 
@@ -76,24 +76,24 @@ def _favoured_plans(setting: AttackSetting) -> Iterator[_FavouredPlan]:
         if setting.scheme == "exchange":
             plan = plan_exchange(favoured, setting.limits, progress=setting.progress)
         else:
-            plan = central(favoured, setting.limits)
+            plan = plan_central(favoured, setting.limits)
         if not plan.setpoints:
             continue
-        account = _site_cost(setting, plan, setting.honest.outcome.price_p)
+        account = _site_cost(setting, plan, setting.honest_plan.outcome.price_p)
         produced = float(np.maximum(day.sites[index].inject_p @ plan.setpoints[index], 0.0).sum())
-        gain = setting.honest_account - (account - premium * produced)
+        gain = setting.honest_site_cost - (account - premium * produced)
         yield _FavouredPlan(premium, plan, gain, day.cost(plan.setpoints))
 
 
-def _site_cost(setting: AttackSetting, plan: Coordination, price_p: Floats) -> float:
+def _site_cost(setting: AttackSetting, plan: CoordinationResult, price_p: Floats) -> float:
     """Return a site's true total cost under a plan at the given prices, in currency."""
     day, index = setting.day, setting.site
     settled = settle(
         day,
         plan.setpoints,
-        setting.honest.alone.setpoints,
+        setting.honest_plan.alone.setpoints,
         price_p,
-        setting.honest.outcome.price_q,
+        setting.honest_plan.outcome.price_q,
         0.0,
     )
     return settled.accounts[index].cost / MICRO
@@ -114,12 +114,12 @@ def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
         unnoticed = (
             candidate
             for candidate in plans
-            if candidate.cost - setting.honest_cost <= UNNOTICED * base
+            if candidate.cost - setting.honest_cost <= UNNOTICED_COST_INCREASE * base
         )
         best = next((plan for plan in unnoticed if setting.is_gain(plan.gain)), None)
         if best is not None:
             explanation = (
-                f"a premium of {best.premium / _mwh(setting.day):,.0f} per MWh is paid "
+                f"a premium of {best.premium / _mwh_per_unit(setting.day):,.0f} per MWh is paid "
                 "by all others, who cannot recompute plan or prices"
             )
             return setting.result(
@@ -140,11 +140,11 @@ def _verified_dispatch(setting: AttackSetting, plans: list[_FavouredPlan]) -> At
             solvers={"worker-0": lambda _day, _limits, plan=candidate.plan: plan},
         )
         accepted = run.run(day, limits)
-        if run.refused:
+        if run.rejections:
             rejected += 1
             continue
         certified = certify(day, limits, accepted.setpoints, accepted.price_p, accepted.price_q)
-        candidate_gain = setting.honest_account - _site_cost(
+        candidate_gain = setting.honest_site_cost - _site_cost(
             setting, accepted, certified.target.price_p
         )
         if candidate_gain > gain:
@@ -171,7 +171,7 @@ def _attack_masked(setting: AttackSetting) -> AttackResult:
         )
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     highest_tariff = float(np.max(np.abs(day.buy)))
-    iteration_limit = setting.honest.outcome.iteration_count + EXTRA_ITERATIONS
+    iteration_limit = setting.honest_plan.outcome.iteration_count + EXTRA_ITERATIONS
     settings = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=iteration_limit))
     rejected, gain, cost = 0, 0.0, setting.honest_cost
     for fraction in MASKED_PREMIUMS:
@@ -179,12 +179,12 @@ def _attack_masked(setting: AttackSetting) -> AttackResult:
             FavouringOperator, site=client_of(setting.name), premium=fraction * highest_tariff
         )
         arguments = day, limits, setting.randomness, settings, None, setting.progress
-        plan = plan_masked(*arguments, cast=MaskedCast(operator=operator)).coordination
+        plan = plan_masked(*arguments, factories=RoleFactories(operator=operator)).coordination
         if plan.status is not RunStatus.CONVERGED:
             rejected += 1
             continue
         certified = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q)
-        candidate_gain = setting.honest_account - _site_cost(
+        candidate_gain = setting.honest_site_cost - _site_cost(
             setting, plan, certified.target.price_p
         )
         if candidate_gain > gain:

@@ -10,7 +10,7 @@ ADMM update that projects the sites' states onto the network's limits and yields
 
 from typing import Any, Final
 
-from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.study.attacks.sealed_adversaries import (
@@ -27,29 +27,29 @@ from veilgrid.study.attacks.setting import (
     AttackSetting,
     fix_at_fallback,
 )
-from veilgrid.study.attacks.stalling import STRATEGIES, stalling
+from veilgrid.study.attacks.stalling import STRATEGIES, make_stalling_site
 
 STALLING: Final = "stalling-site"
 
 CORRUPT_PARTY: Final = "corrupt-party"
 
-DISHONEST: Final = "dishonest-site"
+DISHONEST_SITE: Final = "dishonest-site"
 
 CORRUPT_NODE: Final = NodeId("party-2")
 
-NETWORK_STEP: Final = 1
+ATTACKED_TASK: Final = 1
 """The task that a corrupt party attacks: the first network step."""
 
-LYING_ROUND: Final = 2
+ATTACKED_ROUND: Final = 2
 """The round of that task in which it sends the wrong share."""
 
-REFUSES_AT: Final = 3
+REFUSAL_ITERATION: Final = 3
 """Iteration from which a refusing site stays silent."""
 
 
 def dishonest_site(setting: AttackSetting, lies: tuple[str, ...] = ("load",)) -> AttackResult:
     """Let a site try each of the given lies, and report the most profitable one."""
-    case, index = DISHONEST, setting.site
+    case, index = DISHONEST_SITE, setting.site
     if index not in setting.day.flexible:
         explanation = (
             "a site without flexible devices sends nothing after its bid, so it cannot lie"
@@ -63,7 +63,7 @@ def dishonest_site(setting: AttackSetting, lies: tuple[str, ...] = ("load",)) ->
 
 
 def _run_with_lie(setting: AttackSetting, lie: str) -> AttackResult:
-    case = DISHONEST
+    case = DISHONEST_SITE
     limits = Limits.of(setting.day.network)
     run = run_with_lie(
         setting.day, limits, setting.randomness, setting.site, lie, setting.party_count
@@ -95,7 +95,7 @@ def _run_with_deviation(setting: AttackSetting, **deviation: Any) -> AttackedRun
     )
 
 
-def _gain(setting: AttackSetting, run: AttackedRun, plan: Coordination) -> float:
+def _gain(setting: AttackSetting, run: AttackedRun, plan: CoordinationResult) -> float:
     """Return the attacker's saving; an excluded attacker is evaluated at its fallback."""
     return setting.gain(plan, fix_at_fallback(setting.day, run.excluded))
 
@@ -117,14 +117,14 @@ def _report_no_plan(
         if plan.status is RunStatus.INFEASIBLE and setting.site in run.excluded:
             reason = run.excluded[setting.site]
             explanation = f"{reason}; with its committed fallback no plan satisfies all limits"
-            if case == DISHONEST:
+            if case == DISHONEST_SITE:
                 outcome = AttackOutcome.CONTAINED
     return setting.standalone_result(case, outcome, f"{action}: {explanation}", plan, culprit)
 
 
 def corrupt_party(setting: AttackSetting, case: str = CORRUPT_PARTY) -> AttackResult:
     """Let a computing party send a wrong share in the first network step of every attempt."""
-    run = _run_with_deviation(setting, deviant=(CORRUPT_NODE, NETWORK_STEP, LYING_ROUND))
+    run = _run_with_deviation(setting, deviant=(CORRUPT_NODE, ATTACKED_TASK, ATTACKED_ROUND))
     plan, action = (
         run.coordination,
         f"{CORRUPT_NODE} of {setting.party_count} parties sent a wrong share",
@@ -152,7 +152,7 @@ def colluding_party(setting: AttackSetting) -> AttackResult:
 def refusing_site(setting: AttackSetting) -> AttackResult:
     """Let a site fall silent."""
     case, index = "refusing-site", setting.site
-    iteration = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
+    iteration = min(REFUSAL_ITERATION, max(1, setting.honest_plan.outcome.iteration_count))
     lies = {index: silent_from(iteration)}
     run = _run_with_deviation(setting, lies=lies)
     plan = run.coordination
@@ -183,12 +183,14 @@ def stalling_site(setting: AttackSetting, strategy: str = "oscillation") -> Atta
         return setting.result(
             STALLING, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost
         )
-    run = _run_with_deviation(setting, lies={index: stalling(strategy, setting.day.interval_count)})
+    run = _run_with_deviation(
+        setting, lies={index: make_stalling_site(strategy, setting.day.interval_count)}
+    )
     plan = run.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
         return _report_no_plan(setting, STALLING, run, action)
     gain, cost = _gain(setting, run, plan), setting.day.cost(plan.setpoints)
-    comparison = f"the honest day takes {setting.honest.outcome.iteration_count}"
+    comparison = f"the honest day takes {setting.honest_plan.outcome.iteration_count}"
     if index not in run.excluded:
         count = plan.iteration_count
         explanation = f"{action}: the day still converged after {count} iterations; {comparison}"

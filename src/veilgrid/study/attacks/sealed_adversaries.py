@@ -26,38 +26,38 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.outcome import Coordination
-from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.coordination.outcome import CoordinationResult
+from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.site import Site
 from veilgrid.machine import Effect, NodeId, Send
-from veilgrid.mpc.messages import Said, sign_broadcast, sign_private
+from veilgrid.mpc.messages import RoundMessage, sign_broadcast, sign_private
 from veilgrid.sealed.keys import SITES
-from veilgrid.sealed.messages import DayEnded
+from veilgrid.sealed.messages import PartyOutcome
 from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.party.task_runner import TaskRunner
-from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
+from veilgrid.sealed.scheme import assemble_result, build_machines, run_in_memory
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import SITE_GAP, STATE
 from veilgrid.secret import Randomness
 
-Change = Callable[[str, int, list[int]], list[int] | None]
+InputTamperer = Callable[[str, int, list[int]], list[int] | None]
 """Maps a site's honest vector for a task and iteration to what it sends; ``None`` is silence."""
 
-LOAD_SHARE: Final = 0.05
+UNDERSTATED_FRACTION: Final = 0.05
 """The fraction by which a dishonest site understates its load."""
 
-COST_SHARE: Final = 0.5
+PRETENDED_COST_FRACTION: Final = 0.5
 """Share of its true cost that a dishonest site pretends its devices to have."""
 
-SHORTFALL_STEPS: Final = 2**28
+STATE_SHIFT: Final = 2**28
 """The amount by which a dishonest site understates every state: 1/16 per-unit in fixed point."""
 
 
-class DeviantGroup(SiteGroup):
+class MaliciousSiteGroup(SiteGroup):
     """A group of sites, some of which alter their messages or solve a different problem.
 
     Attributes
@@ -68,7 +68,7 @@ class DeviantGroup(SiteGroup):
         By bus, the problem that a site solves instead of its bid.
     """
 
-    lies: Mapping[int, Change]
+    lies: Mapping[int, InputTamperer]
     pretended: Mapping[int, Site]
 
     def _bid_now(self) -> list[Effect]:
@@ -76,10 +76,10 @@ class DeviantGroup(SiteGroup):
         effects = super()._bid_now()
         if self.pretended:
             self._sites.update(self.pretended)
-            self._arrange()
+            self._set_up_local_sites()
         return effects
 
-    def _submit(self, vectors: Any, name: str) -> list[Effect]:
+    def _submit(self, vectors: Any, task_label: str) -> list[Effect]:
         task, changed = self.schedule.task, dict(vectors)
         for bus, change in self.lies.items():
             if bus in changed:
@@ -88,7 +88,7 @@ class DeviantGroup(SiteGroup):
                     del changed[bus]
                 else:
                     changed[bus] = values
-        return super()._submit(changed, name)
+        return super()._submit(changed, task_label)
 
 
 class _SendsWrongShares(TaskRunner):
@@ -97,11 +97,11 @@ class _SendsWrongShares(TaskRunner):
     task_number: int
     round_number: int
 
-    def _passed(self, effects: list[Effect]) -> list[Effect]:
-        return super()._passed([self._tamper(effect) for effect in effects])
+    def _forward_effects(self, effects: list[Effect]) -> list[Effect]:
+        return super()._forward_effects([self._tamper(effect) for effect in effects])
 
     def _tamper(self, effect: Effect) -> Effect:
-        if not isinstance(effect, Send) or not isinstance(effect.message, Said):
+        if not isinstance(effect, Send) or not isinstance(effect.message, RoundMessage):
             return effect
         message = effect.message
         if (message.session, message.round) != (
@@ -117,11 +117,11 @@ class _SendsWrongShares(TaskRunner):
         return Send(effect.to, sign_private(altered, sender, receiver, self._signer))
 
 
-class DeviantParty(_SendsWrongShares, SealedParty):
+class MaliciousParty(_SendsWrongShares, SealedParty):
     """One of three, or of five to seven parties, that sends a wrong share."""
 
 
-class DeviantEliminationParty(_SendsWrongShares, EliminationParty):
+class MaliciousEliminationParty(_SendsWrongShares, EliminationParty):
     """One of four parties that sends a wrong share."""
 
 
@@ -148,7 +148,7 @@ class AttackedRun:
         The number of attempts of a day that ended with a result.
     """
 
-    coordination: Coordination | None
+    coordination: CoordinationResult | None
     excluded: Mapping[int, str]
     culprits: tuple[str, ...]
     reason: str
@@ -160,7 +160,7 @@ def run_with_adversary(
     limits: Limits,
     randomness: Randomness,
     *,
-    lies: Mapping[int, Change] | None = None,
+    lies: Mapping[int, InputTamperer] | None = None,
     pretended: Mapping[int, Site] | None = None,
     deviant: tuple[NodeId, int, int] | None = None,
     party_count: int = 3,
@@ -180,25 +180,27 @@ def run_with_adversary(
     """
     public_day = PublicDay.of(day, limits)
     sites, degree = dict(enumerate(day.sites)), (party_count - 1) // 2
-    participants = cast_of(
-        public_day, sites, plans_alone(day), randomness, party_count=party_count, degree=degree
+    participants = build_machines(
+        public_day, sites, standalone_plans(day), randomness, party_count=party_count, degree=degree
     )
     if lies or pretended:
         group = participants.group
-        group.__class__ = DeviantGroup
+        group.__class__ = MaliciousSiteGroup
         group.lies, group.pretended = dict(lies or {}), dict(pretended or {})  # type: ignore[attr-defined]
     if deviant is not None:
         name, task, round_number = deviant
         party = participants.machines[name]
         invariant(isinstance(party, TaskRunner), "the corrupt node is a computing party")
         party.__class__ = (
-            DeviantParty if isinstance(party, SealedParty) else DeviantEliminationParty
+            MaliciousParty if isinstance(party, SealedParty) else MaliciousEliminationParty
         )
         party.task_number, party.round_number = task, round_number  # type: ignore[attr-defined]
     with participants.pool:
-        run = step_in_memory(participants.machines, until=SITES)
+        run = run_in_memory(participants.machines, until=SITES)
     try:
-        coordination = coordination_of(day, run, SITES, public_day.register.unit, limits)
+        coordination = assemble_result(
+            day, run, SITES, public_day.public_parameters.price_unit, limits
+        )
     except RunAborted as error:
         culprits = tuple(name for name in (error.culprit or "").split(", ") if name)
         return AttackedRun(None, {}, culprits, str(error.reason))
@@ -207,10 +209,10 @@ def run_with_adversary(
         outcome
         for outcomes in run.outcomes.values()
         for outcome in outcomes
-        if isinstance(outcome, DayEnded)
+        if isinstance(outcome, PartyOutcome)
     ]
     plan = replace(coordination, limits=coordination.limits or limits)
-    return AttackedRun(plan, excluded, (), "", party_outcomes[0].over.attempt + 1)
+    return AttackedRun(plan, excluded, (), "", party_outcomes[0].end_notice.attempt + 1)
 
 
 # -- lies of a site -------------------------------------------------------------------------------
@@ -218,29 +220,33 @@ def run_with_adversary(
 
 def understate_load(site: Site) -> Site:
     """Return a site that needs less than it bid."""
-    factor = 1.0 - LOAD_SHARE
+    factor = 1.0 - UNDERSTATED_FRACTION
     return replace(site, load_p=site.load_p * factor, load_q=site.load_q * factor)
 
 
 def understate_costs(site: Site) -> Site:
     """Return a site whose devices cost less than it bid."""
-    return replace(site, linear=site.linear * COST_SHARE, quadratic=site.quadratic * COST_SHARE)
+    return replace(
+        site,
+        linear=site.linear * PRETENDED_COST_FRACTION,
+        quadratic=site.quadratic * PRETENDED_COST_FRACTION,
+    )
 
 
-def _no_site_gap(kind: str, _iteration: int, values: list[int]) -> list[int]:
+def _report_zero_site_gap(kind: str, _iteration: int, values: list[int]) -> list[int]:
     return [0] * len(values) if kind == SITE_GAP else values
 
 
-def _understate_states(times: int) -> Change:
+def _understate_states(interval_count: int) -> InputTamperer:
     def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind != STATE or iteration < 2:
             return values
-        return [value - SHORTFALL_STEPS for value in values[:times]] + values[times:]
+        return [value - STATE_SHIFT for value in values[:interval_count]] + values[interval_count:]
 
     return change
 
 
-def silent_from(iteration: int) -> Change:
+def silent_from(iteration: int) -> InputTamperer:
     """Return the behaviour of a site that sends nothing from a given iteration on."""
 
     def change(kind: str, current: int, values: list[int]) -> list[int] | None:
@@ -269,7 +275,7 @@ def run_with_lie(
         return run(pretended={bus: understate_load(site)})
     if lie == "cost":
         pretended = {bus: understate_costs(site)}
-        return run(pretended=pretended, lies={bus: _no_site_gap})
+        return run(pretended=pretended, lies={bus: _report_zero_site_gap})
     invariant(lie == "state", "the strategy is a key of LIES")
     return run(lies={bus: _understate_states(day.interval_count)})
 

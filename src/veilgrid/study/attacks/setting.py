@@ -11,12 +11,12 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from veilgrid.coordination.optimality_gap import certify
-from veilgrid.coordination.outcome import Coordination, ProgressSink
+from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback
 from veilgrid.errors import InvariantError, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.infeasibility import Obstacle, obstacles
+from veilgrid.plan.infeasibility import InfeasibleLimit, find_infeasible_limits
 from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_with_payments
 from veilgrid.secret import Randomness
 
@@ -52,9 +52,9 @@ class AttackResult(NamedTuple):
         The change of the community's true cost from the honest plan.
     culprit
         The participant that was identified as faulty, or ``None``.
-    why
+    explanation
         A human-readable explanation of the outcome.
-    obstacles
+    infeasible_limits
         Limits that no plan can meet; empty unless the day ended as infeasible.
     """
 
@@ -65,8 +65,8 @@ class AttackResult(NamedTuple):
     attacker_gain: float
     cost_change_percent: float
     culprit: str | None
-    why: str
-    obstacles: tuple[Obstacle, ...] = ()
+    explanation: str
+    infeasible_limits: tuple[InfeasibleLimit, ...] = ()
 
 
 def fix_at_fallback(day: Day, indices: Collection[int]) -> Day:
@@ -94,16 +94,16 @@ class AttackSetting:
 
     day: Day
     scheme: str
-    honest: DayPlan
+    honest_plan: DayPlan
     site: int
     randomness: Randomness
-    progress: ProgressSink | None = None
+    progress: ProgressCallback | None = None
     party_count: int = PARTY_COUNT
 
     @property
     def limits(self) -> Limits:
         """The limits under which the honest plan was made."""
-        return self.honest.limits
+        return self.honest_plan.limits
 
     @property
     def name(self) -> str:
@@ -113,18 +113,18 @@ class AttackSetting:
     @property
     def honest_cost(self) -> float:
         """Community's cost of the honest plan, currency."""
-        cost = self.honest.cost
+        cost = self.honest_plan.cost
         invariant(cost is not None, "the honest day has a plan")
         return float(cost or 0.0)
 
     @property
     def _settlement(self) -> Settlement:
-        settlement = self.honest.settlement
+        settlement = self.honest_plan.settlement
         if settlement is None:
             raise InvariantError("the honest day has a settlement")
         return settlement
 
-    def gain(self, plan: Coordination, reported_day: Day | None = None) -> float:
+    def gain(self, plan: CoordinationResult, reported_day: Day | None = None) -> float:
         """Return the attacker's saving under a plan, compared with the honest plan.
 
         Parameters
@@ -139,7 +139,7 @@ class AttackSetting:
         -------
         currency
         """
-        day, plans = reported_day or self.day, (plan.setpoints, self.honest.alone.setpoints)
+        day, plans = reported_day or self.day, (plan.setpoints, self.honest_plan.alone.setpoints)
         limits = plan.limits or self.limits
         target = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).target
         prices = target.price_p, target.price_q
@@ -147,10 +147,10 @@ class AttackSetting:
             settled = settle_with_payments(day, *plans, *prices, plan.payments, plan.rent)
         else:
             settled = settle(day, *plans, *prices, float(target.rent.sum()))
-        return self.honest_account - settled.accounts[self.site].cost / MICRO
+        return self.honest_site_cost - settled.accounts[self.site].cost / MICRO
 
     @property
-    def honest_account(self) -> float:
+    def honest_site_cost(self) -> float:
         """The attacker's total cost under the honest plan, in currency."""
         return self._settlement.accounts[self.site].cost / MICRO
 
@@ -158,42 +158,44 @@ class AttackSetting:
         self,
         case: str,
         outcome: AttackOutcome,
-        why: str,
+        explanation: str,
         *,
         gain: float = 0.0,
         cost: float | None = None,
         culprit: str | None = None,
-        unmet: tuple[Obstacle, ...] = (),
+        infeasible_limits: tuple[InfeasibleLimit, ...] = (),
     ) -> AttackResult:
         """Build a result. ``cost`` is the community's true cost."""
         base = abs(self.honest_cost) or 1.0
         change = 0.0 if cost is None else 100.0 * (cost - self.honest_cost) / base
-        details = (gain, change, culprit, why, unmet)
+        details = (gain, change, culprit, explanation, infeasible_limits)
         return AttackResult(case, self.scheme, self.name, outcome, *details)
 
     def standalone_result(
         self,
         case: str,
         outcome: AttackOutcome,
-        why: str,
-        plan: Coordination | None,
+        explanation: str,
+        plan: CoordinationResult | None,
         culprit: str | None = None,
     ) -> AttackResult:
         """Report that there is no plan, so that every site, the attacker too, plans alone."""
         standalone_cost = self._settlement.accounts[self.site].cost_alone / MICRO
         infeasible_limits = (
-            () if plan is None else obstacles(self.day, plan.limits or self.limits, plan)
+            ()
+            if plan is None
+            else find_infeasible_limits(self.day, plan.limits or self.limits, plan)
         )
         return self.result(
             case,
             outcome,
-            f"{why}; {infeasible_limits[0]}" if infeasible_limits else why,
-            gain=self.honest_account - standalone_cost,
-            cost=self.honest.cost_alone,
+            f"{explanation}; {infeasible_limits[0]}" if infeasible_limits else explanation,
+            gain=self.honest_site_cost - standalone_cost,
+            cost=self.honest_plan.cost_alone,
             culprit=culprit,
-            unmet=infeasible_limits,
+            infeasible_limits=infeasible_limits,
         )
 
     def is_gain(self, amount: float) -> bool:
         """Return whether an amount exceeds the rounding tolerance."""
-        return amount > max(0.01, GAIN_MIN * abs(self.honest.cost_alone))
+        return amount > max(0.01, GAIN_MIN * abs(self.honest_plan.cost_alone))

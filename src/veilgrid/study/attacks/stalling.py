@@ -18,9 +18,9 @@ from typing import Final
 import numpy as np
 
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
-from veilgrid.sealed.stall_watch import FIRST_PROVABLE
-from veilgrid.sealed.task_kinds import ANSWER, SITE_GAP, STATE
-from veilgrid.study.attacks.sealed_adversaries import SHORTFALL_STEPS, Change
+from veilgrid.sealed.stall_watch import FIRST_PROVABLE_ITERATION
+from veilgrid.sealed.task_kinds import SITE_GAP, SOLUTION, STATE
+from veilgrid.study.attacks.sealed_adversaries import STATE_SHIFT, InputTamperer
 
 STRATEGIES: Final = {
     "oscillation": "shifts its states up and down in turn",
@@ -39,7 +39,9 @@ INTERMITTENT_PERIOD: Final = 7
 _Shift = Callable[[int, list[int]], list[int]]
 
 
-def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEPS) -> Change:
+def make_stalling_site(
+    strategy: str, interval_count: int, amplitude: int = STATE_SHIFT
+) -> InputTamperer:
     """Return the behaviour of a site that follows one of :data:`STRATEGIES`.
 
     ``amplitude`` is the size of its shifts, scale 2**32 per-unit.
@@ -69,9 +71,9 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
     if strategy == "mixing":
         return _after_mixing(lambda _, state: shift_values(state, amplitude))
     reports: dict[str, tuple[str, Callable[[list[int]], list[int]]]] = {
-        "demands": (ANSWER, lambda values: shift_values(values, amplitude)),
+        "demands": (SOLUTION, lambda values: shift_values(values, amplitude)),
         "cost": (
-            ANSWER,
+            SOLUTION,
             lambda values: [*values[:length], values[length] - amount, *values[length + 1 :]],
         ),
         "site-gap": (SITE_GAP, lambda values: [values[0] + amount]),
@@ -80,11 +82,11 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
     return lambda kind, _, values: report(values) if kind == task_kind else values
 
 
-def _in_updates(shift: _Shift, length: int) -> Change:
+def _in_updates(shift: _Shift, length: int) -> InputTamperer:
     """Change the states that a site shares and the updated states in its solutions."""
 
     def change(kind: str, iteration: int, values: list[int]) -> list[int]:
-        if kind not in (STATE, ANSWER) or iteration < FIRST_PROVABLE:
+        if kind not in (STATE, SOLUTION) or iteration < FIRST_PROVABLE_ITERATION:
             return values
         start = 0 if kind == STATE else len(values) - length
         end = start + length
@@ -93,15 +95,17 @@ def _in_updates(shift: _Shift, length: int) -> Change:
     return change
 
 
-def _after_mixing(shift: _Shift) -> Change:
+def _after_mixing(shift: _Shift) -> InputTamperer:
     """Change only the states that a site shares right after its solutions."""
     solution_iterations: set[int] = set()
 
     def change(kind: str, iteration: int, values: list[int]) -> list[int]:
-        if kind == ANSWER:
+        if kind == SOLUTION:
             solution_iterations.add(iteration)
         is_mixed = (
-            kind == STATE and iteration in solution_iterations and iteration >= FIRST_PROVABLE
+            kind == STATE
+            and iteration in solution_iterations
+            and iteration >= FIRST_PROVABLE_ITERATION
         )
         return shift(iteration, values) if is_mixed else values
 

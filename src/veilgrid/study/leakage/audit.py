@@ -25,9 +25,9 @@ from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage.masked import audit_masked
 from veilgrid.study.leakage.score import (
-    Recovered,
-    energy_of,
-    powers_of,
+    RecoveryResult,
+    mwh_per_unit_of,
+    power_indices,
     score_guess,
     score_zero_guess,
 )
@@ -48,9 +48,9 @@ class Audit(NamedTuple):
 
     scheme: str
     site: str
-    recovered: tuple[Recovered, ...]
+    recovered: tuple[RecoveryResult, ...]
     tests: tuple[FamilyResult, ...] = ()
-    controls: tuple[Recovered, ...] = ()
+    controls: tuple[RecoveryResult, ...] = ()
 
 
 def audit(
@@ -94,7 +94,7 @@ def audit(
 # Schemes without masks: the information in their messages.
 
 
-def _truths(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
+def _true_values(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
     """Return the true quantities of a site, with their units."""
     day, audited_site = plan.day, plan.day.sites[site]
     x, base = plan.outcome.setpoints[site], plan.day.network.base_mva
@@ -103,33 +103,36 @@ def _truths(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
         "load": (audited_site.load_p * base, "MW"),
     }
     if len(audited_site.linear):
-        truths["schedule"] = (x[powers_of(audited_site.spans, day.interval_count)] * base, "MW")
-        truths["cost coefficients"] = (audited_site.linear / energy_of(day), f"{day.currency}/MWh")
+        truths["schedule"] = (x[power_indices(audited_site.spans, day.interval_count)] * base, "MW")
+        truths["cost coefficients"] = (
+            audited_site.linear / mwh_per_unit_of(day),
+            f"{day.currency}/MWh",
+        )
     return truths
 
 
-def _audit_open(role: str, method: str) -> Callable[[DayPlan, int], list[Recovered]]:
+def _audit_plain_text(role: str, method: str) -> Callable[[DayPlan, int], list[RecoveryResult]]:
     """Return the audit of a scheme in which one role receives everything in plain text."""
 
-    def read(plan: DayPlan, site: int) -> list[Recovered]:
+    def read(plan: DayPlan, site: int) -> list[RecoveryResult]:
         return [
             score_guess(name, role, truth.copy(), truth, unit, method)
-            for name, (truth, unit) in _truths(plan, site).items()
+            for name, (truth, unit) in _true_values(plan, site).items()
         ]
 
     return read
 
 
-def _audit_alone(plan: DayPlan, site: int) -> list[Recovered]:
+def _audit_alone(plan: DayPlan, site: int) -> list[RecoveryResult]:
     return [
         score_zero_guess(name, "public", truth, unit, "no message is sent")
-        for name, (truth, unit) in _truths(plan, site).items()
+        for name, (truth, unit) in _true_values(plan, site).items()
     ]
 
 
-def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
+def _audit_exchange(plan: DayPlan, site: int) -> list[RecoveryResult]:
     """Read what the ADMM responses disclose to the coordinator; guess the rest from net demand."""
-    audited_site, truths = plan.day.sites[site], _truths(plan, site)
+    audited_site, truths = plan.day.sites[site], _true_values(plan, site)
     demand, unit = truths["net demand"]
     recovered = [
         score_guess(
@@ -182,9 +185,9 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
     return recovered
 
 
-def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
+def _audit_neighbour(plan: DayPlan, site: int) -> list[RecoveryResult]:
     """Read the parent's branch flow, and the balance that all neighbours see together."""
-    day, truths = plan.day, _truths(plan, site)
+    day, truths = plan.day, _true_values(plan, site)
     tree = day.network.tree
     demand, unit = truths["net demand"]
     base = day.network.base_mva
@@ -216,15 +219,15 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
     return recovered
 
 
-_AUDITS: dict[str, Callable[[DayPlan, int], list[Recovered]]] = {
+_AUDITS: dict[str, Callable[[DayPlan, int], list[RecoveryResult]]] = {
     "alone": _audit_alone,
-    "central": _audit_open("operator", "receives all data in plain text"),
-    "ledger": _audit_open("public", "read from the ledger"),
+    "central": _audit_plain_text("operator", "receives all data in plain text"),
+    "ledger": _audit_plain_text("public", "read from the ledger"),
     "neighbour": _audit_neighbour,
-    "neighbour-ledger": _audit_open("public", "bids and iterates are recorded in plain text"),
+    "neighbour-ledger": _audit_plain_text("public", "bids and iterates are recorded in plain text"),
     "exchange": _audit_exchange,
 }
 
 
-AUDITED = (*_AUDITS, "masked", "sealed")
+AUDITABLE_SCHEMES = (*_AUDITS, "masked", "sealed")
 """The schemes that can be audited."""

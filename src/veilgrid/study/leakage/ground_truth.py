@@ -17,7 +17,7 @@ import numpy as np
 
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.public.public_parameters import POWER_BITS
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats, Integers
@@ -26,9 +26,9 @@ from veilgrid.mpc.shamir import open_shares
 from veilgrid.sealed.iteration.inputs import client_of
 from veilgrid.sealed.iteration.past_states import PRODUCT_BITS, fixed_point_penalties
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
-from veilgrid.sealed.proofs.bid import parts_of
+from veilgrid.sealed.proofs.bid import split_into_parts
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY, STATE
+from veilgrid.sealed.task_kinds import CERTIFICATE, INFEASIBILITY, SOLUTION, STATE
 from veilgrid.study.leakage.private_outputs import read_prices
 from veilgrid.study.leakage.views import RecordedViews
 
@@ -70,7 +70,7 @@ def last_task(views: RecordedViews, kind: str) -> int:
 def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     """Return the sites' true demands and costs at the end of a recorded day."""
     if is_infeasible(views):
-        return _demands_from_answers(day, views)
+        return _demands_from_solutions(day, views)
     setpoints, public_outputs = (
         views.coordination.setpoints,
         views.coordination.opened,
@@ -80,43 +80,43 @@ def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     return FinalDemands(*day.demands(setpoints), np.array(cost), *amounts)
 
 
-def _demands_from_answers(day: Day, views: RecordedViews) -> FinalDemands:
+def _demands_from_solutions(day: Day, views: RecordedViews) -> FinalDemands:
     task_number, interval_count, unit = (
-        last_task(views, ANSWER),
+        last_task(views, SOLUTION),
         day.interval_count,
-        views.public.register.unit,
+        views.public.public_parameters.price_unit,
     )
     active, reactive = day.demands(_default_setpoints(day, views))
     cost = np.zeros(len(day.sites))
     for bus in day.flexible:
-        if client_of(bus, f"{ANSWER} {task_number}") not in views.names(task_number):
+        if client_of(bus, f"{SOLUTION} {task_number}") not in views.client_names(task_number):
             continue
-        values = reconstruct_input(views, task_number, client_of(bus, f"{ANSWER} {task_number}"))
+        values = reconstruct_input(views, task_number, client_of(bus, f"{SOLUTION} {task_number}"))
         active[bus], reactive[bus] = (
             values[: 2 * interval_count].reshape(2, interval_count) / 2.0**POWER_BITS
         )
         cost[bus] = values[2 * interval_count] / 2.0**AMOUNT_BITS * unit
-    public_output = next(output for output in views.opened if output["task"] == task_number)
+    public_output = next(output for output in views.public_outputs if output["task"] == task_number)
     return FinalDemands(active, reactive, cost, float(public_output["cost"]) * unit, None)
 
 
-def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
+def squared_residuals(views: RecordedViews, bus: int) -> dict[int, float]:
     """Return a site's part of each public squared ADMM residual, by task."""
-    register = views.public.register
+    public_parameters = views.public.public_parameters
     length, public_outputs = (
-        2 * register.interval_count,
-        {output["task"]: output for output in views.opened},
+        2 * public_parameters.interval_count,
+        {output["task"]: output for output in views.public_outputs},
     )
     schedule, start_state, squares = TaskSchedule.of(views.public), np.zeros(length), {}
     for task_number, kind, _ in views.tasks:
         if task_number not in public_outputs:
             continue
         name = client_of(bus, f"{kind} {task_number}")
-        if kind == STATE and name in views.names(task_number):
+        if kind == STATE and name in views.client_names(task_number):
             start_state[:] = reconstruct_input(views, task_number, name)[:length]
-        elif "products" in public_outputs[task_number] and name in views.names(task_number):
+        elif "products" in public_outputs[task_number] and name in views.client_names(task_number):
             residual = reconstruct_input(views, task_number, name)[-length:] - start_state
-            weighted = fixed_point_penalties(schedule.register, [bus]).ravel() * residual
+            weighted = fixed_point_penalties(schedule.public_parameters, [bus]).ravel() * residual
             squares[task_number] = float(weighted @ residual) / 2.0**PRODUCT_BITS
         schedule.advance(public_outputs[task_number])
     return squares
@@ -146,28 +146,29 @@ def with_relieving_plans(day: Day, views: RecordedViews) -> RecordedViews:
 
 
 def proved_setpoints(
-    day: Day, views: RecordedViews, number: int, kind: str = CERTIFICATE
+    day: Day, views: RecordedViews, task_number: int, kind: str = CERTIFICATE
 ) -> list[Floats]:
     """Return the plans that were proved in a task."""
-    setpoints, clients = _default_setpoints(day, views), views.names(number)
+    setpoints, clients = _default_setpoints(day, views), views.client_names(task_number)
     for bus in day.flexible:
-        name = client_of(bus, f"{kind} {number}")
+        name = client_of(bus, f"{kind} {task_number}")
         if name in clients:
-            parts = Shape.of(day.sites[bus]).proof_parts
+            parts = ProblemShape.of(day.sites[bus]).proof_parts
             setpoints[bus] = (
-                parts_of(reconstruct_input(views, number, name), parts)["x"] / 2.0**POWER_BITS
+                split_into_parts(reconstruct_input(views, task_number, name), parts)["x"]
+                / 2.0**POWER_BITS
             )
     return setpoints
 
 
-def demands_of(day: Day, views: RecordedViews, number: int) -> tuple[Floats, Floats]:
+def demands_of(day: Day, views: RecordedViews, task_number: int) -> tuple[Floats, Floats]:
     """Return the demands of a plan that was proved, (bus, interval), per-unit."""
-    return day.demands(proved_setpoints(day, views, number))
+    return day.demands(proved_setpoints(day, views, task_number))
 
 
-def reconstruct_input(views: RecordedViews, number: int, name: str) -> Integers:
+def reconstruct_input(views: RecordedViews, task_number: int, name: str) -> Integers:
     """Reconstruct a vector from the shares of all parties."""
-    shares = [party.shares(number, name) for party in views.parties]
+    shares = [party.shares(task_number, name) for party in views.parties]
     values = open_shares(PRIME_FIELD, shares, views.degree).values
     invariant(values is not None, "honest parties' shares agree")
     return np.array([float(value) for value in decode(np.ascontiguousarray(values))])

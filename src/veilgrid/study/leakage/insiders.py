@@ -23,47 +23,47 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
 from veilgrid.coordination.outcome import Interrupted
-from veilgrid.coordination.public.public_day import PublicDay, plans_alone
-from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
+from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
+from veilgrid.coordination.public.public_parameters import POWER_BITS, PublicParameters
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.machine import Effect
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, words_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, decode, words_of
 from veilgrid.mpc.prss import Members, client_words
 from veilgrid.sealed.iteration.active_set import AT_LOW, FREE
-from veilgrid.sealed.iteration.dual import fresh_grain
+from veilgrid.sealed.iteration.dual import recent_hidden_bits
 from veilgrid.sealed.party.party import SealedParty
-from veilgrid.sealed.scheme import cast_of, step_in_memory
+from veilgrid.sealed.scheme import build_machines, run_in_memory
 from veilgrid.sealed.task_kinds import STATE
 from veilgrid.secret import Randomness
-from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
-from veilgrid.study.leakage.score import Recovered, Target, score_against_baseline
+from veilgrid.study.attacks.sealed_adversaries import InputTamperer, MaliciousSiteGroup
+from veilgrid.study.leakage.score import RecoveryResult, Target, score_against_baseline
 from veilgrid.study.leakage.views import RecordedViews
 
-CURIOUS: Final = "a curious site"
+CURIOUS_SITE: Final = "a curious site"
 """The role of a site that follows the protocol and analyses its prices."""
 
-LIAR: Final = "a site that lies once"
+MALICIOUS_SITE: Final = "a site that lies once"
 """The role of a site that sends one false state."""
 
-OTHER: Final = "a party whose numbers differ"
+MISMATCHED_PARTY: Final = "a party whose numbers differ"
 """The role of a party that computes with other public parameters."""
 
-THIEF: Final = "a thief of old journals and lasting keys"
+KEY_THIEF: Final = "a thief of old journals and lasting keys"
 """The role of an attacker who later steals the journals and the long-term keys."""
 
 
-INSIDE: Final = 1e-6
+TARIFF_MARGIN: Final = 1e-6
 """Margin to both tariffs, in price units, beyond which a price is informative."""
 
 
-class RecordingGroup(DeviantGroup):
+class RecordingGroup(MaliciousSiteGroup):
     """A group of possibly dishonest sites that records its shared states by iteration."""
 
-    shared: dict[int, dict[int, list[int]]]
+    shared_states: dict[int, dict[int, list[int]]]
 
-    def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
+    def _submit(self, vectors: Mapping[int, Integers | list[int]], task_label: str) -> list[Effect]:
         task = self.schedule.task
         if task.kind == STATE:
             states = {bus: [int(value) for value in vector] for bus, vector in vectors.items()}
@@ -72,32 +72,36 @@ class RecordingGroup(DeviantGroup):
                 for bus, lie in self.lies.items()
                 if bus in states
             }
-            self.shared[task.iteration] = states | {
+            self.shared_states[task.iteration] = states | {
                 bus: change or [] for bus, change in lies.items()
             }
-        return super()._submit(vectors, name)
+        return super()._submit(vectors, task_label)
 
 
-def make_price_probe(register: Register, attacker: int, guess: Floats, at: int) -> Change:
+def make_price_probe(
+    public_parameters: PublicParameters, attacker: int, guess: Floats, probe_iteration: int
+) -> InputTamperer:
     """Return a lie that puts the substation's price between the tariffs, in one iteration.
 
     Parameters
     ----------
-    register
+    public_parameters
         The public parameters.
     attacker
         The dishonest site.
     guess : (interval,), per-unit
         Its estimate of the total demand of all other sites.
-    at
+    probe_iteration
         The iteration of the lie.
     """
-    inverse_penalty = float(register.inverse_penalty_p.sum())
-    target_sum = (register.buy + register.sell) / 2.0 * inverse_penalty
+    inverse_penalty = float(public_parameters.inverse_penalty_p.sum())
+    target_sum = (public_parameters.buy + public_parameters.sell) / 2.0 * inverse_penalty
     state = (
-        target_sum - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[attacker])
+        target_sum
+        - guess
+        - public_parameters.buy * (inverse_penalty - public_parameters.inverse_penalty_p[attacker])
     )
-    state_max = register.state_max[0, attacker]
+    state_max = public_parameters.state_max[0, attacker]
     false_state = (
         np.clip(np.rint(state * 2.0**POWER_BITS), -state_max, state_max).astype(np.int64).tolist()
     )
@@ -105,7 +109,7 @@ def make_price_probe(register: Register, attacker: int, guess: Floats, at: int) 
     def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
         return (
             [*false_state, *values[len(false_state) :]]
-            if kind == STATE and iteration == at
+            if kind == STATE and iteration == probe_iteration
             else values
         )
 
@@ -113,33 +117,39 @@ def make_price_probe(register: Register, attacker: int, guess: Floats, at: int) 
 
 
 def run_until_iteration(
-    day: Day, limits: Limits, randomness: Randomness, lies: Mapping[int, Change], at: int
+    day: Day,
+    limits: Limits,
+    randomness: Randomness,
+    lies: Mapping[int, InputTamperer],
+    iteration: int,
 ) -> RecordingGroup:
     """Run a day up to the prices of an iteration, and return its group of sites."""
     public_day = PublicDay.of(day, limits)
-    participants = cast_of(public_day, dict(enumerate(day.sites)), plans_alone(day), randomness)
+    participants = build_machines(
+        public_day, dict(enumerate(day.sites)), standalone_plans(day), randomness
+    )
     participants.group.__class__ = RecordingGroup
     group = cast(RecordingGroup, participants.group)
-    group.lies, group.pretended, group.shared = lies, {}, {}
+    group.lies, group.pretended, group.shared_states = lies, {}, {}
 
     def watch() -> None:
-        if at in group.schedule.bindings:
+        if iteration in group.schedule.active_sets:
             raise Interrupted
 
     with participants.pool, suppress(Interrupted):
-        step_in_memory(participants.machines, watch)
+        run_in_memory(participants.machines, watch)
     return group
 
 
-def attack_total(
+def attack_total_demand(
     day: Day,
     limits: Limits,
     attacker: int,
     randomness: Randomness,
     *,
-    at: int = 1,
+    iteration: int = 1,
     is_lying: bool = False,
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Infer the sum of all other sites' states from one site's own prices.
 
     A price between the tariffs equals this sum divided by the sum of the inverse penalties. In the
@@ -151,42 +161,66 @@ def attack_total(
         As for :func:`.sealed.audit_sealed`.
     attacker
         The site that attacks.
-    at
+    iteration
         The iteration whose prices are attacked.
     is_lying
         Whether the site lies to make the price informative. It then knows the others' mean load.
     """
-    register, interval_count = PublicDay.of(day, limits).register, day.interval_count
+    public_parameters, interval_count = (
+        PublicDay.of(day, limits).public_parameters,
+        day.interval_count,
+    )
     mean = np.full(interval_count, sum(float(other.load_p.mean()) for other in day.sites))
-    lies = {attacker: make_price_probe(register, attacker, mean, at)} if is_lying else {}
-    group = run_until_iteration(day, limits, randomness, lies, at)
-    if at not in group.schedule.bindings or attacker not in group._mine.own:
+    lies = (
+        {attacker: make_price_probe(public_parameters, attacker, mean, iteration)}
+        if is_lying
+        else {}
+    )
+    group = run_until_iteration(day, limits, randomness, lies, iteration)
+    if iteration not in group.schedule.active_sets or attacker not in group._local_sites.buses:
         return []
-    register, site_state = group.schedule.registers[at], group._mine
-    price = site_state.price_p[site_state.own.index(attacker)]
-    states = {bus: np.array(state[:interval_count]) for bus, state in group.shared[at].items()}
-    inverse_penalty = float(register.inverse_penalty_p.sum()) * register.softness
+    public_parameters, site_state = (
+        group.schedule.params_by_iteration[iteration],
+        group._local_sites,
+    )
+    price = site_state.price_p[site_state.buses.index(attacker)]
+    states = {
+        bus: np.array(state[:interval_count])
+        for bus, state in group.shared_states[iteration].items()
+    }
+    inverse_penalty = (
+        float(public_parameters.inverse_penalty_p.sum()) * public_parameters.inverse_penalty_scale
+    )
     estimate = price * inverse_penalty - states[attacker] / 2.0**POWER_BITS
     truth = np.zeros(interval_count)
     for bus, site in enumerate(day.sites):
         if bus != attacker:
             truth += states[bus] / 2.0**POWER_BITS if bus in states else site.load_p
-    active, margin = group.schedule.bindings[at].active(), INSIDE * register.unit
+    active, margin = (
+        group.schedule.active_sets[iteration].unpack(),
+        TARIFF_MARGIN * public_parameters.price_unit,
+    )
     informative = [
         t
         for t in range(interval_count)
         if active.price[t] == FREE
         and all(status == AT_LOW for status in active.rows[t].values())
-        and register.sell[t] + margin < price[t] < register.buy[t] - margin
+        and public_parameters.sell[t] + margin < price[t] < public_parameters.buy[t] - margin
     ]
     if not informative:
         return []
-    base, recently_changed = day.network.base_mva, group.schedule.fresh(at)
+    base, recently_changed = (
+        day.network.base_mva,
+        group.schedule.recently_changed_intervals(iteration),
+    )
     hidden_bits = [
-        max(register.grain, fresh_grain(register, t) if t in recently_changed else 0)
+        max(
+            public_parameters.hidden_price_bits,
+            recent_hidden_bits(public_parameters, t) if t in recently_changed else 0,
+        )
         for t in informative
     ]
-    resolution = register.unit * float(
+    resolution = public_parameters.price_unit * float(
         max(np.exp2(np.array(hidden_bits) - POWER_BITS) * inverse_penalty[informative])
     )
     quantity = "what the states of all others add up to"
@@ -197,14 +231,17 @@ def attack_total(
     )
     return [
         score_against_baseline(
-            target, LIAR if is_lying else CURIOUS, estimate[informative] * base, method
+            target,
+            MALICIOUS_SITE if is_lying else CURIOUS_SITE,
+            estimate[informative] * base,
+            method,
         )
     ]
 
 
-def attack_dispute(
+def attack_with_other_parameters(
     day: Day, limits: Limits, target: Target, randomness: Randomness
-) -> tuple[list[Recovered], tuple[str, ...]]:
+) -> tuple[list[RecoveryResult], tuple[str, ...]]:
     """Let a party use other public parameters, and try to read a bid from the others' messages.
 
     Returns
@@ -213,15 +250,19 @@ def attack_dispute(
         The recovered quantities, and the parties that the others identify as faulty.
     """
     public_day = PublicDay.of(day, limits)
-    participants = cast_of(public_day, dict(enumerate(day.sites)), plans_alone(day), randomness)
+    participants = build_machines(
+        public_day, dict(enumerate(day.sites)), standalone_plans(day), randomness
+    )
     parties = [
         machine for machine in participants.machines.values() if isinstance(machine, SealedParty)
     ]
-    malicious, register = parties[0], public_day.register
-    malicious.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
+    malicious, public_parameters = parties[0], public_day.public_parameters
+    malicious.schedule.public_parameters = replace(
+        public_parameters, buy=np.nextafter(public_parameters.buy, np.inf)
+    )
     with participants.pool:
-        run = step_in_memory(participants.machines)
-    received = malicious._mailboxes[0].received.get(target.name)
+        run = run_in_memory(participants.machines)
+    received = malicious._mailboxes[0].received.get(target.client)
     if received is None:
         guess = np.zeros_like(target.truth)
     else:
@@ -229,27 +270,29 @@ def attack_dispute(
     outcomes = [outcome for party in parties[1:] for outcome in run.outcomes[party.me]]
     culprits = {name for outcome in outcomes for name in getattr(outcome, "culprits", [])}
     method = "its own seeds and all messages after a mismatch of public parameters"
-    return [score_against_baseline(target, OTHER, guess, method)], tuple(sorted(culprits))
+    return [score_against_baseline(target, MISMATCHED_PARTY, guess, method)], tuple(
+        sorted(culprits)
+    )
 
 
-def attack_stolen(
-    views: RecordedViews, target: Target, *, with_day_keys: bool = False
-) -> Recovered:
+def attack_with_stolen_keys(
+    views: RecordedViews, target: Target, *, with_ephemeral_keys: bool = False
+) -> RecoveryResult:
     """Try to decrypt a journalled bid with the long-term keys of all parties.
 
-    ``with_day_keys`` is a positive control that adds the ephemeral keys, which are erased after the
-    day.
+    ``with_ephemeral_keys`` is a positive control that adds the ephemeral keys, which are erased
+    after the day.
     """
     seeds = []
     for index, party in enumerate(views.parties):
-        secret = party._day_key if with_day_keys else party._box_key
+        secret = party._ephemeral_key if with_ephemeral_keys else party._long_term_key
         decryptor = SealedBox(PrivateKey(secret.reveal_to("an attacker of the audit")))
-        received = party.mailbox(target.task).received[target.name]
+        received = party.mailbox(target.task).received[target.client]
         with suppress(CryptoError):
-            decryptor.decrypt(received.submission.boxes[index])
+            decryptor.decrypt(received.submission.party_payloads[index])
             seeds.append(received.seeds)
-    correction = views.parties[0].mailbox(target.task).received[target.name].submission.correction
-    role = f"{THIEF}, and of keys of the day" if with_day_keys else THIEF
+    correction = views.parties[0].mailbox(target.task).received[target.client].submission.correction
+    role = f"{KEY_THIEF}, and of keys of the day" if with_ephemeral_keys else KEY_THIEF
     method = f"{len(seeds)} of {len(views.parties)} seed ciphertexts decrypted"
     return score_against_baseline(target, role, _subtract_seeds(correction, seeds, target), method)
 
@@ -258,19 +301,19 @@ def _subtract_seeds(
     correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target
 ) -> Floats:
     """Subtract the known seeds from a vector and return the rest as numbers."""
-    total: Words = PRIME_FIELD.from_words(words_of(correction))
+    total: UInt64Array = PRIME_FIELD.from_words(words_of(correction))
     for members, seed in {key: seed for seeds in known for key, seed in seeds.items()}.items():
         expansion = client_words(seed, members, 2 * len(total))
         total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(expansion))
     numbers = [float(value) for value in decode(np.ascontiguousarray(total))]
-    values: Floats = np.array(numbers)[target.places] * target.factor
+    values: Floats = np.array(numbers)[target.indices] * target.factor
     return values
 
 
 __all__ = [
-    "attack_dispute",
-    "attack_stolen",
-    "attack_total",
+    "attack_total_demand",
+    "attack_with_other_parameters",
+    "attack_with_stolen_keys",
     "make_price_probe",
     "run_until_iteration",
 ]

@@ -18,34 +18,34 @@ import numpy as np
 
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.lindistflow import Limits, linear_flows
 from veilgrid.grid.network import Floats
-from veilgrid.sealed.iteration.network_step import UNMET_BITS
+from veilgrid.sealed.iteration.network_step import VIOLATION_BITS
 from veilgrid.study.leakage.ground_truth import is_infeasible
 from veilgrid.study.leakage.revealed_values import (
-    OTHERS,
-    PUBLIC,
+    ALL_OTHERS_ROLE,
+    PUBLIC_ROLE,
     Equations,
     attack_equations,
     row_of,
     stack_equations,
 )
-from veilgrid.study.leakage.score import Recovered
+from veilgrid.study.leakage.score import RecoveryResult
 from veilgrid.study.leakage.views import RecordedViews
 
-AMOUNTS: Final = "who got the exact amounts, which stay shut"
+EXACT_VIOLATIONS_ROLE: Final = "who got the exact amounts, which stay shut"
 """The role of a positive control that knows the exact violations, which are never revealed."""
 
-EXTREMES: Final = "who got the exact extremes, which stay shut"
+EXACT_EXTREMES_ROLE: Final = "who got the exact extremes, which stay shut"
 """The role of a positive control that knows the exact extremes, which are never revealed."""
 
 
-AttackRows = tuple[list[Recovered], list[Recovered]]
-Linear = tuple[Floats, Floats, float]
+AttackResults = tuple[list[RecoveryResult], list[RecoveryResult]]
+LinearEquation = tuple[Floats, Floats, float]
 """A linear equation: coefficients (bus,) of active and reactive demands, and their sum."""
 
 
-def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackRows:
+def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackResults:
     """Attack one site through the published violations or through a plan's extremes.
 
     Parameters
@@ -61,11 +61,11 @@ def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackRows:
     """
     demands = day.demands(views.coordination.setpoints)
     if is_infeasible(views):
-        rounded, exact = unmet_equations(views, demands)
-        names = "published constraint violations", AMOUNTS
+        rounded, exact = violation_equations(views, demands)
+        names = "published constraint violations", EXACT_VIOLATIONS_ROLE
     else:
         rounded, exact = extreme_equations(day, views.coordination.opened["electrical"], demands)
-        names = "lowest and highest voltage, highest loading", EXTREMES
+        names = "lowest and highest voltage, highest loading", EXACT_EXTREMES_ROLE
     return _attack_with_controls(day, views, site, (rounded, exact), demands, names)
 
 
@@ -76,32 +76,32 @@ def _attack_with_controls(
     equations: tuple[Sequence[Equations], Sequence[Equations]],
     demands: tuple[Floats, Floats],
     names: tuple[str, str],
-) -> AttackRows:
+) -> AttackResults:
     """Solve the public equations, and as controls the exact ones, with and without side data."""
     source, control = names
     rows, controls = attack_equations(day, views, site, equations[0], demands, source)
     exact, others = attack_equations(day, views, site, equations[1], demands, f"exact {source}")
-    exact = [row._replace(role=control) for row in exact if row.role == PUBLIC]
-    others = [row._replace(role=f"{OTHERS}, {control}") for row in others]
+    exact = [row._replace(role=control) for row in exact if row.role == PUBLIC_ROLE]
+    others = [row._replace(role=f"{ALL_OTHERS_ROLE}, {control}") for row in others]
     return rows, [*controls, *exact, *others]
 
 
-def unmet_equations(
+def violation_equations(
     views: RecordedViews, demands: tuple[Floats, Floats]
 ) -> tuple[list[Equations], list[Equations]]:
     """Return rounded and exact equations in the relieving demands, from the violations.
 
     The violations are rounded up, so the attacker subtracts half a rounding step.
     """
-    limits = views.coordination.limits or views.public.register.limits
+    limits = views.coordination.limits or views.public.public_parameters.limits
     violations = next(
-        output["unmet"] for output in reversed(views.opened) if output.get("is_unmet")
+        output["unmet"] for output in reversed(views.public_outputs) if output.get("is_unmet")
     )
-    rounded: dict[int, list[Linear]] = {}
-    exact: dict[int, list[Linear]] = {}
+    rounded: dict[int, list[LinearEquation]] = {}
+    exact: dict[int, list[LinearEquation]] = {}
     for row_id, t, amount in violations:
         active, reactive, bound = row_of(limits, int(row_id), int(t))
-        estimate = bound + float(amount) - 0.5 * 2.0**-UNMET_BITS
+        estimate = bound + float(amount) - 0.5 * 2.0**-VIOLATION_BITS
         truth = float(active @ demands[0][:, t] + reactive @ demands[1][:, t])
         rounded.setdefault(int(t), []).append((active, reactive, estimate))
         exact.setdefault(int(t), []).append((active, reactive, truth))
@@ -118,10 +118,10 @@ def extreme_equations(
     day's public outputs.
     """
     limits = Limits.of(day.network)
-    state, linear = ac_flow(limits.tree, *demands), flows(limits.tree, *demands)
+    state, linear = ac_flow(limits.tree, *demands), linear_flows(limits.tree, *demands)
     magnitude = state.magnitude
-    rounded: dict[int, list[Linear]] = {}
-    exact: dict[int, list[Linear]] = {}
+    rounded: dict[int, list[LinearEquation]] = {}
+    exact: dict[int, list[LinearEquation]] = {}
 
     def add(t: int, active: Floats, reactive: Floats, rounding_error: float) -> None:
         truth = float(active @ demands[0][:, t] + reactive @ demands[1][:, t])
@@ -145,8 +145,14 @@ def extreme_equations(
     return _by_interval(rounded), _by_interval(exact)
 
 
-def _by_interval(rows: dict[int, list[Linear]]) -> list[Equations]:
+def _by_interval(rows: dict[int, list[LinearEquation]]) -> list[Equations]:
     return [stack_equations(t, interval_rows) for t, interval_rows in sorted(rows.items())]
 
 
-__all__ = ["AMOUNTS", "EXTREMES", "attack_limits", "extreme_equations", "unmet_equations"]
+__all__ = [
+    "EXACT_EXTREMES_ROLE",
+    "EXACT_VIOLATIONS_ROLE",
+    "attack_limits",
+    "extreme_equations",
+    "violation_equations",
+]

@@ -19,23 +19,23 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.coordinator import ExchangeSettings, Metric
+from veilgrid.coordination.coordinator import ExchangeSettings, Penalties
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site, Span
 from veilgrid.masked.masking.site_problem import SiteForm, site_form
-from veilgrid.masked.masking.transform import EVERY_OPTION, Mask, MaskedProblem, draw_mask
-from veilgrid.masked.scheme import Watched, plan_masked
+from veilgrid.masked.masking.transform import FULL_MASKING, Mask, MaskedProblem, generate_mask
+from veilgrid.masked.scheme import IterationTrace, plan_masked
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage import unmasking
 from veilgrid.study.leakage.outsider import audit_public
 from veilgrid.study.leakage.score import (
-    EXACT,
-    Recovered,
-    energy_of,
-    powers_of,
+    RECOVERY_TOLERANCE,
+    RecoveryResult,
+    mwh_per_unit_of,
+    power_indices,
     score_guess,
     score_zero_guess,
 )
@@ -44,7 +44,7 @@ PROBE_COUNT = 12
 """The number of linear programs per kind of attack. Sampling keeps an audit short."""
 
 
-class _Evidence(NamedTuple):
+class _Observation(NamedTuple):
     """One site's masked problem, its solution, and the truth behind them."""
 
     form: SiteForm
@@ -56,7 +56,7 @@ class _Evidence(NamedTuple):
 
 def audit_masked(
     day: Day, limits: Limits, site: int, randomness: Randomness, other: Day | None = None
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Run a masked day, and attack every role's view of one site."""
     if site not in day.flexible:
         audited_site = day.sites[site]
@@ -66,15 +66,15 @@ def audit_masked(
             score_guess("net demand", "coordinator", load.copy(), load, "MW", method),
             score_zero_guess("load", "worker", load, "MW", "no problem of this site is solved"),
         ]
-    snapshots = deque[Watched](maxlen=1)
-    outcome = plan_masked(day, limits, randomness, watch=snapshots.append)
+    snapshots = deque[IterationTrace](maxlen=1)
+    outcome = plan_masked(day, limits, randomness, on_trace=snapshots.append)
     member_index = day.flexible.index(site)
     last = snapshots[-1]
     form = _form_of(day, limits, site)
-    observation = _evidence(day, form, last, member_index, site)
-    recovered = _slack_identities(day, limits, last)
+    observation = _observe(day, form, last, member_index, site)
+    recovered = _check_slack_identity(day, limits, last)
     for role in ("worker", "validator"):
-        recovered += _attack_plain(day, observation, role)
+        recovered += _attack_basic_mask(day, observation, role)
     recovered += _attack_coordinator(day, observation)
     recovered.append(
         _attack_linkability(day, limits, day if other is None else other, site, randomness)
@@ -86,26 +86,28 @@ def audit_masked(
 
 def _form_of(day: Day, limits: Limits, site: int) -> SiteForm:
     settings = ExchangeSettings()
-    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
     member_index = day.flexible.index(site)
     return site_form(
         day.sites[site], float(metric.active[member_index]), float(metric.reactive[member_index])
     )
 
 
-def _evidence(day: Day, form: SiteForm, last: Watched, member_index: int, site: int) -> _Evidence:
-    y = last.answers[member_index].values
+def _observe(
+    day: Day, form: SiteForm, last: IterationTrace, member_index: int, site: int
+) -> _Observation:
+    y = last.masked_solutions[member_index].values
     problem = last.problems[member_index]
-    x = last.solutions[member_index][: form.own_count]
-    return _Evidence(form, problem, y, x, day.sites[site].demand_p(x))
+    x = last.solutions[member_index][: form.setpoint_count]
+    return _Observation(form, problem, y, x, day.sites[site].demand_p(x))
 
 
-def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered]:
+def _check_slack_identity(day: Day, limits: Limits, last: IterationTrace) -> list[RecoveryResult]:
     """Show ``h' - G'y = h - Gx`` on every site whose net demand the coordinator recovered."""
     error_max, count, match_count = 0.0, 0, 0
     for member_index, site in enumerate(day.flexible):
         form = _form_of(day, limits, site)
-        y = last.answers[member_index].values
+        y = last.masked_solutions[member_index].values
         slacks = unmasking.slacks(last.problems[member_index], y)
         x = last.solutions[member_index]
         error = float(np.max(np.abs(slacks - (form.problem.bound - form.problem.matrix @ x))))
@@ -115,7 +117,7 @@ def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered
             match_count + int(error <= 1e-9),
         )
     return [
-        Recovered(
+        RecoveryResult(
             "slack identity, all sites",
             "worker",
             error_max,
@@ -129,16 +131,16 @@ def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered
 class _Bounds(NamedTuple):
     """The distance above the minimum and the range, as disclosed by the slacks of bounds."""
 
-    above: Floats
+    above_minimum: Floats
     width: Floats
     basis: Floats
 
 
-def _bounds(evidence: _Evidence) -> _Bounds:
+def _bounds(observation: _Observation) -> _Bounds:
     """Read the rows of G' in their unpermuted order: lower bounds, then upper bounds."""
-    variable_count, problem = evidence.form.own_count, evidence.problem
-    site = evidence.form.site
-    slacks = unmasking.slacks(problem, evidence.y)
+    variable_count, problem = observation.form.setpoint_count, observation.problem
+    site = observation.form.site
+    slacks = unmasking.slacks(problem, observation.y)
     lower, upper = np.isfinite(site.lower), np.isfinite(site.upper)
     above_minimum, below_maximum = np.full(variable_count, np.nan), np.full(variable_count, np.nan)
     above_minimum[lower] = slacks[: lower.sum()]
@@ -149,17 +151,17 @@ def _bounds(evidence: _Evidence) -> _Bounds:
     return _Bounds(above_minimum, above_minimum + below_maximum, basis)
 
 
-def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
+def _attack_basic_mask(day: Day, observation: _Observation, role: str) -> list[RecoveryResult]:
     """Recover schedules, forecasts, batteries and costs from a problem masked without options."""
     base, interval_count = day.network.base_mva, day.interval_count
-    site, bounds = evidence.form.site, _bounds(evidence)
-    powers = powers_of(site.spans, interval_count)
+    site, bounds = observation.form.site, _bounds(observation)
+    powers = power_indices(site.spans, interval_count)
     recovered = [
         score_guess(
             "schedule",
             role,
-            bounds.above[powers] * base,
-            evidence.x[powers] * base,
+            bounds.above_minimum[powers] * base,
+            observation.x[powers] * base,
             "MW",
             "slack of the lower bound; a minimum above zero stays hidden",
         )
@@ -176,7 +178,7 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
             continue
         chosen = np.concatenate(index_ranges)
         span = (site.upper - site.lower)[chosen]
-        truth = evidence.x[chosen] if quantity == "battery path" else span
+        truth = observation.x[chosen] if quantity == "battery path" else span
         unit = "MWh" if quantity.startswith("battery") else "MW"
         if quantity == "battery size":  # The final minimum charge narrows the last range.
             chosen, truth = chosen[: interval_count - 1], span[: interval_count - 1]
@@ -188,11 +190,13 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
     recovered.append(
         score_zero_guess("load", role, load, "MW", "only its sum with the target is visible")
     )
-    recovered += _efficiencies(site, bounds, interval_count, role)
-    return recovered + _attack_costs(day, evidence, bounds, role)
+    recovered += _attack_efficiencies(site, bounds, interval_count, role)
+    return recovered + _attack_costs(day, observation, bounds, role)
 
 
-def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Recovered]:
+def _attack_efficiencies(
+    site: Site, bounds: _Bounds, interval_count: int, role: str
+) -> list[RecoveryResult]:
     """Solve each battery's storage equation, which the rows of G' satisfy, for efficiencies.
 
     ``e_t - e_(t-1) = eta_c dt charge_t - dt / eta_d discharge_t`` holds for rows of ``N R`` too.
@@ -205,7 +209,7 @@ def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Re
     for energy, charge, discharge in zip(
         *(starts.get(group, []) for group in ("energy", "charge", "discharge")), strict=True
     ):
-        later = np.arange(1, count)
+        later = np.arange(1, interval_count)
         rows = [bounds.basis[start + later] for start in (energy, charge, discharge)]
         change = rows[0] - bounds.basis[energy + later - 1]
         regressors = np.stack([rows[1].ravel(), rows[2].ravel()], axis=1)
@@ -223,22 +227,24 @@ def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Re
 
 def _energy_paths(spans: tuple[Span, ...], bounds: _Bounds, count: int) -> Floats:
     """Return the stored energy: the capacity minus the slack of the upper bound."""
-    path = bounds.above.copy()
+    path = bounds.above_minimum.copy()
     for span in spans:
         chosen = slice(span.start, span.start + count)
         path[chosen] += bounds.width[span.start] - bounds.width[chosen]
     return path
 
 
-def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> list[Recovered]:
+def _attack_costs(
+    day: Day, observation: _Observation, bounds: _Bounds, role: str
+) -> list[RecoveryResult]:
     """Fit cost coefficients of each device group in H' and c'."""
-    site, problem, form = evidence.form.site, evidence.problem, evidence.form
+    site, problem, form = observation.form.site, observation.problem, observation.form
     if not np.isfinite(bounds.basis).all():
         return []
-    interval_count, energy = day.interval_count, energy_of(day)
+    interval_count, energy = day.interval_count, mwh_per_unit_of(day)
     groups = []
     for span in site.spans:
-        pattern = np.zeros(form.own_count)
+        pattern = np.zeros(form.setpoint_count)
         pattern[span.start : span.start + interval_count] = 1.0
         groups.append(pattern)
     injections = [site.inject_p, site.inject_q][: 2 if form.has_reactive else 1]
@@ -246,8 +252,8 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     stacked = np.concatenate([bounds.basis, *flows])
     patterns = [np.concatenate([group, np.zeros(len(flows) * interval_count)]) for group in groups]
     penalty_pattern = np.zeros(len(stacked))
-    penalty_pattern[form.own_count :] = 1.0
-    values = unmasking.quadratic_costs(problem, stacked, [*patterns, penalty_pattern])
+    penalty_pattern[form.setpoint_count :] = 1.0
+    values = unmasking.fit_quadratic_costs(problem, stacked, [*patterns, penalty_pattern])
     truth = np.array([site.quadratic[span.start] for span in site.spans])
     quadratic = score_guess(
         "cost coefficients, quadratic",
@@ -261,12 +267,14 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     # part is known without the load, and the price is taken to be the public tariff.
     bound_lower = np.isfinite(site.lower)
     origin = np.where(bound_lower, problem.bound[: bound_lower.sum()], 0.0)
-    start = -(injections[0] @ (origin - bounds.above)) * values[-1]
+    start = -(injections[0] @ (origin - bounds.above_minimum)) * values[-1]
     remainder = problem.linear - bounds.basis.T @ ((np.stack(groups).T @ values[:-1]) * origin)
     remainder = remainder - flows[0].T @ (start + day.buy)
     if form.has_reactive:
-        remainder = remainder + flows[1].T @ (injections[1] @ (origin - bounds.above)) * values[-1]
-    guess = unmasking.linear_costs(remainder, bounds.basis, groups)
+        remainder = (
+            remainder + flows[1].T @ (injections[1] @ (origin - bounds.above_minimum)) * values[-1]
+        )
+    guess = unmasking.fit_linear_costs(remainder, bounds.basis, groups)
     truth = np.array([site.linear[span.start] for span in site.spans])
     linear = score_guess(
         "cost coefficients, linear",
@@ -279,12 +287,12 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     return [quadratic, linear]
 
 
-def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
+def _attack_coordinator(day: Day, observation: _Observation) -> list[RecoveryResult]:
     """Recover net demand from the recovery rows, and the load with the off-ledger data."""
-    base, site = day.network.base_mva, evidence.form.site
-    demand = evidence.demand_p * base
-    above_minimum = _bounds(evidence).above
-    guess = (evidence.demand_p + site.inject_p @ np.nan_to_num(above_minimum)) * base
+    base, site = day.network.base_mva, observation.form.site
+    demand = observation.demand_p * base
+    above_minimum = _bounds(observation).above_minimum
+    guess = (observation.demand_p + site.inject_p @ np.nan_to_num(above_minimum)) * base
     return [
         score_guess("net demand", "coordinator", demand.copy(), demand, "MW", "recovery rows"),
         score_guess(
@@ -300,7 +308,7 @@ def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
 
 def _attack_linkability(
     day: Day, limits: Limits, other: Day, site: int, randomness: Randomness
-) -> Recovered:
+) -> RecoveryResult:
     """Re-identify a site masked on one day among all sites masked on another.
 
     Workers also hold the problem without the penalty term. The range of G' and the generalised
@@ -309,8 +317,8 @@ def _attack_linkability(
     """
 
     def mask_form(form: SiteForm) -> MaskedProblem:
-        key = draw_mask(form.problem, randomness)
-        return replace(key.masked(), quadratic=key.quadratic(form.cheapest))
+        key = generate_mask(form.problem, randomness)
+        return replace(key.masked_problem(), quadratic=key.quadratic(form.unpenalised_quadratic))
 
     own_form = _form_of(day, limits, site)
     first = mask_form(own_form)
@@ -331,7 +339,7 @@ def _attack_linkability(
             matches.append(name)
     site_name = str(day.sites[site].name)
     basis = "the same day with new masks" if other is day else "another day"
-    return Recovered(
+    return RecoveryResult(
         "linkability between days",
         "worker",
         angles.get(site_name, np.inf),
@@ -344,12 +352,14 @@ def _attack_linkability(
 # Attacks on problems that are masked with all options: scaling, permutation and decoys.
 
 
-def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> list[Recovered]:
+def _attack_options(
+    day: Day, observation: _Observation, randomness: Randomness
+) -> list[RecoveryResult]:
     """Mask the same bid with every option and attack again."""
-    form = evidence.form
-    key = draw_mask(form.problem, randomness, EVERY_OPTION)
-    problem = key.masked()
-    y = _masked_point(key, form, evidence)
+    form = observation.form
+    key = generate_mask(form.problem, randomness, FULL_MASKING)
+    problem = key.masked_problem()
+    y = _masked_point(key, form, observation)
     pairs = unmasking.opposite_pairs(problem)
     truth = _true_pairs(key, form)
     variable = np.array([truth.get(int(row), -1) for row in pairs.second])
@@ -357,38 +367,42 @@ def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> li
     position = pairs.position(problem, y)
     site = form.site
     span = (site.upper - site.lower)[np.maximum(variable, 0)]
-    true_position = (evidence.x - site.lower)[np.maximum(variable, 0)] / np.where(
+    true_position = (observation.x - site.lower)[np.maximum(variable, 0)] / np.where(
         span > 0.0, span, 1.0
     )
     errors = np.minimum(np.abs(position - true_position), np.abs(1.0 - position - true_position))
     chosen = errors[is_true]
     bounded_count = int(np.sum(site.upper - site.lower > 1e-9))
     recovered = [
-        Recovered(
+        RecoveryResult(
             "schedule as share of its range",
             "worker",
             float(np.max(chosen, initial=0.0)),
-            float(np.sum(chosen <= EXACT)) / max(1, bounded_count),
+            float(np.sum(chosen <= RECOVERY_TOLERANCE)) / max(1, bounded_count),
             "share",
             "opposite rows are matched; the unit (kW) stays hidden",
-            options=True,
+            has_mask_options=True,
         )
     ]
-    return [*recovered, _decoys(problem, truth, pairs), *_equations(day, form, pairs, variable)]
+    return [
+        *recovered,
+        _attack_decoys(problem, truth, pairs),
+        *_attack_storage_equations(day, form, pairs, variable),
+    ]
 
 
-def _masked_point(key: Mask, form: SiteForm, evidence: _Evidence) -> Floats:
+def _masked_point(key: Mask, form: SiteForm, observation: _Observation) -> Floats:
     """Return the solution that a worker would have computed under another key."""
-    stacked = np.concatenate([evidence.x, form.site.demand_p(evidence.x)])
+    stacked = np.concatenate([observation.x, form.site.demand_p(observation.x)])
     if form.has_reactive:
-        stacked = np.concatenate([stacked, form.site.demand_q(evidence.x)])
-    rows = key.rows_for(slice(None))
+        stacked = np.concatenate([stacked, form.site.demand_q(observation.x)])
+    rows = key.recovery_rows_for(slice(None))
     return np.asarray(np.linalg.lstsq(rows.matrix, stacked - rows.offset, rcond=None)[0])
 
 
 def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
     """Map the rows of G' to the variable whose bound they are; decoys and other rows are absent."""
-    variable_count = form.own_count
+    variable_count = form.setpoint_count
     finite_low = np.flatnonzero(np.isfinite(form.site.lower))
     finite_high = np.flatnonzero(np.isfinite(form.site.upper))
     variable_of_row = np.concatenate([finite_low, finite_high])
@@ -400,27 +414,29 @@ def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
     return variables
 
 
-def _decoys(problem: MaskedProblem, truth: dict[int, int], pairs: unmasking.Pairs) -> Recovered:
+def _attack_decoys(
+    problem: MaskedProblem, truth: dict[int, int], pairs: unmasking.OppositeRows
+) -> RecoveryResult:
     """Test a sample of rows for redundancy with linear programs."""
     rows = np.concatenate([pairs.first, pairs.second])
     rows = rows[:: max(1, len(rows) // PROBE_COUNT)][:PROBE_COUNT]
     is_correct = [
         unmasking.is_redundant(problem, int(row)) == (int(row) not in truth) for row in rows
     ]
-    return Recovered(
+    return RecoveryResult(
         "which rows are decoys",
         "worker",
         0.0 if all(is_correct) else 1.0,
         float(np.mean(is_correct)) if is_correct else 0.0,
         "share",
         f"linear programs on {len(rows)} rows",
-        options=True,
+        has_mask_options=True,
     )
 
 
-def _equations(
-    day: Day, form: SiteForm, pairs: unmasking.Pairs, variable: "np.ndarray"
-) -> list[Recovered]:
+def _attack_storage_equations(
+    day: Day, form: SiteForm, pairs: unmasking.OppositeRows, variable: "np.ndarray"
+) -> list[RecoveryResult]:
     """Look for a battery's equations as sparse relations between scaled rows, on a sample."""
     site, interval_count = form.site, day.interval_count
     energies = [s for s in site.spans if s.kind == "battery" and s.group == "energy"]
@@ -439,26 +455,29 @@ def _equations(
             tried += 1
             relation = unmasking.sparse_relation(directions, target)
             support = {int(variable[usable][k]) for k in np.flatnonzero(np.abs(relation) > 1e-7)}
-            row = site.matrix.tocsr()[_row_of(form, span.start + int(interval))]
-            later = site.matrix.tocsr()[_row_of(form, span.start + int(interval) + 1)]
-            hits += support in ({int(c) for c in row.indices}, {int(c) for c in later.indices})
+            row = site.matrix.tocsr()[_storage_row(form, span.start + int(interval))]
+            later = site.matrix.tocsr()[_storage_row(form, span.start + int(interval) + 1)]
+            hits += support in (
+                {int(c) for c in row.indices},
+                {int(c) for c in later.indices},
+            )
     if not tried:
         return []
     method = f"relations of minimal L1 norm: {hits} of {tried} tried"
     return [
-        Recovered(
+        RecoveryResult(
             "battery equations",
             "worker",
             0.0 if hits == tried else 1.0,
             hits / tried,
             "share",
             method,
-            options=True,
+            has_mask_options=True,
         )
     ]
 
 
-def _row_of(form: SiteForm, variable: int) -> int:
+def _storage_row(form: SiteForm, variable: int) -> int:
     """Return the storage row in which a stored energy has weight one."""
     column = form.site.matrix.tocsc()[:, variable]
     rows = column.indices[column.data > 0.0]

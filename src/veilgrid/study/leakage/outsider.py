@@ -13,56 +13,58 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.outcome import Coordination
+from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.masked.masking.transform import MaskedProblem
-from veilgrid.study.leakage.score import Recovered, powers_of, score_guess
+from veilgrid.study.leakage.score import RecoveryResult, power_indices, score_guess
 
 NUMBER_BYTES = 8
 
 
-class Sizes(NamedTuple):
+class MessageSizes(NamedTuple):
     """The bytes sent for one site: its proximal problem, H' without penalty, and one c'."""
 
-    near: int
-    cheapest: int
-    linear: int
+    proximal_problem: int
+    unpenalised_hessian: int
+    linear_cost: int
 
     @classmethod
-    def of(cls, problem: MaskedProblem) -> "Sizes":
+    def of(cls, problem: MaskedProblem) -> "MessageSizes":
         """Measure what a site sends; encryption in transit does not change lengths."""
         linear = NUMBER_BYTES * len(problem.linear)
-        return cls(len(problem.octets), NUMBER_BYTES * problem.quadratic.size, linear)
+        return cls(len(problem.encoded), NUMBER_BYTES * problem.quadratic.size, linear)
 
 
 class InferredShape(NamedTuple):
     """The numbers of set-points and of storage states per interval, inferred from sizes."""
 
-    groups: int
+    variables_per_interval: int
     storages: int
 
 
-def shape_from(sizes: Sizes, intervals: int) -> InferredShape:
+def infer_shape(sizes: MessageSizes, interval_count: int) -> InferredShape:
     """Infer the numbers of variables and rows from message sizes, and from those the devices.
 
     c' has one number for each masked variable, G' and h' have a row for each bound of each
     set-point and a few for other rules, and each storage removes one variable per interval by its
     storage equation.
     """
-    variable_count = sizes.linear // NUMBER_BYTES
+    variable_count = sizes.linear_cost // NUMBER_BYTES
     invariant(variable_count > 0, "a masked problem has variables")
-    rows = (sizes.near - sizes.cheapest) / NUMBER_BYTES / (variable_count + 1)
-    variables_per_interval = int(rows / 2.0) // intervals
+    rows = (
+        (sizes.proximal_problem - sizes.unpenalised_hessian) / NUMBER_BYTES / (variable_count + 1)
+    )
+    variables_per_interval = int(rows / 2.0) // interval_count
     return InferredShape(
-        variables_per_interval, round(variables_per_interval - variable_count / intervals)
+        variables_per_interval, round(variables_per_interval - variable_count / interval_count)
     )
 
 
 def audit_public(
-    day: Day, plan: Coordination, site: int, problem: MaskedProblem
-) -> list[Recovered]:
+    day: Day, plan: CoordinationResult, site: int, problem: MaskedProblem
+) -> list[RecoveryResult]:
     """Attack the public information about a site, and score the result.
 
     Parameters
@@ -80,7 +82,7 @@ def audit_public(
     payments = (plan.price_p * demand_p + plan.price_q * demand_q).sum(axis=1)
     profile = demand_p.sum(axis=0)
     guess = _scale_profile(payments[site], profile, plan.price_p[day.network.tree.root])
-    recovered = _devices(day, site, problem)
+    recovered = _attack_device_counts(day, site, problem)
     truth = demand_p[site]
     hours = day.horizon.hours
     energy, true_energy = float(guess.sum()), float(truth.sum())
@@ -99,7 +101,7 @@ def audit_public(
         f"the same estimate explains {_explained_fraction(guess, truth):.0%} of its squared norm"
     )
     recovered.append(score_guess("net demand", "public", guess * base, truth * base, "MW", method))
-    powers = powers_of(audited_site.spans, day.interval_count)
+    powers = power_indices(audited_site.spans, day.interval_count)
     if len(powers):
         parts = len(powers) // day.interval_count
         output = np.tile(np.maximum(-guess, 0.0) / parts, parts)
@@ -111,11 +113,11 @@ def audit_public(
     return recovered
 
 
-def _devices(day: Day, site: int, problem: MaskedProblem) -> list[Recovered]:
+def _attack_device_counts(day: Day, site: int, problem: MaskedProblem) -> list[RecoveryResult]:
     """Count set-points and storages from sizes alone."""
     audited_site = day.sites[site]
     count = day.interval_count
-    shape = shape_from(Sizes.of(problem), count)
+    shape = infer_shape(MessageSizes.of(problem), count)
     storages = sum(span.group == "energy" for span in audited_site.spans)
     return [
         score_guess(

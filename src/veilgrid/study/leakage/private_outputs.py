@@ -16,29 +16,29 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.public.public_parameters import FACTOR_BITS, POWER_BITS
+from veilgrid.coordination.public.public_parameters import COEFFICIENT_BITS, POWER_BITS
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, words_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, decode, words_of
 from veilgrid.mpc.prss import client_words
-from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
+from veilgrid.sealed.iteration.inputs import BID_LABEL, SETTLEMENT_AGENT_BUS, client_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.task_kinds import CERTIFICATE, RAY, STATE
 from veilgrid.study.leakage.score import (
-    Recovered,
+    RecoveryResult,
     Target,
-    best,
     cross_predict,
     is_self_predictable,
+    most_successful,
     score_against_baseline,
 )
 from veilgrid.study.leakage.views import RecordedViews
 
-FITTED_MIN: Final = 8
+REGRESSION_SIZE_MIN: Final = 8
 """The minimum number of values for a regression; a fit to fewer would be chance."""
 
 
-BEHIND_PADS: Final = {
+OUTPUT_LABELS: Final = {
     STATE: "its prices",
     RAY: "the part of its prices that comes from rows",
     CERTIFICATE: "its payment and own cost",
@@ -51,28 +51,28 @@ class _PrivateOutput(NamedTuple):
 
     quantity: str
     bus: int
-    places: slice
+    indices: slice
     task: int
     factor: float
     truth: Floats
     unit: str
 
 
-def padded_elements(views: RecordedViews) -> list[Words]:
+def padded_elements(views: RecordedViews) -> list[UInt64Array]:
     """Return all padded outputs, as one array per task with the sites in order."""
     return [
-        np.concatenate([_elements(by_bus[bus]) for bus in sorted(by_bus)])
-        for _, by_bus in sorted(views.padded.items())
+        np.concatenate([_to_elements(by_bus[bus]) for bus in sorted(by_bus)])
+        for _, by_bus in sorted(views.padded_outputs.items())
     ]
 
 
-def _elements(data: bytes) -> Words:
+def _to_elements(data: bytes) -> UInt64Array:
     return PRIME_FIELD.from_words(words_of(data))
 
 
 def known_pads(
     views: RecordedViews, coalition: Sequence[int], site: int, task: int, count: int
-) -> Words:
+) -> UInt64Array:
     """Return the part of a site's pads that a coalition can compute from its seeds.
 
     Parameters
@@ -89,7 +89,7 @@ def known_pads(
         The number of padded values in that task.
     """
     bid_task = next(number for number, kind, _ in views.tasks if kind == "bids")
-    name, total, seen = client_of(site, BID), PRIME_FIELD.zeros(count), set()
+    name, total, seen = client_of(site, BID_LABEL), PRIME_FIELD.zeros(count), set()
     for index in coalition:
         party = views.parties[index]
         session = party.agreement.session(task)
@@ -107,7 +107,7 @@ def attack_padded(
     site: int,
     coalition: Sequence[int],
     honest: RecordedViews | None = None,
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Try to recover a site's last prices, their change and its payment from padded outputs.
 
     Parameters
@@ -121,14 +121,14 @@ def attack_padded(
     """
     role = " and ".join(f"party {index + 1}" for index in coalition)
     role += ", beyond the bound" if len(coalition) > views.degree else ""
-    remainders, rows = list[tuple[_PrivateOutput, Words]](), list[Recovered]()
+    remainders, rows = list[tuple[_PrivateOutput, UInt64Array]](), list[RecoveryResult]()
     for output in _last_outputs(day, honest or views, site):
-        elements = _elements(views.padded[output.task][output.bus])
+        elements = _to_elements(views.padded_outputs[output.task][output.bus])
         known = known_pads(views, coalition, output.bus, output.task, len(elements))
-        elements, known = elements[output.places], known[output.places]
+        elements, known = elements[output.indices], known[output.indices]
         remainder = PRIME_FIELD.subtract(elements, known)
         padded_values, remainder_values = [
-            _numbers(part) * output.factor for part in (elements, remainder)
+            _to_floats(part) * output.factor for part in (elements, remainder)
         ]
         remainders.append((output, remainder))
         indices = np.arange(len(output.truth))
@@ -137,21 +137,23 @@ def attack_padded(
             "the padded output taken as the value": padded_values,
             "the padded output minus the known part of the pad": remainder_values,
         }
-        if len(output.truth) >= FITTED_MIN and not is_self_predictable(output.truth):
+        if len(output.truth) >= REGRESSION_SIZE_MIN and not is_self_predictable(output.truth):
             method = "least squares on both, fitted to half of the truth"
             guesses[method] = cross_predict([padded_values, remainder_values], output.truth)
         rows.append(
-            best(
+            most_successful(
                 [
                     score_against_baseline(target, role, guess, method)
                     for method, guess in guesses.items()
                 ]
             )
         )
-    return [*rows, *_change(remainders, role)]
+    return [*rows, *_attack_price_change(remainders, role)]
 
 
-def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> list[Recovered]:
+def _attack_price_change(
+    remainders: Sequence[tuple[_PrivateOutput, UInt64Array]], role: str
+) -> list[RecoveryResult]:
     """Subtract the last two price outputs, which would cancel a pad that was used twice."""
     prices = [
         (output, remainder)
@@ -166,7 +168,7 @@ def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> li
     newer, other, truth = newer[:count], other[:count], last.truth[:count] - before.truth[:count]
     indices = np.arange(len(truth))
     target = Target("change of its prices", last.task, "", indices, truth, last.unit, 1.0)
-    guess = _numbers(PRIME_FIELD.subtract(newer, other)) * last.factor
+    guess = _to_floats(PRIME_FIELD.subtract(newer, other)) * last.factor
     return [
         score_against_baseline(
             target,
@@ -179,58 +181,68 @@ def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> li
 
 def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOutput]:
     """Return the last two price outputs and the last of each other output, newest first."""
-    register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
-    price_factor = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
+    public_parameters, kinds = (
+        views.public.public_parameters,
+        {n: kind for n, kind, _ in views.tasks},
+    )
+    price_factor = public_parameters.price_unit / 2.0 ** (POWER_BITS + COEFFICIENT_BITS)
     mwh_per_unit = day.horizon.hours * day.network.base_mva
-    amount_factor = register.unit / 2.0 ** (COST_BITS + 1)
+    amount_factor = public_parameters.price_unit / 2.0 ** (COST_BITS + 1)
     by_kind: dict[str, list[_PrivateOutput]] = {kind: [] for kind in (STATE, RAY, CERTIFICATE)}
     agent_outputs = list[_PrivateOutput]()
-    for task, by_bus in sorted(views.padded.items(), reverse=True):
+    for task, by_bus in sorted(views.padded_outputs.items(), reverse=True):
         kind = kinds.get(task, "")
         if kind not in by_kind or site not in by_bus:
             continue
-        is_price, name = kind != CERTIFICATE, BEHIND_PADS[kind]
+        is_price, name = kind != CERTIFICATE, OUTPUT_LABELS[kind]
         earlier = ", the time before" if by_kind[kind] else ""
         unit = f"{day.currency}/MWh" if is_price else day.currency
         factor = price_factor / mwh_per_unit if is_price else amount_factor
-        output = _read(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
+        output = _remove_pads(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
         by_kind[kind].append(output)
-        if AGENT in by_bus:
+        if SETTLEMENT_AGENT_BUS in by_bus:
             name, own_index = "its payment, opened to the settlement agent", slice(site, site + 1)
-            agent_outputs.append(_read(views, name, AGENT, own_index, task, factor, unit))
+            agent_outputs.append(
+                _remove_pads(views, name, SETTLEMENT_AGENT_BUS, own_index, task, factor, unit)
+            )
     return [*by_kind[STATE][:2], *by_kind[RAY][:1], *by_kind[CERTIFICATE][:1], *agent_outputs[:1]]
 
 
 def read_prices(views: RecordedViews, site: int) -> Floats | None:
     """Return a site's active prices of the last state, currency per per-unit, all pads off."""
-    register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
+    public_parameters, kinds = (
+        views.public.public_parameters,
+        {n: kind for n, kind, _ in views.tasks},
+    )
     tasks = [
-        n for n, by_bus in sorted(views.padded.items()) if kinds.get(n) == STATE and site in by_bus
+        n
+        for n, by_bus in sorted(views.padded_outputs.items())
+        if kinds.get(n) == STATE and site in by_bus
     ]
     if not tasks:
         return None
-    factor = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
-    output = _read(views, "its prices", site, slice(None), tasks[-1], factor, "currency")
-    return output.truth[: register.interval_count]
+    factor = public_parameters.price_unit / 2.0 ** (POWER_BITS + COEFFICIENT_BITS)
+    output = _remove_pads(views, "its prices", site, slice(None), tasks[-1], factor, "currency")
+    return output.truth[: public_parameters.interval_count]
 
 
-def _read(
+def _remove_pads(
     views: RecordedViews,
     quantity: str,
     bus: int,
-    places: slice,
+    indices: slice,
     task: int,
     factor: float,
     unit: str,
 ) -> _PrivateOutput:
     """Remove all pads of a bus, which needs the seeds of all parties."""
-    elements = _elements(views.padded[task][bus])
+    elements = _to_elements(views.padded_outputs[task][bus])
     pads = known_pads(views, range(len(views.parties)), bus, task, len(elements))
-    truth = _numbers(PRIME_FIELD.subtract(elements, pads)[places]) * factor
-    return _PrivateOutput(quantity, bus, places, task, factor, truth, unit)
+    truth = _to_floats(PRIME_FIELD.subtract(elements, pads)[indices]) * factor
+    return _PrivateOutput(quantity, bus, indices, task, factor, truth, unit)
 
 
-def _numbers(elements: Words) -> Floats:
+def _to_floats(elements: UInt64Array) -> Floats:
     return np.array([float(value) for value in decode(np.ascontiguousarray(elements))])
 
 

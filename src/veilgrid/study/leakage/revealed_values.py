@@ -22,38 +22,38 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from veilgrid.grid.day import Day
-from veilgrid.grid.lindistflow import Limits, charging_injection, flows
+from veilgrid.grid.lindistflow import Limits, charging_injection, linear_flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
-from veilgrid.sealed.proofs.loss_margins import narrowed
+from veilgrid.sealed.proofs.loss_margins import tighten_by_losses
 from veilgrid.study.leakage.ground_truth import (
     demands_of,
     final_demands,
     is_infeasible,
-    step_squares,
+    squared_residuals,
 )
 from veilgrid.study.leakage.score import (
-    Recovered,
+    RecoveryResult,
     Target,
-    best,
     cross_predict,
     is_self_predictable,
+    most_successful,
     score_against_baseline,
 )
 from veilgrid.study.leakage.views import RecordedViews
 
-PUBLIC: Final = "ledger and public"
-OPERATOR: Final = "operator"
-NEIGHBOUR: Final = "any one other site"
-OTHERS: Final = "all other sites together"
-VOLTAGES: Final = "who got the voltages, which stay shut"
+PUBLIC_ROLE: Final = "ledger and public"
+OPERATOR_ROLE: Final = "operator"
+OTHER_SITE_ROLE: Final = "any one other site"
+ALL_OTHERS_ROLE: Final = "all other sites together"
+EXACT_VOLTAGES_ROLE: Final = "who got the voltages, which stay shut"
 """The role of a positive control that knows the exact voltages, which are never revealed."""
 
 _MOST_EXPOSED: Final = "of whom it is told best"
 """The suffix of a quantity that belongs to the most exposed site instead of the audited one."""
 
 
-POWER_FACTORS: Final = (0.0, 0.2, 0.33, 0.5)
+REACTIVE_RATIOS: Final = (0.0, 0.2, 0.33, 0.5)
 """Ratios of reactive to active demand that an attacker tries as its prior."""
 
 REACTIVE_SPREAD: Final = 0.05
@@ -92,9 +92,9 @@ class PriorKnowledge(NamedTuple):
     demand_q: Floats
 
 
-def attack_opened(
+def attack_public_outputs(
     day: Day, views: RecordedViews, site: int
-) -> tuple[list[Recovered], list[Recovered]]:
+) -> tuple[list[RecoveryResult], list[RecoveryResult]]:
     """Attack one site through all public outputs.
 
     Parameters
@@ -107,9 +107,13 @@ def attack_opened(
     tuple
         The results of the roles that should learn nothing, and of the controls.
     """
-    recovered, controls = list[Recovered](), list[Recovered]()
+    recovered, controls = list[RecoveryResult](), list[RecoveryResult]()
     # On an infeasible day, binding constraints reveal nothing about the final demands.
-    for attack in (_attack_voltages,) if is_infeasible(views) else (_attack_rows, _attack_voltages):
+    for attack in (
+        (_attack_voltages,)
+        if is_infeasible(views)
+        else (_attack_binding_constraints, _attack_voltages)
+    ):
         rows, extra_controls = attack(day, views, site)
         recovered, controls = recovered + rows, controls + extra_controls
     rows, extra_controls = _attack_products(views, site)
@@ -120,15 +124,15 @@ def attack_opened(
 # -- equations: rows that bind, voltages of rejected plans -----------------------------------------
 
 
-def _attack_rows(
+def _attack_binding_constraints(
     day: Day, views: RecordedViews, site: int
-) -> tuple[list[Recovered], list[Recovered]]:
+) -> tuple[list[RecoveryResult], list[RecoveryResult]]:
     """Treat each finally binding constraint as an equation in the plan's demands."""
-    register = views.public.register
-    limits = views.coordination.limits or register.limits
+    public_parameters = views.public.public_parameters
+    limits = views.coordination.limits or public_parameters.limits
     rows = [
         (int(t), int(row_id))
-        for t, row_id, status in _last(views, "binding")["binding"]["rows"]
+        for t, row_id, status in _last_output_with(views, "binding")["binding"]["rows"]
         if status == FREE
     ]
     equation_sets = [
@@ -141,10 +145,10 @@ def _attack_rows(
     return attack_equations(day, views, site, equation_sets, demands, "binding constraints")
 
 
-def row_of(limits: Limits, number: int, interval: int) -> tuple[Floats, Floats, float]:
+def row_of(limits: Limits, row_id: int, interval: int) -> tuple[Floats, Floats, float]:
     """Return a row ``active p + reactive q <= bound`` as it holds in an interval."""
-    active, reactive, bound = limits.row(number)
-    return active, reactive, bound - limits.narrowing(number, interval)
+    active, reactive, bound = limits.row(row_id)
+    return active, reactive, bound - limits.narrowing(row_id, interval)
 
 
 def stack_equations(interval: int, rows: Sequence[tuple[Floats, Floats, float]]) -> Equations:
@@ -155,14 +159,17 @@ def stack_equations(interval: int, rows: Sequence[tuple[Floats, Floats, float]])
 
 def _attack_voltages(
     day: Day, views: RecordedViews, site: int
-) -> tuple[list[Recovered], list[Recovered]]:
+) -> tuple[list[RecoveryResult], list[RecoveryResult]]:
     """Treat each violation of a rejected plan as an equation with the voltage at its limit.
 
     The control solves the same equations with the exact voltages, which stay secret.
     """
-    recovered, controls = list[Recovered](), list[Recovered]()
-    register, limits = views.public.register, views.public.register.limits
-    for result in views.opened:
+    recovered, controls = list[RecoveryResult](), list[RecoveryResult]()
+    public_parameters, limits = (
+        views.public.public_parameters,
+        views.public.public_parameters.limits,
+    )
+    for result in views.public_outputs:
         violations = result.get("electrical", {}).get("shown")
         if not violations:
             continue
@@ -177,7 +184,7 @@ def _attack_voltages(
         equation_sets = voltage_equations(limits, assumed_voltages)
         rows, extra_controls = attack_equations(day, views, site, equation_sets, demands, method)
         recovered, controls = recovered + rows, controls + extra_controls
-        voltage = flows(limits.tree, *demands).voltage_squared
+        voltage = linear_flows(limits.tree, *demands).voltage_squared
         exact = voltage_equations(
             limits, {location: float(voltage[location]) for location in locations}
         )
@@ -185,19 +192,19 @@ def _attack_voltages(
             day, views, site, exact, demands, "voltages at the violations"
         )
         controls += [
-            row._replace(role=VOLTAGES) for row in rows if row.role == PUBLIC
+            row._replace(role=EXACT_VOLTAGES_ROLE) for row in rows if row.role == PUBLIC_ROLE
         ] + extra_controls
         recovered += attack_losses(day, site, violations, demands)
-        voltage_limits = register.voltage_limits
-        limits = narrowed(limits, voltage_limits, day.interval_count, violations)
+        voltage_limits = public_parameters.voltage_limits
+        limits = tighten_by_losses(limits, voltage_limits, day.interval_count, violations)
     return recovered, controls
 
 
-def _planned_limit(limits: Limits, violations: dict[str, Any], place: tuple[int, int]) -> float:
+def _planned_limit(limits: Limits, violations: dict[str, Any], location: tuple[int, int]) -> float:
     """Return the limit of the squared voltage that a plan had to meet at a bus and interval."""
-    is_low = any((int(bus), int(t)) == place for bus, t, _ in violations["low"])
+    is_low = any((int(bus), int(t)) == location for bus, t, _ in violations["low"])
     limit, sign, side = (limits.squared_min, 1.0, 0) if is_low else (limits.squared_max, -1.0, 1)
-    tightening = 0.0 if limits.correction is None else float(limits.correction[side][place])
+    tightening = 0.0 if limits.correction is None else float(limits.correction[side][location])
     return float(limit or 0.0) + sign * tightening
 
 
@@ -222,7 +229,7 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
 
 def attack_losses(
     day: Day, site: int, violations: Mapping[str, Any], demands: tuple[Floats, Floats]
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Infer branch flows from the loss differences at both of their ends.
 
     Parameters
@@ -243,7 +250,7 @@ def attack_losses(
         for name in assumed_voltage
         for b, t, loss in violations[name]
     }
-    lossless = flows(tree, *demands)
+    lossless = linear_flows(tree, *demands)
     rows = []
     for bus in range(len(day.sites)):
         parent = int(tree.parent[bus])
@@ -260,7 +267,7 @@ def attack_losses(
         quantity = "what its branch carries"
         target = Target(quantity, bus, "", np.arange(len(intervals)), truth, "MVA", 1.0)
         method = f"differences of losses at both ends of site {day.sites[bus].name}'s branch"
-        rows.append((bus, score_against_baseline(target, PUBLIC, guess, method)))
+        rows.append((bus, score_against_baseline(target, PUBLIC_ROLE, guess, method)))
     site_rows = [row for bus, row in rows if bus == site]
     if rows:
         most_exposed = max(
@@ -277,38 +284,38 @@ def attack_equations(
     day: Day,
     views: RecordedViews,
     site: int,
-    chosen: Sequence[Equations],
+    equation_sets: Sequence[Equations],
     demands: tuple[Floats, Floats],
     source: str,
-) -> tuple[list[Recovered], list[Recovered]]:
+) -> tuple[list[RecoveryResult], list[RecoveryResult]]:
     """Solve equations for one site in every role, and for the site that they expose most.
 
     Parameters
     ----------
     day, views, site
         The day, its recorded views and the target site.
-    chosen
+    equation_sets
         The known equations, by interval.
     demands : (bus, interval), per-unit
         The truth, active and reactive.
     source
         A description of the source of the equations.
     """
-    if not chosen:
+    if not equation_sets:
         return [], []
     attackers = _attackers(day, views, site, demands)
     rows = [
         row
         for prior in attackers
-        for row in _solve_for_site(day, site, chosen, demands, prior, source)
+        for row in _solve_for_site(day, site, equation_sets, demands, prior, source)
     ]
-    extra_controls = [row for row in rows if row.role == OTHERS]
-    recovered = [row for row in rows if row.role != OTHERS]
-    public = next(prior for prior in attackers if prior.role == PUBLIC)
+    extra_controls = [row for row in rows if row.role == ALL_OTHERS_ROLE]
+    recovered = [row for row in rows if row.role != ALL_OTHERS_ROLE]
+    public = next(prior for prior in attackers if prior.role == PUBLIC_ROLE)
     all_sites = [
-        _solve_for_site(day, bus, chosen, demands, public, f"{source}, site {day.sites[bus].name}")[
-            -1
-        ]
+        _solve_for_site(
+            day, bus, equation_sets, demands, public, f"{source}, site {day.sites[bus].name}"
+        )[-1]
         for bus in range(len(day.sites))
         if public.spread[bus] > 0.0
     ]
@@ -319,7 +326,7 @@ def attack_equations(
     ], extra_controls
 
 
-def _relative_error(row: Recovered) -> float:
+def _relative_error(row: RecoveryResult) -> float:
     """Return an error as a fraction of the error of a blind guess."""
     return row.max_error / max(row.baseline_error or 0.0, 1e-12)
 
@@ -328,7 +335,7 @@ def _attackers(
     day: Day, views: RecordedViews, site: int, demands: tuple[Floats, Floats]
 ) -> list[PriorKnowledge]:
     """Return each attacker's prior knowledge: empty buses are public, own data is known."""
-    inverse_penalty = views.public.register.inverse_penalty_p
+    inverse_penalty = views.public.public_parameters.inverse_penalty_p
     is_customer = np.array([bus.kind == "customer" for bus in day.network.buses])
     uniform = is_customer.astype(np.float64)
     weighted = uniform * np.where(
@@ -339,21 +346,26 @@ def _attackers(
     without_own[others] = 0.0
     only_target = np.zeros_like(uniform)
     only_target[site] = 1.0
-    spreads = {PUBLIC: uniform, OPERATOR: weighted, NEIGHBOUR: without_own, OTHERS: only_target}
+    spreads = {
+        PUBLIC_ROLE: uniform,
+        OPERATOR_ROLE: weighted,
+        OTHER_SITE_ROLE: without_own,
+        ALL_OTHERS_ROLE: only_target,
+    }
     return [PriorKnowledge(role, spread, *demands) for role, spread in spreads.items()]
 
 
 def _solve_for_site(
     day: Day,
     site: int,
-    chosen: Sequence[Equations],
+    equation_sets: Sequence[Equations],
     demands: tuple[Floats, Floats],
-    known: PriorKnowledge,
+    prior: PriorKnowledge,
     source: str,
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Estimate a site's active demand, and the combination of both demands in its voltage drop."""
     base, tree = day.network.base_mva, day.network.tree
-    intervals = np.array([equations.interval for equations in chosen])
+    intervals = np.array([equations.interval for equations in equation_sets])
     true_p, true_q = (part[site, intervals] * base for part in demands)
     impedance = float(tree.resistance_pu[site]), float(tree.reactance_pu[site])
     size = max(float(np.hypot(*impedance)), 1e-300)
@@ -364,26 +376,29 @@ def _solve_for_site(
         "active and reactive demand as its branch adds them",
         *(0, "", indices, weights[0] * true_p + weights[1] * true_q, "MVA", 1.0),
     )
-    rows: list[list[Recovered]] = [[], []]
-    for reactive_ratio in POWER_FACTORS:
+    rows: list[list[RecoveryResult]] = [[], []]
+    for reactive_ratio in REACTIVE_RATIOS:
         guess = (
             np.array(
-                [estimate_demand(equations, known, site, reactive_ratio) for equations in chosen]
+                [
+                    estimate_demand(equations, prior, site, reactive_ratio)
+                    for equations in equation_sets
+                ]
             ).T
             * base
         )
         method = f"{source} in {count} intervals, most likely demands that fit"
-        rows[0].append(score_against_baseline(demand, known.role, guess[0], method))
+        rows[0].append(score_against_baseline(demand, prior.role, guess[0], method))
         rows[1].append(
             score_against_baseline(
-                mixed, known.role, weights[0] * guess[0] + weights[1] * guess[1], method
+                mixed, prior.role, weights[0] * guess[0] + weights[1] * guess[1], method
             )
         )
-    return [best(row) for row in rows]
+    return [most_successful(row) for row in rows]
 
 
 def estimate_demand(
-    equations: Equations, known: PriorKnowledge, site: int, factor: float
+    equations: Equations, prior: PriorKnowledge, site: int, reactive_ratio: float
 ) -> tuple[float, float]:
     """Return a site's minimum-norm active and reactive demand that fit equations, per-unit.
 
@@ -391,44 +406,48 @@ def estimate_demand(
     ----------
     equations
         The equations of one interval.
-    known
+    prior
         The attacker's prior knowledge.
     site : index
         The target site.
-    factor
+    reactive_ratio
         The assumed ratio of reactive to active demand.
     """
-    spread, t = known.spread, equations.interval
+    spread, t = prior.spread, equations.interval
     is_known = np.where(spread > 0.0, 0.0, 1.0)
-    remainder = equations.value - equations.active @ (is_known * known.demand_p[:, t])
-    remainder = remainder - equations.reactive @ (is_known * known.demand_q[:, t])
-    combined = (equations.active + factor * equations.reactive) * spread
+    remainder = equations.value - equations.active @ (is_known * prior.demand_p[:, t])
+    remainder = remainder - equations.reactive @ (is_known * prior.demand_q[:, t])
+    combined = (equations.active + reactive_ratio * equations.reactive) * spread
     # If all other demands are known, no power factor has to be assumed.
-    reactive_spread = 1.0 if known.role == OTHERS else REACTIVE_SPREAD
+    reactive_spread = 1.0 if prior.role == ALL_OTHERS_ROLE else REACTIVE_SPREAD
     matrix = np.concatenate([combined, reactive_spread * equations.reactive * spread], axis=1)
     solution = np.linalg.lstsq(matrix, remainder, rcond=1e-9)[0]
     count = len(spread)
     active = spread[site] * solution[site]
-    return active, factor * active + reactive_spread * spread[site] * solution[count + site]
+    return active, reactive_ratio * active + reactive_spread * spread[site] * solution[count + site]
 
 
 # -- sums of products -----------------------------------------------------------------------------
 
 
-def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], list[Recovered]]:
+def _attack_products(
+    views: RecordedViews, site: int
+) -> tuple[list[RecoveryResult], list[RecoveryResult]]:
     """Estimate the norm of a site's ADMM residual in each iteration from the sums of squares."""
     if site not in views.public.flexible:
         return [], []
-    squares = step_squares(views, site)
+    squares = squared_residuals(views, site)
     site_squares = list(squares.values())
-    sums = [output["products"][-1][-1] for output in views.opened if output["task"] in squares]
+    sums = [
+        output["products"][-1][-1] for output in views.public_outputs if output["task"] in squares
+    ]
     if not site_squares:
         return [], []
     truth, total = np.sqrt(np.maximum(site_squares, 0.0)), np.array(sums)
     target = Target(
         "length of its movements", 0, "", np.arange(len(site_squares)), truth, "in the metric", 1.0
     )
-    inverse_penalty = views.public.register.inverse_penalty_p
+    inverse_penalty = views.public.public_parameters.inverse_penalty_p
     count = len(views.public.flexible)
     uniform = np.sqrt(np.maximum(total, 0.0) / count)
     weighted = np.sqrt(
@@ -437,30 +456,35 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
     method = "its share of the sums of products"
     rows = [
         score_against_baseline(
-            target, PUBLIC, uniform, f"an equal share of {len(site_squares)} public inner products"
+            target,
+            PUBLIC_ROLE,
+            uniform,
+            f"an equal share of {len(site_squares)} public inner products",
         ),
         score_against_baseline(
-            target, OPERATOR, weighted, f"{method}, weighted by the public power ranges"
+            target, OPERATOR_ROLE, weighted, f"{method}, weighted by the public power ranges"
         ),
     ]
     columns = [uniform, np.log(np.maximum(uniform, 1e-12))]
     if not is_self_predictable(truth):
         method = "least squares on the sums, half known"
-        rows.append(score_against_baseline(target, PUBLIC, cross_predict(columns, truth), method))
+        rows.append(
+            score_against_baseline(target, PUBLIC_ROLE, cross_predict(columns, truth), method)
+        )
     others = score_against_baseline(
-        target, OTHERS, truth, "the public sums minus their own contributions"
+        target, ALL_OTHERS_ROLE, truth, "the public sums minus their own contributions"
     )
-    return [best(rows[::2]), rows[1]], [others]
+    return [most_successful(rows[::2]), rows[1]], [others]
 
 
 # -- signs ----------------------------------------------------------------------------------------
 
 
-def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
+def attack_signs(day: Day, views: RecordedViews, site: int) -> list[RecoveryResult]:
     """Fit net demand to all public bits of each interval, as if half of it were known."""
     count = day.interval_count
     columns: dict[str, Floats] = {}
-    for output in views.opened:
+    for output in views.public_outputs:
         for name in ("stiffer", "softer"):
             columns.setdefault(name, np.zeros(count))[output.get(name, [])] += 1.0
         if "binding" in output:
@@ -472,20 +496,20 @@ def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     target = Target("net demand", 0, "", np.arange(count), truth, "MW", 1.0)
     varying = [part for part in columns.values() if np.ptp(part) > 0.0]
     guess = np.zeros_like(truth) if is_self_predictable(truth) else cross_predict(varying, truth)
-    round_count = sum(1 for output in views.opened if "stiffer" in output)
+    round_count = sum(1 for output in views.public_outputs if "stiffer" in output)
     method = (
         f"least squares on {round_count} rounds of signs, directions and constraints, fitted to "
         "half of the truth"
     )
-    return [score_against_baseline(target, PUBLIC, guess, method)]
+    return [score_against_baseline(target, PUBLIC_ROLE, guess, method)]
 
 
 # -- tariffs --------------------------------------------------------------------------------------
 
 
-def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
+def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[RecoveryResult]:
     """Derive a site's prices from the tariffs and the direction of the exchange."""
-    last = _last(views, "binding")
+    last = _last_output_with(views, "binding")
     directions = np.array(last["binding"]["price"])
     middle = 0.5 * (day.buy + day.sell)
     guess = np.where(
@@ -497,21 +521,23 @@ def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     target = Target("its prices", 0, "", np.arange(len(truth)), truth, unit, 1.0)
     method = "the tariff wherever the substation's price equals it"
     return [
-        score_against_baseline(target, PUBLIC, guess / mwh_per_unit, method)._replace(
-            is_in_table=True
+        score_against_baseline(target, PUBLIC_ROLE, guess / mwh_per_unit, method)._replace(
+            is_public_by_design=True
         )
     ]
 
 
-def _last(views: RecordedViews, key: str) -> dict[str, Any]:
-    last: dict[str, Any] = next(output for output in reversed(views.opened) if key in output)
+def _last_output_with(views: RecordedViews, key: str) -> dict[str, Any]:
+    last: dict[str, Any] = next(
+        output for output in reversed(views.public_outputs) if key in output
+    )
     return last
 
 
 __all__ = [
     "attack_equations",
     "attack_losses",
-    "attack_opened",
+    "attack_public_outputs",
     "attack_signs",
     "estimate_demand",
     "row_of",

@@ -13,11 +13,11 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Span
 
-EXACT = 1e-6
+RECOVERY_TOLERANCE = 1e-6
 """An entry counts as recovered if it is within this of the truth, relative to the largest."""
 
 
-class Recovered(NamedTuple):
+class RecoveryResult(NamedTuple):
     """The result of one role's attack on one quantity.
 
     Attributes
@@ -27,16 +27,16 @@ class Recovered(NamedTuple):
     max_error
         Largest difference from the truth, in the quantity's unit.
     share_recovered : in [0, 1]
-        Part of the entries within :data:`EXACT` of the truth.
+        Part of the entries within :data:`RECOVERY_TOLERANCE` of the truth.
     unit
         The unit of the error.
-    how
+    method
         The attack, in a few words.
-    options
+    has_mask_options
         Whether the masked problem had its rows scaled and permuted, and redundant rows added.
     baseline_error
         The error of a blind guess; ``None`` if it was not computed.
-    is_in_table
+    is_public_by_design
         Whether the quantity is public by design, so that recovering it is not a leak.
     """
 
@@ -45,10 +45,10 @@ class Recovered(NamedTuple):
     max_error: float
     share_recovered: float
     unit: str
-    how: str
-    options: bool = False
+    method: str
+    has_mask_options: bool = False
     baseline_error: float | None = None
-    is_in_table: bool = False
+    is_public_by_design: bool = False
 
 
 class Target(NamedTuple):
@@ -56,9 +56,9 @@ class Target(NamedTuple):
 
     Attributes
     ----------
-    task, name
+    task, client
         The number of the MPC computation and the name of the client whose input holds the quantity.
-    places
+    indices
         The indices of the quantity in that input.
     factor
         Converts the input's fixed-point integers to ``unit``.
@@ -66,8 +66,8 @@ class Target(NamedTuple):
 
     quantity: str
     task: int
-    name: str
-    places: "np.typing.NDArray[np.int64]"
+    client: str
+    indices: "np.typing.NDArray[np.int64]"
     truth: Floats
     unit: str
     factor: float
@@ -81,26 +81,28 @@ def score_guess(
     unit: str,
     method: str,
     *,
-    options: bool = False,
-) -> Recovered:
+    has_mask_options: bool = False,
+) -> RecoveryResult:
     """Score a guess against the truth, arrays of one shape."""
     invariant(guess.shape == truth.shape, "a guess has the shape of the truth")
     error = np.abs(guess - truth)
     error = np.where(np.isfinite(error), error, np.inf)
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
-    share = float(np.mean(error <= EXACT * size)) if error.size else 0.0
-    return Recovered(
-        quantity, role, float(np.max(error, initial=0.0)), share, unit, method, options
+    share = float(np.mean(error <= RECOVERY_TOLERANCE * size)) if error.size else 0.0
+    return RecoveryResult(
+        quantity, role, float(np.max(error, initial=0.0)), share, unit, method, has_mask_options
     )
 
 
-def score_zero_guess(quantity: str, role: str, truth: Floats, unit: str, method: str) -> Recovered:
+def score_zero_guess(
+    quantity: str, role: str, truth: Floats, unit: str, method: str
+) -> RecoveryResult:
     """Score a role that can only guess zero; correctly guessed zeros do not count."""
     error_max = float(np.max(np.abs(truth), initial=0.0))
-    return Recovered(quantity, role, error_max, 0.0, unit, method)
+    return RecoveryResult(quantity, role, error_max, 0.0, unit, method)
 
 
-def score_against_baseline(target: Target, role: str, guess: Floats, method: str) -> Recovered:
+def score_against_baseline(target: Target, role: str, guess: Floats, method: str) -> RecoveryResult:
     """Score a guess against a blind one, which is zero or the mean of half of the truth.
 
     Entries that are zero are ignored for both.
@@ -108,7 +110,7 @@ def score_against_baseline(target: Target, role: str, guess: Floats, method: str
     truth = target.truth
     row = score_guess(target.quantity, role, guess, truth, target.unit, method)
     zero_guess_error = float(np.max(np.abs(truth), initial=0.0))
-    is_nonzero = np.abs(truth) > EXACT * max(zero_guess_error, 1e-3)
+    is_nonzero = np.abs(truth) > RECOVERY_TOLERANCE * max(zero_guess_error, 1e-3)
     if is_nonzero.any():
         nonzero_share = score_guess(
             "", "", guess[is_nonzero], truth[is_nonzero], "", ""
@@ -120,7 +122,7 @@ def score_against_baseline(target: Target, role: str, guess: Floats, method: str
     return row._replace(baseline_error=min(zero_guess_error, mean_guess_error))
 
 
-def best(rows: Sequence[Recovered]) -> Recovered:
+def most_successful(rows: Sequence[RecoveryResult]) -> RecoveryResult:
     """Return the most successful attack."""
     return max(rows, key=lambda row: (row.share_recovered, -row.max_error))
 
@@ -142,15 +144,21 @@ def cross_predict(columns: Sequence[Floats], truth: Floats) -> Floats:
 def is_self_predictable(truth: Floats) -> bool:
     """Return whether half of the truth predicts the other half, as it does for a constant."""
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
-    return bool(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0) <= EXACT * size)
+    return bool(
+        np.max(np.abs(cross_predict([], truth) - truth), initial=0.0) <= RECOVERY_TOLERANCE * size
+    )
 
 
-def energy_of(day: Day) -> float:
+def mwh_per_unit_of(day: Day) -> float:
     """Return the energy of one per-unit over one interval, MWh."""
     return day.horizon.hours * day.network.base_mva
 
 
-def powers_of(spans: tuple[Span, ...], count: int) -> "np.ndarray":
+def power_indices(spans: tuple[Span, ...], interval_count: int) -> "np.ndarray":
     """Return indices of the variables that are powers, not stored energy."""
-    chosen = [np.arange(span.start, span.start + count) for span in spans if span.group != "energy"]
+    chosen = [
+        np.arange(span.start, span.start + interval_count)
+        for span in spans
+        if span.group != "energy"
+    ]
     return np.concatenate(chosen) if chosen else np.zeros(0, dtype=np.int64)

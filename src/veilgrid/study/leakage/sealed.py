@@ -21,20 +21,20 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.public.public_day import plans_alone
+from veilgrid.coordination.public.public_day import standalone_plans
 from veilgrid.coordination.public.public_parameters import POWER_BITS
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, words_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, decode, words_of
 from veilgrid.mpc.inputs.client import submit
 from veilgrid.mpc.shamir import open_shares
-from veilgrid.sealed.iteration.inputs import BID, client_of
+from veilgrid.sealed.iteration.inputs import BID_LABEL, client_of
 from veilgrid.sealed.keys import Keys
-from veilgrid.sealed.proofs.bid import bid_of, parts_of
-from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY
+from veilgrid.sealed.proofs.bid import bid_of, split_into_parts
+from veilgrid.sealed.task_kinds import CERTIFICATE, INFEASIBILITY, SOLUTION
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage.ground_truth import (
     final_demands,
@@ -42,18 +42,22 @@ from veilgrid.study.leakage.ground_truth import (
     last_task,
     with_relieving_plans,
 )
-from veilgrid.study.leakage.insiders import attack_dispute, attack_stolen, attack_total
+from veilgrid.study.leakage.insiders import (
+    attack_total_demand,
+    attack_with_other_parameters,
+    attack_with_stolen_keys,
+)
 from veilgrid.study.leakage.limits import attack_limits
 from veilgrid.study.leakage.private_outputs import attack_padded, padded_elements
-from veilgrid.study.leakage.revealed_values import attack_opened
+from veilgrid.study.leakage.revealed_values import attack_public_outputs
 from veilgrid.study.leakage.score import (
-    EXACT,
-    Recovered,
+    RECOVERY_TOLERANCE,
+    RecoveryResult,
     Target,
-    best,
     cross_predict,
     is_self_predictable,
-    powers_of,
+    most_successful,
+    power_indices,
     score_against_baseline,
 )
 from veilgrid.study.leakage.statistics import (
@@ -62,18 +66,18 @@ from veilgrid.study.leakage.statistics import (
     compare_shares,
     compare_transcripts,
 )
-from veilgrid.study.leakage.views import RecordedViews, record
+from veilgrid.study.leakage.views import RecordedViews, record_views
 
-OTHER_LOAD: Final = 0.5
+SECOND_DAY_LOAD: Final = 0.5
 """Load of the second day relative to the first."""
 
-LOAD_UNMET: Final = 0.9
+SECOND_DAY_LOAD_INFEASIBLE: Final = 0.9
 """Load of the second day relative to an infeasible first day, so that both are infeasible."""
 
-LIE_AT: Final = 4
+FALSE_STATE_ITERATION: Final = 4
 """The iteration of a single lie; a false first state would be detected before it leaks."""
 
-FULL: Final = 2.0**127
+FIELD_SIZE: Final = 2.0**127
 """The approximate size of the prime field, by which its elements are normalised."""
 
 
@@ -87,9 +91,9 @@ class SealedAudit(NamedTuple):
         threshold, or all other sites together.
     """
 
-    recovered: list[Recovered]
+    recovered: list[RecoveryResult]
     tests: list[FamilyResult]
-    controls: list[Recovered]
+    controls: list[RecoveryResult]
 
 
 def audit_sealed(
@@ -106,14 +110,16 @@ def audit_sealed(
     other
         A day with different secrets; ``None`` means the same day with less load.
     """
-    views = record(day, limits, randomness)
+    views = record_views(day, limits, randomness)
     if is_infeasible(views):
         views = with_relieving_plans(day, views)
     if other is None:
-        other = _other_secrets(day, LOAD_UNMET if is_infeasible(views) else OTHER_LOAD)
-    second = record(other, limits, randomness)
+        other = _with_scaled_load(
+            day, SECOND_DAY_LOAD_INFEASIBLE if is_infeasible(views) else SECOND_DAY_LOAD
+        )
+    second = record_views(other, limits, randomness)
     targets = _targets(day, views, site)
-    recovered: list[Recovered] = []
+    recovered: list[RecoveryResult] = []
     count, degree = len(views.parties), views.degree
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
@@ -124,49 +130,56 @@ def audit_sealed(
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
             recovered += attack_padded(day, views, site, coalition)
-    from_outputs, further_controls = attack_opened(day, views, site)
+    from_outputs, further_controls = attack_public_outputs(day, views, site)
     from_limits, controls = attack_limits(day, views, site)
     recovered += [*from_outputs, *from_limits]
     further_controls += controls
     further_controls += attack_padded(day, views, site, range(degree + 1))
     recovered += _attack_from_inside(day, limits, site, targets[0], randomness)
-    recovered.append(attack_stolen(views, targets[0]))
-    further_controls.append(attack_stolen(views, targets[0], with_day_keys=True))
+    recovered.append(attack_with_stolen_keys(views, targets[0]))
+    further_controls.append(attack_with_stolen_keys(views, targets[0], with_ephemeral_keys=True))
     controls = [
-        *_beyond_the_bound(views, targets),
-        *_all_others(day, views, site),
+        *_reconstruct_above_threshold(views, targets),
+        *_attack_by_all_others(day, views, site),
         *further_controls,
     ]
-    return SealedAudit(recovered, _tests(views, second), controls)
+    return SealedAudit(recovered, _run_statistical_tests(views, second), controls)
 
 
 def _attack_from_inside(
     day: Day, limits: Limits, site: int, load: Target, randomness: Randomness
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Run the attacks of an honest and a lying site, and of a party with other parameters."""
-    recovered, _ = attack_dispute(day, limits, load, randomness)
+    recovered, _ = attack_with_other_parameters(day, limits, load, randomness)
     others = [bus for bus in day.flexible if bus != site]
     if others:
         attacker = max(others, key=lambda bus: float(day.sites[bus].load_p.sum()))
-        recovered += attack_total(day, limits, attacker, randomness)
-        recovered += attack_total(day, limits, attacker, randomness, at=LIE_AT, is_lying=True)
+        recovered += attack_total_demand(day, limits, attacker, randomness)
+        recovered += attack_total_demand(
+            day, limits, attacker, randomness, iteration=FALSE_STATE_ITERATION, is_lying=True
+        )
     return recovered
 
 
-def _other_secrets(day: Day, share: float) -> Day:
+def _with_scaled_load(day: Day, factor: float) -> Day:
     sites = [
-        replace(site, load_p=share * site.load_p, load_q=share * site.load_q) for site in day.sites
+        replace(site, load_p=factor * site.load_p, load_q=factor * site.load_q)
+        for site in day.sites
     ]
     return replace(day, sites=tuple(sites))
 
 
 def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
     """Return the site's secrets and their positions in its messages."""
-    audited_site, base, unit = day.sites[site], day.network.base_mva, views.public.register.unit
-    shape = Shape.of(audited_site)
-    bid = parts_of(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)
-    truth = bid_of(audited_site, unit, plans_alone(day)[site])
-    name = client_of(site, BID)
+    audited_site, base, unit = (
+        day.sites[site],
+        day.network.base_mva,
+        views.public.public_parameters.price_unit,
+    )
+    shape = ProblemShape.of(audited_site)
+    bid = split_into_parts(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)
+    truth = bid_of(audited_site, unit, standalone_plans(day)[site])
+    name = client_of(site, BID_LABEL)
     megawatts = base / 2.0**POWER_BITS
 
     def bid_target(quantity: str, part: str, factor: float, unit_name: str) -> Target:
@@ -186,20 +199,20 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
         bid_target("forecasts and ratings", "upper", megawatts, "MW"),
         bid_target("cost coefficients", "linear", unit / 2.0**POWER_BITS, day.currency),
     ]
-    targets = [target for target in targets if len(target.places)]
+    targets = [target for target in targets if len(target.indices)]
     if site in day.flexible:
         x = views.coordination.setpoints[site]
         kind = INFEASIBILITY if is_infeasible(views) else CERTIFICATE
         number = last_task(views, kind)
-        indices = powers_of(audited_site.spans, day.interval_count)
+        indices = power_indices(audited_site.spans, day.interval_count)
         proof_client = client_of(site, f"{kind} {number}")
         targets.append(
             Target("schedule", number, proof_client, indices, x[indices] * base, "MW", megawatts)
         )
-        last = last_task(views, ANSWER)
+        last = last_task(views, SOLUTION)
         demand = final_demands(day, views).demand_p[site] * base
         indices = np.arange(day.interval_count)
-        solution_client = client_of(site, f"{ANSWER} {last}")
+        solution_client = client_of(site, f"{SOLUTION} {last}")
         targets.append(
             Target("net demand", last, solution_client, indices, demand, "MW", megawatts)
         )
@@ -209,7 +222,7 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
 # -- parties --------------------------------------------------------------------------------------
 
 
-def _numbers(elements: Words) -> Floats:
+def _to_floats(elements: UInt64Array) -> Floats:
     return np.array([float(value) for value in decode(np.ascontiguousarray(elements))])
 
 
@@ -219,14 +232,14 @@ def _coalition_name(coalition: Sequence[int]) -> str:
 
 def _attack_shares(
     views: RecordedViews, coalition: Sequence[int], targets: Sequence[Target]
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Try direct reading, subtraction and regression; keep the best for each quantity."""
     recovered = []
     for target in targets:
-        shares = [views.parties[p].shares(target.task, target.name) for p in coalition]
-        known = views.known_part(coalition, target.task, target.name)
+        shares = [views.parties[p].shares(target.task, target.client) for p in coalition]
+        known = views.known_part(coalition, target.task, target.client)
         observations = [
-            _numbers(vector[target.places]) * target.factor for vector in (*shares, known)
+            _to_floats(vector[target.indices]) * target.factor for vector in (*shares, known)
         ]
         guesses = {
             "a share taken as the value": observations[0],
@@ -239,13 +252,13 @@ def _attack_shares(
             score_against_baseline(target, _coalition_name(coalition), guess, method)
             for method, guess in guesses.items()
         ]
-        recovered.append(best(rows))
-    return [*recovered, *_slacks(views, coalition, targets)]
+        recovered.append(most_successful(rows))
+    return [*recovered, *_attack_slack_identity(views, coalition, targets)]
 
 
-def _slacks(
+def _attack_slack_identity(
     views: RecordedViews, coalition: Sequence[int], targets: Sequence[Target]
-) -> list[Recovered]:
+) -> list[RecoveryResult]:
     """Try the identity that breaks masking: a plan less its committed bound is its slack."""
     plan = next((target for target in targets if target.quantity == "schedule"), None)
     bound = next((target for target in targets if target.quantity == "forecasts and ratings"), None)
@@ -253,28 +266,32 @@ def _slacks(
         return []
     party = views.parties[coalition[0]]
     difference = PRIME_FIELD.subtract(
-        np.ascontiguousarray(party.shares(bound.task, bound.name)[bound.places][plan.places]),
-        np.ascontiguousarray(party.shares(plan.task, plan.name)[plan.places]),
+        np.ascontiguousarray(party.shares(bound.task, bound.client)[bound.indices][plan.indices]),
+        np.ascontiguousarray(party.shares(plan.task, plan.client)[plan.indices]),
     )
-    truth = bound.truth[plan.places] - plan.truth
+    truth = bound.truth[plan.indices] - plan.truth
     target = plan._replace(quantity="slack identity", truth=truth)
     method = "share of the upper bound minus share of the plan"
     return [
         score_against_baseline(
-            target, _coalition_name(coalition), _numbers(difference) * plan.factor, method
+            target, _coalition_name(coalition), _to_floats(difference) * plan.factor, method
         )
     ]
 
 
-def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[Recovered]:
+def _reconstruct_above_threshold(
+    views: RecordedViews, targets: Sequence[Target]
+) -> list[RecoveryResult]:
     """Reconstruct with one party more than the threshold, to show that the attack works."""
     count = views.degree + 1
     recovered = []
     for target in targets:
-        shares = [party.shares(target.task, target.name)[target.places] for party in views.parties]
+        shares = [
+            party.shares(target.task, target.client)[target.indices] for party in views.parties
+        ]
         values = open_shares(PRIME_FIELD, shares, views.degree).values
         invariant(values is not None, "honest parties' shares agree")
-        guess = _numbers(values) * target.factor  # type: ignore[arg-type]
+        guess = _to_floats(values) * target.factor  # type: ignore[arg-type]
         recovered.append(
             score_against_baseline(
                 target,
@@ -288,40 +305,43 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
 
 def _attack_linkability(
     day: Day, views: RecordedViews, site: int, randomness: Randomness
-) -> Recovered:
+) -> RecoveryResult:
     """Re-identify the site among those with the same bid shape, from one party's shares.
 
     All bids are identical on both days, which is the best case for the attacker.
     """
     audited_site = day.sites[site]
-    length = sum(Shape.of(audited_site).bid_parts.values())
-    register, standalone = views.public.register, plans_alone(day)
-    keys = Keys.drawn(len(views.parties), len(day.sites), randomness)
-    name = client_of(site, BID)
+    length = sum(ProblemShape.of(audited_site).bid_parts.values())
+    public_parameters, standalone = views.public.public_parameters, standalone_plans(day)
+    keys = Keys.generate(len(views.parties), len(day.sites), randomness)
+    name = client_of(site, BID_LABEL)
     correction = views.parties[0].mailbox(0).received[name].submission.correction
     observations = [
-        _numbers(views.parties[0].shares(0, name)),
-        _numbers(views.known_part([0], 0, name)),
-        _numbers(PRIME_FIELD.from_words(words_of(correction))),
+        _to_floats(views.parties[0].shares(0, name)),
+        _to_floats(views.known_part([0], 0, name)),
+        _to_floats(PRIME_FIELD.from_words(words_of(correction))),
     ]
     scores = {}
     for bus, candidate in enumerate(day.sites):
-        if sum(Shape.of(candidate).bid_parts.values()) != length:
+        if sum(ProblemShape.of(candidate).bid_parts.values()) != length:
             continue
         resubmission = submit(
             b"another day",
-            client_of(bus, BID),
-            [int(value) for value in bid_of(candidate, register.unit, standalone[bus])],
+            client_of(bus, BID_LABEL),
+            [
+                int(value)
+                for value in bid_of(candidate, public_parameters.price_unit, standalone[bus])
+            ],
             degree=views.degree,
-            box_keys=[bytes(key.public_key) for key in keys.boxes],
+            encryption_keys=[bytes(key.public_key) for key in keys.decryption_keys],
             signer=keys.sites[bus].signer,
             randomness=randomness,
         )
-        seen = _numbers(PRIME_FIELD.from_words(words_of(resubmission.correction)))
+        seen = _to_floats(PRIME_FIELD.from_words(words_of(resubmission.correction)))
         scores[bus] = max(abs(_correlation(share, seen)) for share in observations)
     best_match = max(scores, key=lambda bus: scores[bus])
     is_found = best_match == site and len(scores) > 1 and scores[site] > 0.5
-    return Recovered(
+    return RecoveryResult(
         "linkability between days",
         "party 1",
         1.0 - scores[site],
@@ -332,24 +352,24 @@ def _attack_linkability(
 
 
 def _correlation(first: Floats, other: Floats) -> float:
-    return float(np.corrcoef(first / FULL, other / FULL)[0, 1])
+    return float(np.corrcoef(first / FIELD_SIZE, other / FIELD_SIZE)[0, 1])
 
 
 # -- sites, ledger, operator ----------------------------------------------------------------------
 
 
-def _demand(day: Day, views: RecordedViews, site: int) -> Target:
+def _demand_target(day: Day, views: RecordedViews, site: int) -> Target:
     truth = final_demands(day, views).demand_p[site] * day.network.base_mva
     return Target("net demand", 0, "", np.arange(len(truth)), truth, "MW", 1.0)
 
 
-def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
+def _attack_sites(day: Day, views: RecordedViews, site: int) -> RecoveryResult:
     """Guess from another site's view: its own data, its prices and the public outputs.
 
     Sites may be similar, so whatever its own demand predicts without any price counts as the blind
     guess.
     """
-    base, target = day.network.base_mva, _demand(day, views, site)
+    base, target = day.network.base_mva, _demand_target(day, views, site)
     final = final_demands(day, views)
     others = [bus for bus in day.flexible if bus != site] or [
         bus for bus in range(len(day.sites)) if bus != site
@@ -370,10 +390,10 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
             row = row._replace(share_recovered=0.0)
         blind_error = min(guess.max_error for guess in blind)
         rows.append(row._replace(baseline_error=min(blind_error, row.baseline_error or 0.0)))
-    return best(rows)
+    return most_successful(rows)
 
 
-def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
+def _attack_by_all_others(day: Day, views: RecordedViews, site: int) -> list[RecoveryResult]:
     """Subtract the joint knowledge of all other sites from the public sums."""
     final, tariff = final_demands(day, views), _tariff(day, views)
     known = float((tariff * np.delete(final.demand_p, site, axis=0)).sum())
@@ -389,7 +409,7 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
         basis = "the public total cost minus their own costs"
     guess = tariff * (remainder / float(tariff @ tariff)) * day.network.base_mva
     true_cost = np.array([float(final.cost[site])])
-    role, target = "all other sites together", _demand(day, views, site)
+    role, target = "all other sites together", _demand_target(day, views, site)
     cost = Target("cost of its devices", 0, "", np.arange(1), true_cost, day.currency, 1.0)
     return [
         score_against_baseline(
@@ -401,14 +421,14 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
 
 def _tariff(day: Day, views: RecordedViews) -> Floats:
     """Return the tariff that applies in each interval, from the public flow direction."""
-    last = next(output for output in reversed(views.opened) if "binding" in output)
+    last = next(output for output in reversed(views.public_outputs) if "binding" in output)
     return np.where(np.array(last["binding"]["price"]) < 0, day.sell, day.buy)
 
 
-def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
+def _attack_public(day: Day, views: RecordedViews, site: int) -> list[RecoveryResult]:
     """Guess from the public outputs, and for the operator also from the public ranges."""
     base, audited_site = day.network.base_mva, day.sites[site]
-    target, tariff = _demand(day, views, site), _tariff(day, views)
+    target, tariff = _demand_target(day, views, site), _tariff(day, views)
     final = final_demands(day, views)
     paid = final.total if final.exchange_cost is None else final.exchange_cost
     share = paid / float(tariff @ tariff)
@@ -418,7 +438,7 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
             target, "ledger and public", uniform_guess, "an even share of the exchange's cost"
         )
     ]
-    inverse_penalty = views.public.register.inverse_penalty_p
+    inverse_penalty = views.public.public_parameters.inverse_penalty_p
     weight = (
         inverse_penalty[site] / inverse_penalty.sum()
         if inverse_penalty[site] > 0.0
@@ -436,7 +456,7 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     if site in views.payments:
         recovered += _attack_payment(day, views, site)
     if len(audited_site.linear):
-        powers = powers_of(audited_site.spans, day.interval_count)
+        powers = power_indices(audited_site.spans, day.interval_count)
         plan = views.coordination.setpoints[site][powers] * base
         schedule = Target("schedule", 0, "", powers, plan, "MW", 1.0)
         device_count = len(plan) // day.interval_count
@@ -446,20 +466,20 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     return recovered
 
 
-def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
+def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[RecoveryResult]:
     """Spread a site's payment, known to the settlement agent, over the substation's profile."""
     demand_p, _ = day.demands(views.coordination.setpoints)
     paid = views.payments[site]
     tariff, metered = _tariff(day, views), demand_p.sum(axis=0)
     profile_cost = float(tariff @ metered)
-    profile = metered if abs(profile_cost) > EXACT else np.ones_like(metered)
+    profile = metered if abs(profile_cost) > RECOVERY_TOLERANCE else np.ones_like(metered)
     base = day.network.base_mva
     guess = paid / float(tariff @ profile) * profile * base
     role, method = "payer", "its payment at the tariff, spread over the substation's profile"
     energy = np.array([float(demand_p[site].sum()) * base * day.horizon.hours])
     energy_target = Target("energy of the day", 0, "", np.arange(1), energy, "MWh", 1.0)
     return [
-        score_against_baseline(_demand(day, views, site), role, guess, method),
+        score_against_baseline(_demand_target(day, views, site), role, guess, method),
         score_against_baseline(
             energy_target, role, np.array([float(guess.sum()) * day.horizon.hours]), method
         ),
@@ -469,13 +489,13 @@ def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered
 # -- tests on views -------------------------------------------------------------------------------
 
 
-def _all_shares(views: RecordedViews, place: int) -> Words:
-    party = views.parties[place]
-    parts = [party.shares(n, name) for n in views.numbers() for name in views.names(n)]
+def _all_shares(views: RecordedViews, index: int) -> UInt64Array:
+    party = views.parties[index]
+    parts = [party.shares(n, name) for n in views.task_numbers() for name in views.client_names(n)]
     return np.concatenate(parts)
 
 
-def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
+def _run_statistical_tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
     """Compare every coalition's views of the two days."""
     families = []
     for size in range(1, first.degree + 1):
@@ -489,7 +509,10 @@ def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
         count = len(first.parties)
         families.append(
             compare_transcripts(
-                _coalition_name([index]), party.hidden(), second_party.hidden(), count
+                _coalition_name([index]),
+                party.non_output_messages(),
+                second_party.non_output_messages(),
+                count,
             )
         )
     padded = [padded_elements(day_views) for day_views in (first, second)]

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from scipy import special
 
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
 from veilgrid.mpc.field.lagrange import lagrange
 from veilgrid.study.leakage.views import PartyView
 
@@ -32,13 +32,13 @@ thousand samples or more, real differences have far smaller p-values than this.
 SAMPLES_MIN: Final = 1000
 """The minimum number of samples for a meaningful test of their bits."""
 
-ROUND_MIN: Final = 24
+ROUND_SAMPLES_MIN: Final = 24
 """The minimum number of opened values for which a round is tested separately."""
 
 NEAR_BITS: Final = 108
 """Opened values of two days count as near if their difference is below ``2**NEAR_BITS``."""
 
-NEAR_SHARE: Final = 2.0**-11
+NEAR_FRACTION: Final = 2.0**-11
 """The largest fraction of opened values, masked by 119 bits or more, that is near by chance."""
 
 
@@ -47,23 +47,23 @@ class FamilyResult(NamedTuple):
 
     Attributes
     ----------
-    p_least : in [0, 1]
+    corrected_p_value : in [0, 1]
         The smallest p-value times the number of tests.
     """
 
-    what: str
+    hypothesis: str
     role: str
-    tests: int
-    samples: int
-    p_least: float
+    test_count: int
+    sample_count: int
+    corrected_p_value: float
 
     @property
     def is_passed(self) -> bool:
         """Return True if no test distinguished the views."""
-        return self.p_least > ALPHA
+        return self.corrected_p_value > ALPHA
 
 
-def low_and_high(elements: Words) -> list["np.typing.NDArray[np.int64]"]:
+def low_and_high_bits(elements: UInt64Array) -> list["np.typing.NDArray[np.int64]"]:
     """Return low and high bits of field elements, 6 each."""
     flat = elements.reshape(-1, 2)
     low = (flat[:, 0] & np.uint64(BINS - 1)).astype(np.int64)
@@ -78,7 +78,7 @@ def chi_square(values: "np.typing.NDArray[np.int64]", bins: int = BINS) -> float
     return float(special.chdtrc(bins - 1, float(((counts - expected) ** 2).sum() / expected)))
 
 
-def chi_square_two(
+def chi_square_two_sample(
     sample: "np.typing.NDArray[np.int64]", other: "np.typing.NDArray[np.int64]", bins: int
 ) -> float:
     """Return the p-value of two samples coming from one distribution."""
@@ -90,7 +90,7 @@ def chi_square_two(
     return float(special.chdtrc(max(int(present.sum()) - 1, 1), float(terms.sum())))
 
 
-def kolmogorov(sample: Words, other: Words) -> float:
+def kolmogorov(sample: UInt64Array, other: UInt64Array) -> float:
     """Return the two-sample Kolmogorov-Smirnov p-value of field elements as fractions."""
     halves = [part.reshape(-1, 2).astype(np.float64) for part in (sample, other)]
     parts = [np.sort(part[:, 1] * 2.0**64 + part[:, 0]) for part in halves]
@@ -101,7 +101,7 @@ def kolmogorov(sample: Words, other: Words) -> float:
     return float(special.kolmogorov(size * distance))
 
 
-def linear_combinations(shares: Sequence[Words]) -> list[Words]:
+def linear_combinations(shares: Sequence[UInt64Array]) -> list[UInt64Array]:
     """Return each party's shares and sums with small coefficients of any two parties'."""
     vectors = list(shares)
     add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
@@ -115,7 +115,7 @@ def linear_combinations(shares: Sequence[Words]) -> list[Words]:
 
 
 def compare_shares(
-    role: str, first: Sequence[Words], second: Sequence[Words]
+    role: str, first: Sequence[UInt64Array], second: Sequence[UInt64Array]
 ) -> list[FamilyResult]:
     """Test whether a coalition's shares distinguish two different secrets.
 
@@ -127,12 +127,14 @@ def compare_shares(
         The shares of each secret, as one array per member of the coalition.
     """
     pairs = list(zip(linear_combinations(first), linear_combinations(second), strict=True))
-    uniform = [chi_square(bits) for pair in pairs for part in pair for bits in low_and_high(part)]
+    uniform = [
+        chi_square(bits) for pair in pairs for part in pair for bits in low_and_high_bits(part)
+    ]
     two_sample = [kolmogorov(*pair) for pair in pairs]
     two_sample += [
-        chi_square_two(sample_bits, other_bits, BINS)
+        chi_square_two_sample(sample_bits, other_bits, BINS)
         for pair in pairs
-        for sample_bits, other_bits in zip(*(low_and_high(part) for part in pair), strict=True)
+        for sample_bits, other_bits in zip(*(low_and_high_bits(part) for part in pair), strict=True)
     ]
     samples = sum(len(part) for part in first)
     return [
@@ -154,7 +156,7 @@ def compare_shares(
 
 
 def compare_padded_outputs(
-    role: str, first: Sequence[Words], second: Sequence[Words]
+    role: str, first: Sequence[UInt64Array], second: Sequence[UInt64Array]
 ) -> list[FamilyResult]:
     """Test whether the padded outputs distinguish two days with different secrets.
 
@@ -184,14 +186,14 @@ def compare_padded_outputs(
         chi_square(bits * bins // BINS, bins)
         for day in parts
         for part in day
-        for bits in low_and_high(part)
+        for bits in low_and_high_bits(part)
     ]
     no_repeats = [float(len(np.unique(day[0], axis=0)) == len(day[0])) for day in parts]
     two_sample = [kolmogorov(sample, other) for sample, other in zip(*parts, strict=True)]
     two_sample += [
-        chi_square_two(sample_bits * bins // BINS, other * bins // BINS, bins)
+        chi_square_two_sample(sample_bits * bins // BINS, other * bins // BINS, bins)
         for pair in zip(*parts, strict=True)
-        for sample_bits, other in zip(*(low_and_high(part) for part in pair), strict=True)
+        for sample_bits, other in zip(*(low_and_high_bits(part) for part in pair), strict=True)
     ]
     count = sum(len(part) for part in parts[0])
     # The labels mean: padded outputs and their differences are uniform, and equally distributed on
@@ -206,7 +208,9 @@ def compare_padded_outputs(
     ]
 
 
-def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, Words]]:
+def opened_values(
+    first: PartyView, second: PartyView, n: int
+) -> list[tuple[UInt64Array, UInt64Array]]:
     """Return the values that a party can reconstruct in each round, on each of two days.
 
     All parties' messages are combined with the Lagrange coefficients, which opens a sharing, and
@@ -238,7 +242,7 @@ def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, W
     return pairs
 
 
-def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
+def near_count_p_value(pairs: Sequence[tuple[UInt64Array, UInt64Array]]) -> float:
     """Return the p-value of the number of opened values that are near those of another day.
 
     Corresponding values of two days hide similar secrets under independent masks. They are near
@@ -250,7 +254,7 @@ def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
         top = PRIME_FIELD.subtract(sample, other)[:, 1] >> np.uint64(NEAR_BITS - 64)
         near_count += int(((top == 0) | (top == all_ones)).sum())
         count += len(sample)
-    return float(special.pdtrc(near_count - 1, NEAR_SHARE * count)) if near_count else 1.0
+    return float(special.pdtrc(near_count - 1, NEAR_FRACTION * count)) if near_count else 1.0
 
 
 def compare_transcripts(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
@@ -265,14 +269,16 @@ def compare_transcripts(role: str, first: PartyView, second: PartyView, n: int) 
     n
         Number of parties.
     """
-    pairs = openings(first, second, n)
-    p_values = [nearness(pairs)]
-    p_values += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
+    pairs = opened_values(first, second, n)
+    p_values = [near_count_p_value(pairs)]
+    p_values += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_SAMPLES_MIN]
     empty = np.zeros((0, 2), np.uint64)
     sample, other = (np.concatenate([empty, *(pair[k] for pair in pairs)]) for k in (0, 1))
     p_values += [
-        chi_square_two(bits, other_bits, BINS)
-        for bits, other_bits in zip(low_and_high(sample), low_and_high(other), strict=True)
+        chi_square_two_sample(bits, other_bits, BINS)
+        for bits, other_bits in zip(
+            low_and_high_bits(sample), low_and_high_bits(other), strict=True
+        )
         if len(bits) >= SAMPLES_MIN
     ]
     # The label means that the transcripts of both days are equally distributed.

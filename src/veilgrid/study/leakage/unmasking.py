@@ -33,7 +33,7 @@ def slacks(problem: MaskedProblem, y: Floats) -> Floats:
     return np.asarray(problem.bound - problem.matrix @ y)
 
 
-class Pairs(NamedTuple):
+class OppositeRows(NamedTuple):
     """Pairs of opposite rows, which are a variable's lower and upper bound up to scale.
 
     Attributes
@@ -58,17 +58,17 @@ class Pairs(NamedTuple):
         return np.asarray(below / np.where(self.width > 1e-12, self.width, np.inf))
 
 
-def opposite_pairs(problem: MaskedProblem) -> Pairs:
+def opposite_pairs(problem: MaskedProblem) -> OppositeRows:
     """Find opposite rows whatever their order and positive scales."""
     length = np.linalg.norm(problem.matrix, axis=1)
     unit = problem.matrix / np.where(length > 0.0, length, 1.0)[:, np.newaxis]
     first, second = opposite_unit_rows(unit, PAIR_TOLERANCE)
     bound = problem.bound / np.where(length > 0.0, length, 1.0)
     width = bound[first] + bound[second] if len(first) else np.zeros(0)
-    return Pairs(first, second, unit[second], np.asarray(width))
+    return OppositeRows(first, second, unit[second], np.asarray(width))
 
 
-def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats]) -> Floats:
+def fit_quadratic_costs(problem: MaskedProblem, basis: Floats, patterns: list[Floats]) -> Floats:
     """Fit the weights in ``H' = sum_k weight_k B' diag(pattern_k) B``, where ``B`` is the basis.
 
     Parameters
@@ -77,18 +77,18 @@ def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats])
         The masked problem that the worker holds.
     basis : (variable, masked)
         Rows of ``N R`` that the upper bounds in G' publish.
-    shapes : each (variable,)
+    patterns : each (variable,)
         Which variables share one coefficient.
     """
-    parts = [(basis.T * pattern) @ basis for pattern in shapes]
+    parts = [(basis.T * pattern) @ basis for pattern in patterns]
     columns = np.stack([part.ravel() for part in parts], axis=1)
     return np.asarray(linalg.lstsq(columns, problem.quadratic.ravel())[0])
 
 
-def linear_costs(rest: Floats, basis: Floats, shapes: list[Floats]) -> Floats:
+def fit_linear_costs(remainder: Floats, basis: Floats, patterns: list[Floats]) -> Floats:
     """Fit the weights in ``remainder = B' sum_k weight_k pattern_k``, the unknown part of c'."""
-    columns = np.stack([basis.T @ pattern for pattern in shapes], axis=1)
-    return np.asarray(linalg.lstsq(columns, rest)[0])
+    columns = np.stack([basis.T @ pattern for pattern in patterns], axis=1)
+    return np.asarray(linalg.lstsq(columns, remainder)[0])
 
 
 def subspace_angle(first: Floats, second: Floats) -> float:

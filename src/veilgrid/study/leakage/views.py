@@ -16,110 +16,110 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.outcome import Coordination
-from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.coordination.outcome import CoordinationResult
+from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import Effect, Event, NodeId, Received, Send
 from veilgrid.mpc import Mailbox
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, words_of
-from veilgrid.mpc.messages import Said
+from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, words_of
+from veilgrid.mpc.messages import RoundMessage
 from veilgrid.mpc.prss import client_words
-from veilgrid.sealed.iteration.inputs import vector
+from veilgrid.sealed.iteration.inputs import input_shares
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.messages import DayOver, Notice
+from veilgrid.sealed.messages import EndOfDayNotice, TaskOutput
 from veilgrid.sealed.party.party import SealedParty
-from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
+from veilgrid.sealed.scheme import assemble_result, build_machines, run_in_memory
 from veilgrid.secret import Randomness
 
 WORDS_MAX: Final = 1 << 22
 """The maximum number of received 64-bit words that are recorded for a party."""
 
-PartyView = dict[tuple[str, int, int], Words]
+PartyView = dict[tuple[str, int, int], UInt64Array]
 """The recorded message contents by task, round and sender."""
 
 
-OPEN: Final = ("output", "roster")
+OUTPUT_ROUND_LABELS: Final = ("output", "roster")
 """Labels of the rounds that open intended outputs or that list the clients' submissions."""
 
 
 class RecordingParty(SealedParty):
     """An honest party that records everything that it receives."""
 
-    words: dict[tuple[int, int, int], Words]
+    transcript: dict[tuple[int, int, int], UInt64Array]
     _word_count: int
-    _results: set[tuple[bytes, int]]
+    _output_rounds: set[tuple[bytes, int]]
     _sessions: dict[bytes, int]
-    _kinds: dict[int, str]
+    _task_keys: dict[int, str]
 
     def start_recording(self) -> None:
         """Initialise the recording, which is needed because ``__init__`` has already run."""
-        self.words, self._word_count, self._results = {}, 0, set()
-        self._sessions, self._kinds = {}, {}
+        self.transcript, self._word_count, self._output_rounds = {}, 0, set()
+        self._sessions, self._task_keys = {}, {}
 
     def handle(self, event: Event) -> list[Effect]:
         """Record the message, then handle it like any party."""
         match event:
-            case Received(sender, Said() as message) if sender in self.agreement.parties:
-                self._record_words(message, sender)
+            case Received(sender, RoundMessage() as message) if sender in self.agreement.parties:
+                self._record_message(message, sender)
         self._record_kind()
         effects = super().handle(event)
         for effect in effects:
-            if isinstance(effect, Send) and isinstance(effect.message, Said):
+            if isinstance(effect, Send) and isinstance(effect.message, RoundMessage):
                 self._mark_output_rounds()
-                self._record_words(effect.message, self.me)
+                self._record_message(effect.message, self.me)
         return effects
 
     def _mark_output_rounds(self) -> None:
         """Mark the rounds that open intended outputs, which differ between days by design."""
-        for party in (self._inner, self._former):
+        for party in (self._computation, self._previous_computation):
             for round_number, record in party.state.rounds.items() if party is not None else ():
-                if any(label in record.label for label in OPEN):
-                    self._results.add((party.session, round_number))  # type: ignore[union-attr]
+                if any(label in record.label for label in OUTPUT_ROUND_LABELS):
+                    self._output_rounds.add((party.session, round_number))  # type: ignore[union-attr]
 
-    def hidden(self) -> PartyView:
+    def non_output_messages(self) -> PartyView:
         """Return the messages of the rounds that open no output.
 
         Tasks are keyed by their kind and occurrence, so that those of two days can be matched.
         """
         output_rounds = {
-            (self._task_of(session), round_number) for session, round_number in self._results
+            (self._task_of(session), round_number) for session, round_number in self._output_rounds
         }
         return {
-            (self._kinds.get(task, "-"), round_number, author): content
-            for (task, round_number, author), content in self.words.items()
+            (self._task_keys.get(task, "-"), round_number, author): content
+            for (task, round_number, author), content in self.transcript.items()
             if (task, round_number) not in output_rounds
         }
 
     def _record_kind(self) -> None:
         task = self.schedule.task
-        if task.number not in self._kinds:
-            earlier = sum(kind.startswith(f"{task.kind} ") for kind in self._kinds.values())
-            self._kinds[task.number] = f"{task.kind} {earlier}"
+        if task.number not in self._task_keys:
+            earlier = sum(kind.startswith(f"{task.kind} ") for kind in self._task_keys.values())
+            self._task_keys[task.number] = f"{task.kind} {earlier}"
 
-    def _record_words(self, message: Said, author: NodeId) -> None:
+    def _record_message(self, message: RoundMessage, author: NodeId) -> None:
         key = (self._task_of(message.session), message.round, self.agreement.parties.index(author))
-        if key not in self.words and self._word_count < WORDS_MAX and message.shared:
+        if key not in self.transcript and self._word_count < WORDS_MAX and message.shared:
             content = words_of(message.shared)
             self._word_count += content.size
-            self.words[key] = content
+            self.transcript[key] = content
 
     def _task_of(self, session: bytes) -> int:
         for task_number in range(len(self._sessions), self.schedule.task.number + 2):
             self._sessions[self.agreement.session(task_number)] = task_number
         return self._sessions.get(session, -1)
 
-    def _forget(self) -> None:
+    def _drop_old_mailboxes(self) -> None:
         """Keep all state, so that the audit can read it afterwards."""
 
-    def mailbox(self, number: int) -> Mailbox:
+    def mailbox(self, task_number: int) -> Mailbox:
         """Return what sites sent for a task."""
-        return self._mailboxes[number]
+        return self._mailboxes[task_number]
 
-    def shares(self, number: int, name: str) -> Words:
+    def shares(self, task_number: int, name: str) -> UInt64Array:
         """Return this party's shares of a site's input to a task."""
-        engine = self._inner.state.engine if self._inner is not None else None
-        return vector(engine, self._mailboxes[number], name, 2**60).data  # type: ignore[arg-type]
+        engine = self._computation.state.engine if self._computation is not None else None
+        return input_shares(engine, self._mailboxes[task_number], name, 2**60).data  # type: ignore[arg-type]
 
 
 @dataclass
@@ -128,9 +128,9 @@ class RecordedViews:
 
     Attributes
     ----------
-    opened
+    public_outputs
         The public output of each task.
-    padded
+    padded_outputs
         The padded private outputs as bytes, by task and bus.
     payments : by bus, currency
         The payments that the settlement agent received.
@@ -138,23 +138,23 @@ class RecordedViews:
 
     public: PublicDay
     parties: list[RecordingParty]
-    coordination: Coordination
+    coordination: CoordinationResult
     degree: int
     tasks: list[tuple[int, str, int]] = field(default_factory=list)
-    opened: list[dict[str, Any]] = field(default_factory=list)
-    padded: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    public_outputs: list[dict[str, Any]] = field(default_factory=list)
+    padded_outputs: dict[int, dict[int, bytes]] = field(default_factory=dict)
     payments: dict[int, float] = field(default_factory=dict)
 
-    def known_part(self, coalition: Sequence[int], number: int, name: str) -> Words:
+    def known_part(self, coalition: Sequence[int], task_number: int, name: str) -> UInt64Array:
         """Return a site's vector minus the expansion of all seeds that a coalition holds."""
         total = PRIME_FIELD.from_words(
             words_of(
-                self.parties[coalition[0]].mailbox(number).received[name].submission.correction
+                self.parties[coalition[0]].mailbox(task_number).received[name].submission.correction
             )
         )
         seen = set()
         for index in coalition:
-            received = self.parties[index].mailbox(number).received[name]
+            received = self.parties[index].mailbox(task_number).received[name]
             for members, seed in received.seeds.items():
                 if members not in seen:
                     seen.add(members)
@@ -162,18 +162,18 @@ class RecordedViews:
                     total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(expansion))
         return np.asarray(total)
 
-    def names(self, number: int) -> list[str]:
+    def client_names(self, task_number: int) -> list[str]:
         """Return the clients that submitted an input to a task."""
-        return sorted(self.parties[0].mailbox(number).received)
+        return sorted(self.parties[0].mailbox(task_number).received)
 
-    def numbers(self) -> list[int]:
+    def task_numbers(self) -> list[int]:
         """Return the tasks for which sites sent something."""
         return sorted(
             n for n in self.parties[0]._mailboxes if self.parties[0]._mailboxes[n].received
         )
 
 
-def record(
+def record_views(
     day: Day,
     limits: Limits,
     randomness: Randomness,
@@ -183,10 +183,10 @@ def record(
 ) -> RecordedViews:
     """Run a day and keep everybody's view."""
     public_day = PublicDay.of(day, limits)
-    participants = cast_of(
+    participants = build_machines(
         public_day,
         dict(enumerate(day.sites)),
-        plans_alone(day),
+        standalone_plans(day),
         randomness,
         party_count=party_count,
         degree=degree,
@@ -205,43 +205,48 @@ def record(
         if not tasks or tasks[-1][0] != task.number:
             tasks.append((task.number, task.kind, task.iteration))
 
-    recorder, agent = _Notices(group.handle), participants.machines[AGENT_NODE]
+    recorder, agent = _OutputRecorder(group.handle), participants.machines[AGENT_NODE]
     group.handle = recorder  # type: ignore[method-assign]
-    agent.handle = recorder.passing(agent.handle)  # type: ignore[method-assign,assignment]
+    agent.handle = recorder.wrap_handler(agent.handle)  # type: ignore[method-assign,assignment]
     with participants.pool:
-        run = step_in_memory(participants.machines, record_task)
-    plan = coordination_of(day, run, SITES, public_day.register.unit)
+        run = run_in_memory(participants.machines, record_task)
+    plan = assemble_result(day, run, SITES, public_day.public_parameters.price_unit)
     payments = run.outcomes[AGENT_NODE][0].payments
     public_outputs = recorder.results()
     return RecordedViews(
-        public_day, parties, plan, degree, tasks, public_outputs, recorder.padded, payments
+        public_day, parties, plan, degree, tasks, public_outputs, recorder.padded_outputs, payments
     )
 
 
-class _Notices:
+class _OutputRecorder:
     """Records the public outputs on their way to the sites and the settlement agent."""
 
-    def __init__(self, passed: Any) -> None:
-        self._passed = passed
+    def __init__(self, wrapped: Any) -> None:
+        self._handle = wrapped
         self._by_task: dict[int, bytes] = {}
-        self.padded: dict[int, dict[int, bytes]] = {}
+        self.padded_outputs: dict[int, dict[int, bytes]] = {}
 
     def __call__(self, event: Event) -> list[Effect]:
-        if isinstance(event, Received) and isinstance(event.message, Notice):
+        if isinstance(event, Received) and isinstance(event.message, TaskOutput):
             self._by_task.setdefault(event.message.task, event.message.result)
-            if event.message.own:
-                self.padded.setdefault(event.message.task, event.message.own)
-        return self._passed(event)  # type: ignore[no-any-return]
+            if event.message.private_outputs:
+                self.padded_outputs.setdefault(event.message.task, event.message.private_outputs)
+        return self._handle(event)  # type: ignore[no-any-return]
 
-    def passing(self, passed: Callable[[Event], list[Effect]]) -> Callable[[Event], list[Effect]]:
+    def wrap_handler(
+        self, wrapped: Callable[[Event], list[Effect]]
+    ) -> Callable[[Event], list[Effect]]:
         """Record the settlement agent's messages too."""
 
         def handle(event: Event) -> list[Effect]:
             match event:
-                case Received(_, DayOver() as notice) if notice.own:
+                case Received(_, EndOfDayNotice() as notice) if notice.private_outputs:
                     last = notice.task - 1
-                    self.padded[last] = {**self.padded.get(last, {}), **notice.own}
-            return passed(event)
+                    self.padded_outputs[last] = {
+                        **self.padded_outputs.get(last, {}),
+                        **notice.private_outputs,
+                    }
+            return wrapped(event)
 
         return handle
 

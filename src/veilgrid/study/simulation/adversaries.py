@@ -14,38 +14,38 @@ from typing import Any
 import numpy as np
 
 from veilgrid.machine import Effect, Event, NodeId, Send
-from veilgrid.masked.assembly import MaskedCast
+from veilgrid.masked.assembly import RoleFactories
 from veilgrid.masked.edge_device import SitePrices
 from veilgrid.masked.masking.dense_solver import DenseSolution
-from veilgrid.masked.messages import CHEAPEST, Offered
+from veilgrid.masked.messages import BEST_RESPONSE, PriceMessage
 from veilgrid.masked.operator import Operator
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.task import SolveTask, WorkerSolution, replace_signature, sign_solution
 from veilgrid.masked.validator import Validator
 from veilgrid.masked.worker import Worker
-from veilgrid.study.simulation.faults import Liar
+from veilgrid.study.simulation.faults import ByzantineNode
 
 _WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
 
 
-def cast_of(adversaries: Iterable[Liar]) -> MaskedCast:
+def role_factories(adversaries: Iterable[ByzantineNode]) -> RoleFactories:
     """Return the factory of each role; adversaries that only alter messages are added later."""
     kinds = {adversary.node: (adversary.kind, adversary.since) for adversary in adversaries}
 
     def validator(me: NodeId, *arguments: Any, **options: Any) -> Validator:
         is_wrong = me in kinds and kinds[me][0] == "wrong-verdicts"
-        return (WrongVerdicts if is_wrong else Validator)(me, *arguments, **options)
+        return (MaliciousValidator if is_wrong else Validator)(me, *arguments, **options)
 
     def worker(me: NodeId, *arguments: Any) -> Worker:
         if me in kinds and kinds[me][0] in _WRONG_SOLUTIONS:
-            return LyingWorker(me, *arguments, kind=kinds[me][0])
+            return MaliciousWorker(me, *arguments, kind=kinds[me][0])
         return Worker(me, *arguments)
 
     site_behaviours = {
         site: behaviour for site, behaviour in kinds.items() if site.startswith("site:")
     }
-    sites = partial(LyingGroup, lies=site_behaviours) if site_behaviours else EdgeDevices
-    return MaskedCast(validator=validator, worker=worker, sites=sites)
+    sites = partial(MaliciousSiteGroup, lies=site_behaviours) if site_behaviours else EdgeDevices
+    return RoleFactories(validator=validator, worker=worker, sites=sites)
 
 
 class FavouringOperator(Operator):
@@ -57,41 +57,41 @@ class FavouringOperator(Operator):
 
     def _prices(self, site: str) -> SitePrices:
         prices = super()._prices(site)
-        if site != self._favoured or self._require_session().kind == CHEAPEST:
+        if site != self._favoured or self._require_session().kind == BEST_RESPONSE:
             return prices
         return prices._replace(price_p=prices.price_p + self._premium)
 
 
-class LyingWorker(Worker):
+class MaliciousWorker(Worker):
     """Solve the task, then submit an altered solution with a valid signature, or none."""
 
     def __init__(self, *arguments: Any, kind: str) -> None:
         super().__init__(*arguments)
         self.kind = kind
-        self._first: dict[str, DenseSolution] = {}
+        self._first_solutions: dict[str, DenseSolution] = {}
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
         signed_digest, solution = submission
         if self.kind == "unsigned":
             return WorkerSolution(replace_signature(signed_digest, bytes(64)), solution)
-        return sign_solution(task, self._lie(task.site, solution), self.me, self._solver.signer)
+        return sign_solution(task, self._falsify(task.site, solution), self.me, self._solver.signer)
 
-    def _lie(self, site: str, solution: DenseSolution) -> DenseSolution:
+    def _falsify(self, site: str, solution: DenseSolution) -> DenseSolution:
         if self.kind == "stale":
-            return self._first.setdefault(site, solution)
+            return self._first_solutions.setdefault(site, solution)
         if self.kind == "suboptimal":
             return DenseSolution(y=solution.y, multipliers=solution.multipliers // 2 + 10_000_000)
         return DenseSolution(y=solution.y + np.int64(500_000_000), multipliers=solution.multipliers)
 
 
-class WrongVerdicts(Validator):
+class MaliciousValidator(Validator):
     """Take part in ordering, but vote against every valid solution."""
 
     def _verdict(self, is_accepted: bool) -> bool:
         return not is_accepted
 
 
-class LyingGroup(EdgeDevices):
+class MaliciousSiteGroup(EdgeDevices):
     """A site process in which some sites stay silent or announce a wrong c'."""
 
     def __init__(
@@ -99,13 +99,13 @@ class LyingGroup(EdgeDevices):
     ) -> None:
         super().__init__(*arguments, **options)
         self.lies = lies
-        self._bid |= {site for site, (kind, _) in lies.items() if kind == "no-bid"}
+        self._has_bid |= {site for site, (kind, _) in lies.items() if kind == "no-bid"}
 
-    def _digest_to_announce(self, offered: Offered, digest: bytes) -> bytes | None:
-        kind, since = self.lies.get(offered.site, ("", 0))
-        if kind == "silent" and offered.step >= since:
+    def _digest_to_announce(self, message: PriceMessage, digest: bytes) -> bytes | None:
+        kind, since = self.lies.get(message.site, ("", 0))
+        if kind == "silent" and message.step >= since:
             return None
-        if kind == "falsifying" and offered.step >= since:
+        if kind == "falsifying" and message.step >= since:
             return bytes([digest[0] ^ 1]) + digest[1:]
         return digest
 

@@ -21,17 +21,22 @@ from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.attestation import Assessor, Attested, AttestingValidator, Quote
-from veilgrid.ledger.day.client import LedgerAgreement, Patience, bus_of, client_of
-from veilgrid.ledger.pbft.messages import Confirmed
-from veilgrid.ledger.pbft.wal_records import Committed
+from veilgrid.ledger.day.attestation import (
+    AttestingParticipant,
+    AttestingValidator,
+    EvidenceVerifier,
+    QuoteFunction,
+)
+from veilgrid.ledger.day.client import LedgerMembership, Timeouts, bus_of, client_of
+from veilgrid.ledger.pbft.messages import BatchExecuted
+from veilgrid.ledger.pbft.wal_records import BatchCommitted
 from veilgrid.machine import Machine, NodeId
 from veilgrid.masked.assembly import (
-    GroupArguments,
-    agreement_of,
+    SiteProcessArguments,
     build_operator,
-    group_arguments,
+    membership_of,
     operator_arguments,
+    site_process_arguments,
     validator_arguments,
 )
 from veilgrid.masked.messages import MESSAGES, DayResult, MaskSeed
@@ -43,19 +48,19 @@ from veilgrid.runtime.simulator.checker import (
     SameOutcomes,
     Violation,
 )
-from veilgrid.runtime.simulator.world import MILLISECOND_NS, Build, World
+from veilgrid.runtime.simulator.world import MILLISECOND_NS, MachineFactory, World
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
-from veilgrid.study.simulation.adversaries import SilentSince, cast_of
+from veilgrid.study.simulation.adversaries import SilentSince, role_factories
 from veilgrid.study.simulation.faults import Faults
 
 STEP_MAX: Final = 1_500_000
 _POWER_TOLERANCE: Final = 1e-6
-Attest = Callable[[str], tuple[Quote, Assessor | None]]
+AttestationFactory = Callable[[str], tuple[QuoteFunction, EvidenceVerifier | None]]
 """Returns a process's source of attestation evidence and, for a validator, its verifier."""
 
-PATIENCE: Final = Patience(
-    again_ns=1000 * MILLISECOND_NS,
+TIMEOUTS: Final = Timeouts(
+    retry_ns=1000 * MILLISECOND_NS,
     site_ns=8000 * MILLISECOND_NS,
     worker_ns=4000 * MILLISECOND_NS,
     bids_ns=20_000 * MILLISECOND_NS,
@@ -78,7 +83,7 @@ class SimulatedDay:
         The operator's status, or ``stalled``.
     violations
         Descriptions of the properties that were violated.
-    refused
+    rejected
         The participants whose evidence a quorum of validators rejected, with the reasons.
     """
 
@@ -90,13 +95,13 @@ class SimulatedDay:
     step_count: int
     crash_count: int
     seconds: float
-    refused: dict[str, str] = field(default_factory=dict)
+    rejected: dict[str, str] = field(default_factory=dict)
 
 
-class MoneyAndPower(Checker):
+class SettlementChecker(Checker):
     """Check that payments sum to zero and that sites follow the plan that was paid for."""
 
-    def __init__(self, day: Day, agreement: LedgerAgreement, honest: Sequence[str]) -> None:
+    def __init__(self, day: Day, agreement: LedgerMembership, honest: Sequence[str]) -> None:
         self._day, self._agreement, self._honest = day, agreement, honest
 
     def finished(self, world: World) -> None:
@@ -110,7 +115,7 @@ class MoneyAndPower(Checker):
         planned = decode_checked_doubles(result.demand_p, *shape)
         if planned is None:
             raise Violation("a converged day has no plan")
-        for group in dict.fromkeys(self._agreement.groups.values()):
+        for group in dict.fromkeys(self._agreement.process_by_bus.values()):
             machine: Any = world.machine(NodeId(group))
             for name, device in (machine.devices if machine is not None else {}).items():
                 bus = bus_of(name)
@@ -126,7 +131,7 @@ class MoneyAndPower(Checker):
                     raise Violation(f"site {bus} deviates from its plan by {deviation:.1e}")
 
 
-def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
+def result_of(world: World, agreement: LedgerMembership) -> DayResult | None:
     """Return the operator's result of the day, or None if there is none yet."""
     for outcome in reversed(world.decided(NodeId(agreement.operator))):
         if isinstance(outcome, DayResult):
@@ -134,14 +139,14 @@ def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
     return None
 
 
-def agreement_for(day: Day, faults: Faults, *, is_attested: bool = False) -> LedgerAgreement:
+def agreement_for(day: Day, faults: Faults, *, is_attested: bool = False) -> LedgerMembership:
     """Name the processes of a simulated day; keys follow from names."""
-    without_keys = agreement_of(
+    without_keys = membership_of(
         day,
         validator_count=faults.validators,
         worker_count=faults.workers,
-        group_count=faults.site_processes,
-        patience=PATIENCE,
+        site_process_count=faults.site_processes,
+        timeouts=TIMEOUTS,
     )
     names = (*without_keys.validators, *without_keys.followers)
     keys = {name: _signer(name).verify_key for name in names}
@@ -169,20 +174,20 @@ def plant_canaries(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
     return replace(day, sites=tuple(sites)), canaries
 
 
-class _Crashes:
+class _CrashInjector:
     """Crash named processes when the operator sees a step of the ledger begin."""
 
     def __init__(self, faults: Faults, operator: str) -> None:
-        self._open = list(faults.crash)
+        self._pending = list(faults.crash)
         self._operator = NodeId(operator)
 
     def __call__(self, world: World) -> bool:
         machine: Any = world.machine(self._operator)
-        if machine is None or not self._open:
+        if machine is None or not self._pending:
             return False
         step = machine.ledger.view.iteration if machine.ledger.view.beacon else 0
-        for crash in [crash for crash in self._open if step >= crash.at_step]:
-            self._open.remove(crash)
+        for crash in [crash for crash in self._pending if step >= crash.at_step]:
+            self._pending.remove(crash)
             world.crash(NodeId(crash.node), int(crash.down_ms * MILLISECOND_NS))
         return False
 
@@ -193,7 +198,7 @@ def simulate_day(
     faults: Faults,
     *,
     step_max: int = STEP_MAX,
-    attest: Attest | None = None,
+    attest: AttestationFactory | None = None,
 ) -> SimulatedDay:
     """Run one day of the whole system on a simulated network.
 
@@ -213,7 +218,7 @@ def simulate_day(
     """
     day, costs = plant_canaries(day, seed)
     agreement = agreement_for(day, faults, is_attested=attest is not None)
-    factories = day_builds(day, agreement, seed, faults)
+    factories = machine_factories(day, agreement, seed, faults)
     if attest is not None:
         attested_nodes = [*agreement.validators, *agreement.followers[1:]]
         for name in attested_nodes:
@@ -223,16 +228,18 @@ def simulate_day(
     adversaries = {adversary.node for adversary in faults.liar}
     honest = [NodeId(name) for name in agreement.validators if name not in adversaries]
     honest_sites = [client_of(bus) for bus in agreement.buses if client_of(bus) not in adversaries]
-    seeds = MaskSeeds()
+    seeds = MaskSeedChecker()
     violations: list[str] = []
     checkers: list[Checker] = [
-        SameOutcomes(_sequence, lambda confirmed: (confirmed.digest, confirmed.records), honest),
-        Durability(_promise, _evidence, honest),
+        SameOutcomes(
+            _confirmed_sequence, lambda confirmed: (confirmed.digest, confirmed.records), honest
+        ),
+        Durability(_confirmed_batch, _persisted_batch, honest),
         NoSecretOnWire(costs) if costs else Checker(),
         seeds,
     ]
-    world = World(factories, seed, faults.world_weather, messages=MESSAGES, checkers=checkers)
-    crashes = _Crashes(faults, agreement.operator)
+    world = World(factories, seed, faults.network_faults, messages=MESSAGES, checkers=checkers)
+    crashes = _CrashInjector(faults, agreement.operator)
 
     def is_over(world: World) -> bool:
         crashes(world)
@@ -244,7 +251,7 @@ def simulate_day(
             world.run(max(step_max - world.step_count, 0), is_over)
     except Violation as violation:
         violations.append(str(violation))
-    for checker in (*checkers, MoneyAndPower(day, agreement, honest_sites)):
+    for checker in (*checkers, SettlementChecker(day, agreement, honest_sites)):
         try:
             checker.finished(world)
         except Violation as violation:
@@ -260,23 +267,25 @@ def simulate_day(
         step_count=world.step_count,
         crash_count=world.crash_count,
         seconds=world.now_ns / 1e9,
-        refused=dict(operator.ledger.view.refused) if operator is not None else {},
+        rejected=dict(operator.ledger.view.rejected) if operator is not None else {},
     )
 
 
-def _sequence(outcome: Any) -> int | None:
-    return outcome.sequence if isinstance(outcome, Confirmed) else None
+def _confirmed_sequence(outcome: Any) -> int | None:
+    return outcome.sequence if isinstance(outcome, BatchExecuted) else None
 
 
-def _promise(outcome: Any) -> Any:
-    return (outcome.sequence, outcome.digest) if isinstance(outcome, Confirmed) else None
+def _confirmed_batch(outcome: Any) -> Any:
+    return (outcome.sequence, outcome.digest) if isinstance(outcome, BatchExecuted) else None
 
 
-def _evidence(record: Any) -> Any:
-    return (record.proof.sequence, record.proof.digest) if isinstance(record, Committed) else None
+def _persisted_batch(record: Any) -> Any:
+    return (
+        (record.proof.sequence, record.proof.digest) if isinstance(record, BatchCommitted) else None
+    )
 
 
-class MaskSeeds(Checker):
+class MaskSeedChecker(Checker):
     """Check that the mask seeds in the journals never appear in a frame."""
 
     def __init__(self) -> None:
@@ -295,9 +304,9 @@ class MaskSeeds(Checker):
                 raise Violation(f"{sender} sent the mask seed of {site} to {to} in a {kind}")
 
 
-def day_builds(
-    day: Day, agreement: LedgerAgreement, seed: int, faults: Faults
-) -> dict[NodeId, Build]:
+def machine_factories(
+    day: Day, agreement: LedgerMembership, seed: int, faults: Faults
+) -> dict[NodeId, MachineFactory]:
     """Return a factory for each machine of a day, including Byzantine ones."""
     limits = Limits.of(day.network)
     keys = {NodeId(name): key for name, key in agreement.keys.items()}
@@ -305,12 +314,12 @@ def day_builds(
     arguments = operator_arguments(day, limits, agreement)
     public = validator_arguments(day, limits, agreement).public
     operator = NodeId(agreement.operator)
-    factories: dict[NodeId, Build] = {
+    factories: dict[NodeId, MachineFactory] = {
         operator: lambda records: build_operator(
             operator, arguments, records, _signer(agreement.operator), keys
         )
     }
-    roles = cast_of(faults.liar)
+    roles = role_factories(faults.liar)
 
     def validator(me: NodeId, records: Sequence[Any]) -> Machine:
         return roles.validator(me, agreement, unpack_public(public), _signer(me), records)
@@ -319,12 +328,12 @@ def day_builds(
         return roles.worker(me, agreement, _signer(me), records)
 
     def group(
-        me: NodeId, number: int, group_data: GroupArguments, records: Sequence[Any]
+        me: NodeId, number: int, group_data: SiteProcessArguments, records: Sequence[Any]
     ) -> Machine:
         sites = {bus: unpack_site(data) for bus, data in group_data.sites.items()}
         site_arguments = (
             sites,
-            group_data.costs_alone,
+            group_data.standalone_costs,
             group_data.penalties,
             SeededRandomness(1000 * seed + number),
         )
@@ -333,40 +342,48 @@ def day_builds(
     for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
         for me in map(NodeId, names):
             factories[me] = _add_adversary(partial(make, me), me, agreement, seed, adversaries)
-    for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.groups.values()))):
-        factories[me] = partial(group, me, number, group_arguments(day, limits, agreement, me))
+    for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.process_by_bus.values()))):
+        factories[me] = partial(
+            group, me, number, site_process_arguments(day, limits, agreement, me)
+        )
     return factories
 
 
-def _add_attestation(inner: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
+def _add_attestation(
+    factory: MachineFactory, name: str, agreement: LedgerMembership, attest: AttestationFactory
+) -> MachineFactory:
     """Wrap a state machine so that it requests and presents attestation evidence."""
 
     def build(records: Sequence[Any]) -> Machine:
         quote, verifier = attest(name)
         if verifier is None:
-            return Attested(inner(records), NodeId(name), agreement, quote)
-        return AttestingValidator(inner(records), NodeId(name), agreement, quote, verifier)
+            return AttestingParticipant(factory(records), NodeId(name), agreement, quote)
+        return AttestingValidator(factory(records), NodeId(name), agreement, quote, verifier)
 
     return build
 
 
 def _add_adversary(
-    inner: Build, name: str, agreement: LedgerAgreement, seed: int, lies: dict[str, Any]
-) -> Build:
+    factory: MachineFactory,
+    name: str,
+    agreement: LedgerMembership,
+    seed: int,
+    adversaries: dict[str, Any],
+) -> MachineFactory:
     """Wrap a machine in an adversary if its fault is at the message level."""
-    adversary = lies.get(name)
+    adversary = adversaries.get(name)
     if adversary is None:
-        return inner
+        return factory
     peers = [NodeId(node) for node in (*agreement.validators, *agreement.followers) if node != name]
     if adversary.kind == "silent":
-        return lambda records: SilentSince(inner(records), adversary.since)
+        return lambda records: SilentSince(factory(records), adversary.since)
     if adversary.kind == "replaying":
         rng = random.Random(f"{seed} {name}")
-        return lambda records: Replaying(inner(records), rng, peers, 0.05)
+        return lambda records: Replaying(factory(records), rng, peers, 0.05)
     if adversary.kind == "twins":
         others = [NodeId(node) for node in agreement.validators if node != name]
         middle = len(others) // 2
         rest = [peer for peer in peers if peer not in others]
         sides = ([*others[: middle + 1], *rest, NodeId(name)], [*others[middle:], NodeId(name)])
-        return lambda records: Twins((inner(records), inner(records)), sides)
-    return inner
+        return lambda records: Twins((factory(records), factory(records)), sides)
+    return factory

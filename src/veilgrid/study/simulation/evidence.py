@@ -10,16 +10,16 @@ from typing import Final
 
 from veilgrid.attest.policy import Policy, Program
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyAssessor, quote_by
-from veilgrid.ledger.day.attestation import Assessor, Quote
+from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
+from veilgrid.ledger.day.attestation import EvidenceVerifier, QuoteFunction
 from veilgrid.secret import Secret, SeededRandomness
 
 NOW_S: Final = 1_800_000_000.0
 """The fixed Unix time of a simulated day, so that evidence never expires during it."""
 _NONCE_SEED_OFFSET: Final = 1 << 48
 """Separates the seeds of nonces from those of masks, since equal bytes would look like a leak."""
-_AGE_S: Final = 1000.0
-_PROGRAM: Final = bytes(48)
+_EXPIRED_AGE_S: Final = 1000.0
+_MEASUREMENT: Final = bytes(48)
 
 
 def _now() -> float:
@@ -28,7 +28,7 @@ def _now() -> float:
 
 def simulate_attestation(
     kinds: Mapping[str, str], validators: tuple[str, ...], seed: int
-) -> Callable[[str], tuple[Quote, Assessor | None]]:
+) -> Callable[[str], tuple[QuoteFunction, EvidenceVerifier | None]]:
     """Return a function that gives each process's evidence source and validator's verifier.
 
     Parameters
@@ -41,35 +41,37 @@ def simulate_attestation(
     seed
         The seed of the nonces.
     """
-    genuine = SoftwareProvider(Secret(bytes(range(32))), _PROGRAM)
+    genuine = SoftwareProvider(Secret(bytes(range(32))), _MEASUREMENT)
     policy = Policy(
         accept_software=True,
         software_roots=(genuine.root_key.hex(),),
-        program=(Program(kind="software", measurement=_PROGRAM.hex()),),
+        program=(Program(kind="software", measurement=_MEASUREMENT.hex()),),
     )
-    factories: dict[str, Callable[[], Quote]] = {
-        "forged": lambda: quote_by(SoftwareProvider(Secret(bytes(32)), _PROGRAM), _now),
-        "expired": lambda: _replaying(quote_by(genuine, lambda: NOW_S - _AGE_S)),
-        "replayed": lambda: _replaying(quote_by(genuine, _now)),
-        "foreign": lambda: _foreign(quote_by(genuine, _now)),
-        "another-program": lambda: quote_by(
+    factories: dict[str, Callable[[], QuoteFunction]] = {
+        "forged": lambda: make_quote_function(
+            SoftwareProvider(Secret(bytes(32)), _MEASUREMENT), _now
+        ),
+        "expired": lambda: _replaying(make_quote_function(genuine, lambda: NOW_S - _EXPIRED_AGE_S)),
+        "replayed": lambda: _replaying(make_quote_function(genuine, _now)),
+        "foreign": lambda: _with_other_key(make_quote_function(genuine, _now)),
+        "another-program": lambda: make_quote_function(
             SoftwareProvider(Secret(bytes(range(32))), bytes([1]) * 48), _now
         ),
-        "none": lambda: _nothing,
+        "none": lambda: _no_evidence,
     }
     quotes = {name: factories[kind]() for name, kind in kinds.items()}
 
-    def attest(name: str) -> tuple[Quote, Assessor | None]:
-        quote = quotes.get(name, quote_by(genuine, _now))
+    def attest(name: str) -> tuple[QuoteFunction, EvidenceVerifier | None]:
+        quote = quotes.get(name, make_quote_function(genuine, _now))
         if name not in validators:
             return quote, None
         randomness = SeededRandomness(_NONCE_SEED_OFFSET + 1000 * seed + validators.index(name))
-        return quote, PolicyAssessor(policy, randomness, _now)
+        return quote, PolicyVerifier(policy, randomness, _now)
 
     return attest
 
 
-def _replaying(quote: Quote) -> Quote:
+def _replaying(quote: QuoteFunction) -> QuoteFunction:
     """Answer every challenge with evidence for an earlier nonce."""
 
     def replay(public_key: bytes, _nonce: bytes) -> bytes:
@@ -78,7 +80,7 @@ def _replaying(quote: Quote) -> Quote:
     return replay
 
 
-def _foreign(quote: Quote) -> Quote:
+def _with_other_key(quote: QuoteFunction) -> QuoteFunction:
     """Present the evidence of a process with another key."""
 
     def quote_other_key(_public_key: bytes, nonce: bytes) -> bytes:
@@ -87,5 +89,5 @@ def _foreign(quote: Quote) -> Quote:
     return quote_other_key
 
 
-def _nothing(_public_key: bytes, _nonce: bytes) -> bytes:
+def _no_evidence(_public_key: bytes, _nonce: bytes) -> bytes:
     return b"\xff"

@@ -15,21 +15,36 @@ from typing import Final, Literal
 import msgspec
 
 from veilgrid.errors import ConfigError, Finding
-from veilgrid.runtime.simulator.world import MILLISECOND_NS, Weather
+from veilgrid.runtime.simulator.world import MILLISECOND_NS, FaultModel
 
-ValidatorLie = Literal["silent", "wrong-verdicts", "replaying", "twins"]
-WorkerLie = Literal["silent", "infeasible", "suboptimal", "stale", "unsigned", "replaying"]
-SiteLie = Literal["silent", "falsifying", "no-bid"]
-_LIES: Final[dict[str, tuple[str, ...]]] = {
+ValidatorBehaviour = Literal["silent", "wrong-verdicts", "replaying", "twins"]
+WorkerBehaviour = Literal["silent", "infeasible", "suboptimal", "stale", "unsigned", "replaying"]
+SiteBehaviour = Literal["silent", "falsifying", "no-bid"]
+_BEHAVIOURS_BY_ROLE: Final[dict[str, tuple[str, ...]]] = {
     "validator": ("silent", "wrong-verdicts", "replaying", "twins"),
     "worker": ("silent", "infeasible", "suboptimal", "stale", "unsigned", "replaying"),
     "site": ("silent", "falsifying", "no-bid"),
 }
-EVIDENCE: Final = ("forged", "expired", "replayed", "foreign", "another-program", "none")
-_SHARES: Final = ("loss", "repeat", "reorder", "clock_skew", "partition", "crash", "step_crash")
+INVALID_EVIDENCE_KINDS: Final = (
+    "forged",
+    "expired",
+    "replayed",
+    "foreign",
+    "another-program",
+    "none",
+)
+_PROBABILITY_KEYS: Final = (
+    "loss",
+    "repeat",
+    "reorder",
+    "clock_skew",
+    "partition",
+    "crash",
+    "step_crash",
+)
 
 
-class WeatherFaults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class NetworkFaultSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """``[weather]``: network faults. Keys without a unit are probabilities, or a relative skew.
 
     Attributes
@@ -70,7 +85,7 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     down_ms: float = 500.0
 
 
-class Liar(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ByzantineNode(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """``[[liar]]``: a Byzantine participant and its behaviour.
 
     Attributes
@@ -86,7 +101,7 @@ class Liar(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     since: int = 2
 
 
-class WrongEvidence(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class InvalidEvidence(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """``[[evidence]]``: a process that presents invalid attestation evidence.
 
     Attributes
@@ -114,17 +129,17 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     workers: int = 3
     site_processes: int = 2
     storm_steps: int = 150_000
-    weather: WeatherFaults = WeatherFaults()
+    weather: NetworkFaultSettings = NetworkFaultSettings()
     crash: tuple[Crash, ...] = ()
-    liar: tuple[Liar, ...] = ()
+    liar: tuple[ByzantineNode, ...] = ()
     attested: bool = False
-    evidence: tuple[WrongEvidence, ...] = ()
+    evidence: tuple[InvalidEvidence, ...] = ()
 
     @property
-    def world_weather(self) -> Weather:
+    def network_faults(self) -> FaultModel:
         """The network faults in the simulator's form."""
         settings = self.weather
-        return Weather(
+        return FaultModel(
             loss_probability=settings.loss,
             repeat_probability=settings.repeat,
             reorder_probability=settings.reorder,
@@ -181,37 +196,37 @@ def _check_counts(faults: Faults, path: str) -> Iterator[Finding]:
             yield Finding(f"{path}, key {key}", f"is {getattr(faults, key)}", "1 or more")
 
 
-def _check_network_faults(weather: WeatherFaults, path: str) -> Iterator[Finding]:
+def _check_network_faults(settings: NetworkFaultSettings, path: str) -> Iterator[Finding]:
     where = f"{path}, weather"
-    for key in _SHARES:
-        value = getattr(weather, key)
+    for key in _PROBABILITY_KEYS:
+        value = getattr(settings, key)
         if not 0.0 <= value <= 0.9:
             yield Finding(f"{where}, key {key}", f"is {value}", "0 to 0.9")
     for key in ("delay_max_ms", "down_max_ms"):
-        if not 0.2 <= getattr(weather, key) <= 60_000:
-            yield Finding(f"{where}, key {key}", f"is {getattr(weather, key)}", "0.2 to 60000")
-    if weather.crashed_max < 0:
-        yield Finding(f"{where}, key crashed_max", f"is {weather.crashed_max}", "0 or more")
+        if not 0.2 <= getattr(settings, key) <= 60_000:
+            yield Finding(f"{where}, key {key}", f"is {getattr(settings, key)}", "0.2 to 60000")
+    if settings.crashed_max < 0:
+        yield Finding(f"{where}, key crashed_max", f"is {settings.crashed_max}", "0 or more")
 
 
 def _check_evidence(
-    wrong: WrongEvidence, faults: Faults, nodes: Collection[str], where: str
+    evidence: InvalidEvidence, faults: Faults, nodes: Collection[str], where: str
 ) -> Iterator[Finding]:
     if not faults.attested:
         yield Finding(where, "attestation is not enabled", "set attested = true at the top level")
-    if wrong.node not in nodes or wrong.node == "operator":
-        problem = f"{wrong.node!r} is not a process that is asked for evidence"
+    if evidence.node not in nodes or evidence.node == "operator":
+        problem = f"{evidence.node!r} is not a process that is asked for evidence"
         advice = f"one of {', '.join(sorted({*nodes} - {'operator'}))}"
         yield Finding(f"{where}, key node", problem, advice)
-    if wrong.kind not in EVIDENCE:
-        advice = f"one of {', '.join(EVIDENCE)}"
+    if evidence.kind not in INVALID_EVIDENCE_KINDS:
+        advice = f"one of {', '.join(INVALID_EVIDENCE_KINDS)}"
         yield Finding(
-            f"{where}, key kind", f"{wrong.kind!r} is not a kind of invalid evidence", advice
+            f"{where}, key kind", f"{evidence.kind!r} is not a kind of invalid evidence", advice
         )
 
 
 def _check_adversary(
-    adversary: Liar, nodes: Collection[str], buses: Collection[str], where: str
+    adversary: ByzantineNode, nodes: Collection[str], buses: Collection[str], where: str
 ) -> Iterator[Finding]:
     role = (
         adversary.node.partition(":")[0]
@@ -224,8 +239,10 @@ def _check_adversary(
         yield Finding(
             f"{where}, key node", problem, "the names are listed in docs/protocols/masked.md 10"
         )
-    elif adversary.kind not in _LIES[role]:
+    elif adversary.kind not in _BEHAVIOURS_BY_ROLE[role]:
         problem = f"a {role} cannot be {adversary.kind!r}"
-        yield Finding(f"{where}, key kind", problem, f"one of {', '.join(_LIES[role])}")
+        yield Finding(
+            f"{where}, key kind", problem, f"one of {', '.join(_BEHAVIOURS_BY_ROLE[role])}"
+        )
     if adversary.since < 1:
         yield Finding(f"{where}, key since", f"is {adversary.since}", "1 or more")

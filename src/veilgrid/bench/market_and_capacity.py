@@ -7,7 +7,7 @@ A *round* is one execution of the query. In a result row, ``ours`` is the time o
 from typing import Any, Final
 
 from veilgrid.bench._cleartext import compare_with_cleartext
-from veilgrid.bench.market_workload import MarketWorkload, expected
+from veilgrid.bench.market_workload import MarketWorkload, compute_cleartext
 
 MARKET_SIZES: Final = (5_000, 100_000)
 FLEET_SIZE: Final = 10_000
@@ -37,8 +37,12 @@ def bench_capacity(size: int = FLEET_SIZE) -> list[dict[str, Any]]:
     ]
 
 
-def time_round(label: str, work: MarketWorkload, parties: int = PARTIES) -> dict[str, Any]:
+def time_round(label: str, workload: MarketWorkload, parties: int = PARTIES) -> dict[str, Any]:
     """Run a workload on processes over TLS and in cleartext, and compare the results."""
-    expected(MarketWorkload(work.kind, 200, work.degree))  # This loads the compiled kernels.
+    compute_cleartext(
+        MarketWorkload(workload.kind, 200, workload.degree)
+    )  # This loads the compiled kernels.
     factory = "veilgrid.bench.market_workload:build_party"
-    return compare_with_cleartext(label, factory, work, parties, lambda: expected(work))
+    return compare_with_cleartext(
+        label, factory, workload, parties, lambda: compute_cleartext(workload)
+    )

@@ -4,15 +4,15 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.capacity.program import EXACT_MAX, FailureModel
+from veilgrid.analytics.capacity.program import EXACT_DEVICES_MAX, FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
-from veilgrid.analytics.market.auction import RADIX, UNIFORM, encode, layout_of
-from veilgrid.analytics.market.program import trade
-from veilgrid.analytics.market.surveillance import Groups
+from veilgrid.analytics.market.auction import RADIX, UNIFORM_PRICE, encode_orders, order_layout
+from veilgrid.analytics.market.flag_orders_mpc import OrderGroups
+from veilgrid.analytics.market.program import screen_and_clear
 from veilgrid.mpc.session.run_local_batch import bulk_round
 from veilgrid.mpc.session.workload import warm_up
 
-_COUNT: Final = EXACT_MAX + 2
+_COUNT: Final = EXACT_DEVICES_MAX + 2
 """Enough inputs for the saddlepoint method and for the market's caps."""
 _DIGITS: Final = 5
 
@@ -22,17 +22,17 @@ def warm_up_rounds() -> None:
     warm_up()
     rows = np.arange(_COUNT)
     names = [str(row) for row in rows]
-    layout = layout_of(np.full(_COUNT, 2**30 - 1), _DIGITS)
-    orders = encode(layout, rows * (RADIX**_DIGITS // _COUNT), (rows + 1) * 2**20)
+    layout = order_layout(np.full(_COUNT, 2**30 - 1), _DIGITS)
+    orders = encode_orders(layout, rows * (RADIX**_DIGITS // _COUNT), (rows + 1) * 2**20)
     owners = np.maximum(rows, 1)  # The first participant both buys and sells.
-    groups = Groups(owners - 1, rows % 2 == 0, np.where(owners % 4 == 0, 2**30 - 1, -1))
+    groups = OrderGroups(owners - 1, rows % 2 == 0, np.where(owners % 4 == 0, 2**30 - 1, -1))
     weights = np.ones(_COUNT, np.int64)
     bulk_round(
         b"warm-up",
         layout,
         names,
         orders,
-        lambda mpc, batch: trade(mpc, batch, groups, weights, UNIFORM),
+        lambda mpc, batch: screen_and_clear(mpc, batch, groups, weights, UNIFORM_PRICE),
         seed=0,
     )
     failure_model = FailureModel(np.ones(1), np.full((1, _COUNT), 0.05))

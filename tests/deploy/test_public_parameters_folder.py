@@ -15,13 +15,13 @@ from click.testing import CliRunner, Result
 import veilgrid
 from tests.support.small_day import small_scenario
 from veilgrid.cli import cli
-from veilgrid.coordination.public.public_day import PublicDay, costs_alone
+from veilgrid.coordination.public.public_day import PublicDay, standalone_costs
 from veilgrid.coordination.public.serialise import pack_public
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed.register_file import Registered
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 CANARY = 123.456789012345
 """A number that appears nowhere else."""
@@ -55,7 +55,7 @@ def edit(file: Path, old: str, new: str) -> None:
 def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder: Path) -> None:
     """Its subproblems equal those that it would build from the whole scenario."""
     whole = veilgrid.open_scenario("six-bus").day()
-    alone = costs_alone(whole)
+    alone = standalone_costs(whole)
     seen = set()
     for number in (1, 2, 3):
         settings = read_settings(folder / "nodes" / f"site-{number}.toml")
@@ -67,7 +67,7 @@ def test_each_process_of_sites_gets_its_own_problems_and_no_other_numbers(folder
                 assert np.array_equal(getattr(site, name), getattr(expected, name)), name
             assert np.array_equal(site.load_p, expected.load_p)
             # Each solve starts from the last, so they agree only to the solver's tolerance.
-            assert known.costs_alone[bus] == pytest.approx(alone[bus], rel=1e-8)
+            assert known.standalone_costs[bus] == pytest.approx(alone[bus], rel=1e-8)
         others = veilgrid.open_scenario(settings.data_folder)
         assert {device.bus for device in others.devices} <= set(settings.me.buses)
         rest = [k for k, name in enumerate(known.buses) if name not in settings.me.buses]
@@ -158,18 +158,18 @@ def test_missing_files_that_the_membership_file_names_are_reported(folder: Path)
     edit(folder / "nodes" / "site-3.toml", 'data = "../sites/site-3"\n', "")
     assert "key data" in refused(folder, "site-3")
     settings = read_settings(folder / "nodes" / "party-1.toml")
-    register = folder / "register.day"
-    octets = register.read_bytes()
-    register.write_bytes(octets[:-1] + bytes([octets[-1] ^ 1]))
+    public_parameters = folder / "register.day"
+    octets = public_parameters.read_bytes()
+    public_parameters.write_bytes(octets[:-1] + bytes([octets[-1] ^ 1]))
     with pytest.raises(SetupError, match="does not hold the public parameters"):
         read_sealed_inputs(settings)
-    register.unlink()
+    public_parameters.unlink()
     with pytest.raises(SetupError, match="cannot be read"):
         read_sealed_inputs(settings)
 
 
 def test_an_invalid_parameter_file_is_reported() -> None:
-    fresh = Registered.of(veilgrid.open_scenario("six-bus"))
+    fresh = PublicParametersFile.of(veilgrid.open_scenario("six-bus"))
     other = msgspec.msgpack.encode([2, "six-bus", 1.0, b""])
     for octets, part in (
         (b"", "is not a file of public"),
@@ -177,9 +177,9 @@ def test_an_invalid_parameter_file_is_reported() -> None:
         (other, "format 2"),
     ):
         with pytest.raises(InputError, match=part):
-            Registered.read(octets, "register.day")
-    again = Registered.read(fresh.octets(), "register.day")
-    assert again.octets() == fresh.octets()
+            PublicParametersFile.decode(octets, "register.day")
+    again = PublicParametersFile.decode(fresh.encode(), "register.day")
+    assert again.encode() == fresh.encode()
 
 
 def test_a_parameter_file_for_a_masked_day_or_without_digest_is_rejected(folder: Path) -> None:

@@ -3,7 +3,7 @@
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.public.float_bytes import octets_of
+from veilgrid.coordination.public.float_bytes import encode_doubles
 
 
 class Weights(msgspec.Struct, frozen=True, tag=True):
@@ -32,27 +32,27 @@ class SubtreeResiduals(msgspec.Struct, frozen=True, tag="Judged"):
     """
 
     iteration: int
-    row: tuple[float, ...]
-    apart: float
-    moved: float
+    inner_products: tuple[float, ...] = msgspec.field(name="row")
+    primal_residual: float = msgspec.field(name="apart")
+    average_change: float = msgspec.field(name="moved")
 
 
 Message = Weights | Copies | SubtreeResiduals
 
 
-def edge_traffic(
-    edge_count: int, interval_count: int, rows: list[tuple[int, int]], status: str
+def estimate_consensus_traffic(
+    edge_count: int, interval_count: int, acceleration_sizes: list[tuple[int, int]], status: str
 ) -> tuple[int, int]:
     """Estimate the messages and bytes of a run of consensus ADMM.
 
-    For each iteration, ``rows`` holds the number of inner products sent up and of weights sent
-    down. In the last iteration, ``status`` replaces the weights unless it is empty, which means
-    that the run did not finish.
+    For each iteration, ``acceleration_sizes`` holds the number of inner products sent up and of
+    weights sent down. In the last iteration, ``status`` replaces the weights unless it is empty,
+    which means that the run did not finish.
     """
-    zeros = octets_of(np.zeros((3, interval_count)))
+    zeros = encode_doubles(np.zeros((3, interval_count)))
     message_count = byte_count = 0
-    for iteration, (product_count, weight_count) in enumerate(rows, start=1):
-        is_last = iteration == len(rows) and bool(status)
+    for iteration, (product_count, weight_count) in enumerate(acceleration_sizes, start=1):
+        is_last = iteration == len(acceleration_sizes) and bool(status)
         per_edge: tuple[Message, ...] = (
             Copies(iteration, zeros),
             Copies(iteration, zeros),
@@ -60,9 +60,9 @@ def edge_traffic(
             Weights(iteration, () if is_last else (0.0,) * weight_count, status if is_last else ""),
         )
         message_count += edge_count * len(per_edge)
-        byte_count += edge_count * _size(per_edge)
+        byte_count += edge_count * _encoded_size(per_edge)
     return message_count, byte_count
 
 
-def _size(messages: tuple[Message, ...]) -> int:
+def _encoded_size(messages: tuple[Message, ...]) -> int:
     return sum(len(msgspec.msgpack.encode(message)) for message in messages)

@@ -17,10 +17,15 @@ from scipy import sparse
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.qp.mixed_integer import ZERO_TOLERANCE, Choices, Conditions, MinRun
+from veilgrid.qp.mixed_integer import (
+    ZERO_TOLERANCE,
+    ConditionalConstraints,
+    IntegerDecisions,
+    MinRun,
+)
 
 
-def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
+def integer_decisions_of(sites: Sequence[Site], extra_count: int = 0) -> IntegerDecisions:
     """Return the integer decisions of stacked sites and ``extra_count`` continuous variables."""
     exclusive_pairs, start = [np.zeros((0, 2), dtype=np.int64)], 0
     min_runs: list[MinRun] = []
@@ -30,13 +35,15 @@ def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
             MinRun(start + a, start + a + interval_count, length) for a, length in site.min_runs
         ]
         intervals = start + np.arange(site.interval_count)
-        exclusive_pairs += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
+        exclusive_pairs += [
+            np.column_stack([a + intervals, b + intervals]) for a, b in site.exclusive_pairs
+        ]
         start += len(site.linear)
     zeros = np.zeros(extra_count)
     minimum_power = [
-        site.least if len(site.least) else np.zeros(len(site.linear)) for site in sites
+        site.min_when_on if len(site.min_when_on) else np.zeros(len(site.linear)) for site in sites
     ]
-    return Choices(
+    return IntegerDecisions(
         np.concatenate(exclusive_pairs),
         np.concatenate([*minimum_power, zeros]),
         np.concatenate([*(site.upper for site in sites), zeros + np.inf]),
@@ -45,13 +52,13 @@ def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
     )
 
 
-def _conditions_of(sites: Sequence[Site], extra_count: int) -> Conditions | None:
+def _conditions_of(sites: Sequence[Site], extra_count: int) -> ConditionalConstraints | None:
     """Return the conditional constraints of stacked sites, or ``None`` if there are none."""
     width = sum(len(site.linear) for site in sites) + extra_count
     variables, matrices, tight_bounds, loose_bounds, start = [], [], [], [], 0
     for site in sites:
         interval_count = site.interval_count
-        for variable, row, bound in site.conditions:
+        for variable, row, bound in site.conditional_bounds:
             block = site.matrix[row : row + interval_count].tocsr()
             parts = (block.data, block.indices + start, block.indptr)
             matrices.append(sparse.csr_matrix(parts, shape=(interval_count, width)))
@@ -62,32 +69,32 @@ def _conditions_of(sites: Sequence[Site], extra_count: int) -> Conditions | None
     if not variables:
         return None
     rows = sparse.vstack(matrices, format="csr")
-    return Conditions(
+    return ConditionalConstraints(
         np.concatenate(variables), rows, np.concatenate(tight_bounds), np.concatenate(loose_bounds)
     )
 
 
 def violates_decisions(site: Site, x: Floats) -> bool:
     """Return whether set-points violate one of the site's integer decisions."""
-    decisions = choices_of([site])
+    decisions = integer_decisions_of([site])
     return bool(
-        decisions.broken_pairs(x)
-        or decisions.broken_steps(x)
-        or decisions.broken_runs(x)
-        or decisions.broken_conditions(x)
+        decisions.violated_pairs(x)
+        or decisions.violated_minimums(x)
+        or decisions.violated_runs(x)
+        or decisions.violated_conditions(x)
     )
 
 
-def violation(site: Site, x: Floats) -> float:
+def decision_violation(site: Site, x: Floats) -> float:
     """Return the largest violation of the site's integer decisions, in per-unit."""
     if not has_integer_decisions(site):
         return 0.0
-    decisions = choices_of([site])
-    overlap = np.minimum(x[decisions.either[:, 0]], x[decisions.either[:, 1]])
-    below_minimum = np.where(decisions.least > 0.0, np.minimum(x, decisions.least - x), 0.0)
-    short_runs = [decisions.least[run.start] for run in decisions.broken_runs(x)]
+    decisions = integer_decisions_of([site])
+    overlap = np.minimum(x[decisions.exclusive_pairs[:, 0]], x[decisions.exclusive_pairs[:, 1]])
+    below_minimum = np.where(decisions.minimum > 0.0, np.minimum(x, decisions.minimum - x), 0.0)
+    short_runs = [decisions.minimum[run.start] for run in decisions.violated_runs(x)]
     return float(
-        np.concatenate([overlap, below_minimum, short_runs, decisions.condition_excess(x)]).max(
+        np.concatenate([overlap, below_minimum, short_runs, decisions.condition_violation(x)]).max(
             initial=0.0
         )
     )
@@ -95,14 +102,14 @@ def violation(site: Site, x: Floats) -> float:
 
 def has_integer_decisions(site: Site) -> bool:
     """Return whether any of the site's devices has an integer decision."""
-    return bool(site.either) or bool(site.least.any())
+    return bool(site.exclusive_pairs) or bool(site.min_when_on.any())
 
 
-def must_choose_before_bidding(site: Site, sell: Floats) -> bool:
+def needs_fixed_decisions(site: Site, sell: Floats) -> bool:
     """Return whether a convex plan at prices down to ``sell`` may violate an integer decision."""
     return bool(
-        site.least.any()
-        or site.conditions
+        site.min_when_on.any()
+        or site.conditional_bounds
         or find_profitable_cycling(site, energy_value_bound(site, sell)).any()
     )
 
@@ -121,7 +128,7 @@ def energy_value_bound(site: Site, price: Floats) -> Floats:
             x[span.start : span.start + interval_count] = site.upper[
                 span.start : span.start + interval_count
             ]
-        x = x * site.variables_of({span.device for span in site.spans if span.kind != "inverter"})
+        x = x * site.variable_mask({span.device for span in site.spans if span.kind != "inverter"})
         activity = site.matrix @ x
         excess = np.maximum(activity - site.row_upper, site.row_lower - activity)
         for _, label, length in site.row_names:
@@ -135,7 +142,7 @@ def energy_value_bound(site: Site, price: Floats) -> Floats:
             first_row += length
         return clipped
 
-    if not site.either or not is_clipped(("p",)).any():
+    if not site.exclusive_pairs or not is_clipped(("p",)).any():
         return price
     return np.where(is_clipped(("p", "discharge")), -np.inf, price)
 
@@ -161,9 +168,11 @@ def find_profitable_cycling(site: Site, price: Floats) -> "np.typing.NDArray[np.
             site.linear[first + interval_count :][:interval_count],
         )
         effective_price = effective_price + np.minimum(import_cost, -export_cost)
-    forward, backward = choices_of([site]).either.T
+    forward, backward = integer_decisions_of([site]).exclusive_pairs.T
     pair_cost = site.linear[forward] + site.linear[backward]
-    return np.asarray(np.tile(effective_price <= 0.0, len(site.either)) | (pair_cost < 0.0))
+    return np.asarray(
+        np.tile(effective_price <= 0.0, len(site.exclusive_pairs)) | (pair_cost < 0.0)
+    )
 
 
 def fix_day_decisions(day: Day, setpoints: Sequence[Floats], price_p: Floats) -> Day:
@@ -180,19 +189,19 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
     """
     if not has_integer_decisions(site):
         return site
-    lower, upper, decisions = site.lower.copy(), site.upper.copy(), choices_of([site])
-    forward, backward = decisions.either.T
+    lower, upper, decisions = site.lower.copy(), site.upper.copy(), integer_decisions_of([site])
+    forward, backward = decisions.exclusive_pairs.T
     is_fixed = find_profitable_cycling(site, price)
-    is_fixed[decisions.broken_pairs(x)] = True
+    is_fixed[decisions.violated_pairs(x)] = True
     forward, backward = forward[is_fixed], backward[is_fixed]
     upper[np.where(x[forward] < x[backward], forward, backward)] = 0.0
-    is_running = x > 0.5 * decisions.least
-    upper[(decisions.least > 0.0) & ~is_running] = 0.0
+    is_running = x > 0.5 * decisions.minimum
+    upper[(decisions.minimum > 0.0) & ~is_running] = 0.0
     lower = np.where(
-        (decisions.least > 0.0) & is_running, np.maximum(lower, decisions.least), lower
+        (decisions.minimum > 0.0) & is_running, np.maximum(lower, decisions.minimum), lower
     )
     row_upper, interval_count = site.row_upper.copy(), site.interval_count
-    for variable, row, bound in site.conditions:
+    for variable, row, bound in site.conditional_bounds:
         power, rows = slice(variable, variable + interval_count), slice(row, row + interval_count)
         # If both options are feasible, the device stays available and the row is tightened.
         excess = site.matrix[rows] @ x - bound
@@ -206,7 +215,7 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
 
 def cancel_simultaneous_flow(site: Site, x: Floats) -> Floats:
     """Cancel simultaneous flow in both directions due to rounding, keeping the net demand."""
-    forward, backward = choices_of([site]).either.T
+    forward, backward = integer_decisions_of([site]).exclusive_pairs.T
     overlap = np.minimum(x[forward], x[backward])
     if not overlap.any() or violates_decisions(site, x):
         return x

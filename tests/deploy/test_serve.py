@@ -13,10 +13,10 @@ import pytest
 
 from tests.support.free_ports import free_ports
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer, ask_health
-from veilgrid.deploy.node.serve import Part, ServeOptions, serve
+from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
+from veilgrid.deploy.node.serve import ProtocolSpec, ServeOptions, serve
 from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.errors import OtherRun, SetupError, Unreachable
+from veilgrid.errors import RunMismatch, SetupError, Unreachable
 from veilgrid.machine import START, Decide, Effect, Event, Persist, TimerFired
 
 
@@ -47,34 +47,34 @@ class Owner:
         return ServeOptions(
             wait_s=wait_s,
             linger_s=0.3,
-            stays=False,
-            tell=lambda text, _: self.lines.append(text),
+            keeps_serving=False,
+            log=lambda text, _: self.lines.append(text),
             on_outcome=self.outcomes.append,
-            board=self.board,
+            status_registry=self.board,
         )
 
 
-def part(day: str) -> Part:
+def part(day: str) -> ProtocolSpec:
     def is_end(outcome: Any) -> bool:
         return isinstance(outcome, Ended)
 
-    return Part(
+    return ProtocolSpec(
         day=day,
         messages=Ended,
         records=Ended,
         build=lambda _: Quick(),
-        peers=frozenset({"party"}),
+        peer_roles=frozenset({"party"}),
         quorum=("party", 3),
-        needed=frozenset({"party"}),
-        is_end=is_end,
-        is_over=lambda records: any(map(is_end, records)),
+        required_roles=frozenset({"party"}),
+        is_result=is_end,
+        has_ended=lambda records: any(map(is_end, records)),
     )
 
 
 @pytest.fixture
 def hosts(tmp_path: Path) -> dict[str, Path]:
     """Three parties, each with a copy of the deployment as on a host of its own."""
-    plan = scaffold.DeploymentPlan(
+    plan = scaffold.DeploymentSpec(
         name="grid",
         scenario="six-bus",
         buses=("a",),
@@ -123,7 +123,7 @@ def test_a_process_with_old_files_has_no_plan_and_is_reported_by_all(
     assert codes == [(True, False)] * 3
     assert [owner.outcomes for owner in owners] == [[Ended("done")]] * 3
     codes, owners = together(hosts, ["day run 2", "day run 2", "day"], 3, (0, late_s, 0))
-    assert isinstance(codes[2], OtherRun), codes
+    assert isinstance(codes[2], RunMismatch), codes
     assert "'day' has ended here before" in str(codes[2])
     assert owners[2].outcomes == []
     for code, owner in zip(codes[:2], owners[:2], strict=True):
@@ -147,12 +147,12 @@ def test_health_and_metrics_report_missing_peers(hosts: dict[str, Path]) -> None
     codes, (owner,) = together({"party-1": hosts["party-1"]}, ["day"], 2.5)
     assert isinstance(codes[0], Unreachable)
     with StatusServer(owner.board, "127.0.0.1:0") as server:
-        is_well, told = ask_health(server.address)
+        is_well, told = query_health(server.address)
         assert not is_well
         assert set(told["missing"]) == {"party-2", "party-3"}
         assert "ConnectionRefused" in told["missing"]["party-2"]
-        owner.board.ended(is_planned=True)
-        assert ask_health(server.address)[0]
+        owner.board.record_day_end(is_planned=True)
+        assert query_health(server.address)[0]
 
         connection = http.client.HTTPConnection(server.address, timeout=10)
         connection.request("GET", "/metrics")
@@ -161,4 +161,4 @@ def test_health_and_metrics_report_missing_peers(hosts: dict[str, Path]) -> None
         assert 'veilgrid_days_total{result="planned"} 1.0' in text
         assert "veilgrid_healthy 1.0" in text
     with pytest.raises(SetupError, match="does the process run"):
-        ask_health(server.address)
+        query_health(server.address)

@@ -1,9 +1,9 @@
 """The signed messages with which the operator publishes each planning run's inputs [deploy 5].
 
-1. The operator publishes the :class:`DayInputs`: horizon, prices, limit and membership.
+1. The operator publishes the :class:`OperatorInputs`: horizon, prices, limit and membership.
 2. Each site process answers with a :class:`Declaration` of its devices' public structure.
 3. From the declarations, the operator builds the public parameters of the secure computation. It
-   publishes them together with its own inputs as the :class:`Bulletin`.
+   publishes them together with its own inputs as the :class:`DailyInputs`.
 
 File names and configuration keys call these daily inputs the *bulletin*, and the public parameters
 the *register*.
@@ -20,16 +20,16 @@ _DOMAIN: Final = "bulletin/1"
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-class DayInputs(msgspec.Struct, frozen=True, kw_only=True):
+class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
     """The operator's public inputs to one planning run.
 
     Attributes
     ----------
-    turn
+    run_id
         The ID of the planning run, such as 2026-06-01, or 2026-06-01-1400 for a re-plan.
     name
         The name of the scenario.
-    directory
+    membership_text
         Text of the membership file at gate closure.
     buy, sell : (interval,), currency/MWh
     limit_mw : (interval,)
@@ -38,9 +38,9 @@ class DayInputs(msgspec.Struct, frozen=True, kw_only=True):
         For ``buy`` and ``sell``, the intervals whose price is an estimate.
     """
 
-    turn: str
+    run_id: str = msgspec.field(name="turn")
     name: str
-    directory: str
+    membership_text: str = msgspec.field(name="directory")
     horizon: Horizon
     buy: tuple[float, ...]
     sell: tuple[float, ...]
@@ -57,7 +57,7 @@ class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True):
     range_mw
         Range of its flexible power, rounded up to a power of two; 0 if it has no flexibility.
     sizes, arrays
-        The fields of its :class:`~veilgrid.coordination.public.sparsity.Shape`.
+        The fields of its :class:`~veilgrid.coordination.public.sparsity.ProblemShape`.
     """
 
     name: str
@@ -72,12 +72,12 @@ class Declaration(msgspec.Struct, frozen=True):
     sites: tuple[DeclaredSite, ...]
 
 
-class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
+class DailyInputs(msgspec.Struct, frozen=True, kw_only=True):
     """The inputs and public parameters of a run, and the reason for each excluded site process."""
 
-    inputs: DayInputs
-    register: bytes
-    left_out: dict[str, str]
+    inputs: OperatorInputs
+    encoded_parameters: bytes = msgspec.field(name="register")
+    excluded: dict[str, str] = msgspec.field(name="left_out")
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -90,7 +90,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """
 
     kind: Literal["day", "renew", "join", "leave"]
-    turn: str = ""
+    run_id: str = msgspec.field(default="", name="turn")
     declaration: Declaration | None = None
     certificate: bytes = b""
     application: bytes = b""
@@ -99,14 +99,14 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The operator's response; it is empty until the inputs of the run have been collected."""
 
-    inputs: DayInputs | None = None
-    bulletin: Bulletin | None = None
+    inputs: OperatorInputs | None = None
+    daily_inputs: DailyInputs | None = msgspec.field(default=None, name="bulletin")
     certificate: bytes = b""
     bundle: bytes = b""
     error: str = ""
 
 
-class Signed(msgspec.Struct, frozen=True):
+class SignedMessage(msgspec.Struct, frozen=True):
     """An encoded message with the name and the signature of its sender."""
 
     sender: str
@@ -117,13 +117,13 @@ class Signed(msgspec.Struct, frozen=True):
 def sign_message(message: Request | Response, sender: str, signer: Signer) -> bytes:
     """Encode and sign a message."""
     payload = msgspec.msgpack.encode(message)
-    return msgspec.msgpack.encode(Signed(sender, payload, signer.sign(_DOMAIN, payload)))
+    return msgspec.msgpack.encode(SignedMessage(sender, payload, signer.sign(_DOMAIN, payload)))
 
 
 def claimed_sender(data: bytes) -> str:
     """Return the unverified sender of a message, or an empty string if it is malformed."""
     try:
-        return msgspec.msgpack.decode(data, type=Signed).sender
+        return msgspec.msgpack.decode(data, type=SignedMessage).sender
     except (msgspec.DecodeError, UnicodeDecodeError):
         return ""
 
@@ -137,7 +137,7 @@ def verify_message(data: bytes, kind: type[T], keys: dict[str, str]) -> tuple[st
         The message is malformed, or not signed by one of the keys.
     """
     try:
-        signed = msgspec.msgpack.decode(data, type=Signed)
+        signed = msgspec.msgpack.decode(data, type=SignedMessage)
         key = bytes.fromhex(keys.get(signed.sender, ""))
         if not verify(key, _DOMAIN, signed.payload, signed.signature):
             raise ValueError(f"the signature is not that of a member named {signed.sender[:64]!r}")

@@ -1,4 +1,4 @@
-"""Flag suspicious market orders on shares, revealing only who is flagged [figures 6.6].
+"""Flag suspicious market orders on shares, revealing only who is flagged [analytics 6.6].
 
 Before clearing, participants are flagged for outsized orders, for exceeding their capability and
 for wash trading, and oversized quantities are capped. After clearing, sellers are flagged for
@@ -18,40 +18,40 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.market.auction import PLACE, RADIX, Mask, digits_of
+from veilgrid.analytics.market.auction import FIRST_DIGIT, RADIX, Mask, count_price_digits
 from veilgrid.analytics.market.order_shares import (
     is_negative_in_chunks,
     replace_part,
     select_orders,
 )
-from veilgrid.analytics.market.outliers import (
-    CLASSES,
-    DEVIATIONS,
+from veilgrid.analytics.market.size_threshold_tables import (
+    DEVIATION_MAX,
+    EDGE_COUNT,
     SCALE_BITS,
-    SIDE_MIN,
+    SIDE_PARTICIPANTS_MIN,
     cap_table,
-    edges,
-    influence_of,
-    limit_table,
-    rounding,
+    class_edges,
+    market_share_fraction,
+    reciprocal,
     sample_participants,
+    threshold_table,
 )
 from veilgrid.mpc.comparison import Mpc, clip
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field.prime import running_sums, sums_by_index
+from veilgrid.mpc.field.prime import prefix_sums, sums_by_index
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.rounds import Steps, together
-from veilgrid.mpc.shares import Shares, concatenate, place_at, public_matrix
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
+from veilgrid.mpc.shares import Shares, apply_public_matrix, concatenate, replace_at
 
-CAPS_FROM: Final = 30
+CAP_BIDDERS_MIN: Final = 30
 """Number of bidders on a side from which outliers are capped; below it only capabilities apply."""
 
-_PART_BITS: Final = 8
+_RECIPROCAL_BITS: Final = 8
 
 
 @dataclass(frozen=True, eq=False)
-class Groups:
+class OrderGroups:
     """The public grouping of orders by participant and side, with verified capabilities.
 
     Attributes
@@ -73,30 +73,32 @@ class Groups:
         return keys, index.astype(np.int64)
 
     @property
-    def of_order(self) -> Integers:
+    def group_of_order(self) -> Integers:
         """The group of each order; there is one per participant and side."""
         return self._keys[1]
 
     @cached_property
-    def owner(self) -> Integers:
+    def group_owners(self) -> Integers:
         """Participant of each group."""
         return self._keys[0] // 2
 
-    def side(self, buys: bool) -> Integers:
+    def on_side(self, buys: bool) -> Integers:
         """Return the groups of a side."""
         return np.flatnonzero(self._keys[0] % 2 == buys)
 
     @cached_property
-    def able(self) -> Integers:
+    def group_capabilities(self) -> Integers:
         """The verified capability of each group; negative if unknown."""
         capabilities = np.full(len(self._keys[0]), -1, np.int64)
-        np.maximum.at(capabilities, self.of_order, self.capabilities)
+        np.maximum.at(capabilities, self.group_of_order, self.capabilities)
         return capabilities
 
     @cached_property
     def _sorted(self) -> tuple[Integers, Integers]:
-        order = np.argsort(self.of_order, kind="stable")
-        return order, np.searchsorted(self.of_order[order], np.arange(len(self.owner) + 1))
+        order = np.argsort(self.group_of_order, kind="stable")
+        return order, np.searchsorted(
+            self.group_of_order[order], np.arange(len(self.group_owners) + 1)
+        )
 
     def rows(self, group: int) -> Integers:
         """Return the orders of a group."""
@@ -105,14 +107,14 @@ class Groups:
         return indices
 
     @cached_property
-    def largest(self) -> int:
+    def size_max(self) -> int:
         """The number of orders in the largest group."""
-        return int(np.bincount(self.of_order).max(initial=0))
+        return int(np.bincount(self.group_of_order).max(initial=0))
 
-    def sums(self, mpc: Mpc, x: Shares) -> Shares:
+    def sum_by_group(self, mpc: Mpc, x: Shares) -> Shares:
         """Add up orders by group."""
-        data = sums_by_index(x.data, self.of_order, len(self.owner))
-        return mpc.wrap(data, x.bound * self.largest)
+        data = sums_by_index(x.data, self.group_of_order, len(self.group_owners))
+        return mpc.wrap(data, x.bound * self.size_max)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -138,29 +140,29 @@ class Screening:
         The orders with capped quantities.
     totals : (group,)
         The secret-shared quantities before capping.
-    kinds
+    flags
         The flags of each participant.
-    draw
+    sample_seed
         The public seed of the sample that determines the typical size.
     """
 
     batch: BulkBatch
     totals: Shares
-    kinds: dict[int, tuple[str, ...]]
-    draw: int
+    flags: dict[int, tuple[str, ...]]
+    sample_seed: int
 
 
-def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening]:
+def screen_orders(mpc: Mpc, batch: BulkBatch, groups: OrderGroups) -> MpcCoroutine[Screening]:
     """Flag outliers, excess over capability and wash trades, and apply the caps."""
     quantities = batch.number("quantity")
-    totals = groups.sums(mpc, quantities)
+    totals = groups.sum_by_group(mpc, quantities)
     sample_seed = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
     sides = []
     for buys in (True, False):
-        side_groups = groups.side(buys)
-        if len(side_groups) >= SIDE_MIN:
-            order_count = int(np.isin(groups.of_order, side_groups).sum())
-            total = totals[side_groups].sum().claim(quantities.bound * order_count)
+        side_groups = groups.on_side(buys)
+        if len(side_groups) >= SIDE_PARTICIPANTS_MIN:
+            order_count = int(np.isin(groups.group_of_order, side_groups).sum())
+            total = totals[side_groups].sum().with_bound(quantities.bound * order_count)
             sides.append(
                 _Side(
                     side_groups,
@@ -168,9 +170,9 @@ def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening
                     side_groups[sample_participants(len(side_groups), sample_seed, int(buys))],
                 )
             )
-    verified_groups = np.flatnonzero(groups.able >= 0)
-    (is_outlier, exceeds_capability, caps), (owners, is_wash) = yield from together(
-        _flag_outliers(mpc, totals, groups.able, sides, verified_groups),
+    verified_groups = np.flatnonzero(groups.group_capabilities >= 0)
+    (is_outlier, exceeds_capability, caps), (owners, is_wash) = yield from run_concurrently(
+        _flag_outliers(mpc, totals, groups.group_capabilities, sides, verified_groups),
         _flag_wash_trades(mpc, batch, quantities, groups),
     )
     screened_groups = np.concatenate([np.zeros(0, np.int64), *(side.groups for side in sides)])
@@ -178,7 +180,11 @@ def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening
     bits = (yield from mpc.open(flag_bits)) if len(flag_bits) else []
     flags: dict[int, tuple[str, ...]] = {}
     names = ("spoof", "out-of-capability", "wash")
-    owners_by_kind = (groups.owner[screened_groups], groups.owner[verified_groups], owners)
+    owners_by_kind = (
+        groups.group_owners[screened_groups],
+        groups.group_owners[verified_groups],
+        owners,
+    )
     for name, owner, bit in zip(
         np.repeat(names, [len(entry) for entry in owners_by_kind]),
         np.concatenate(owners_by_kind),
@@ -208,13 +214,13 @@ def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening
 
 
 def _find_cappable(
-    sides: Sequence[_Side], caps: Sequence[Shares], out: set[int]
+    sides: Sequence[_Side], caps: Sequence[Shares], unverified_outliers: set[int]
 ) -> list[tuple[_Side, Shares, list[int]]]:
     """Return the sides that are large enough for caps, with their unverified outliers."""
     cappable = []
     for side, cap in zip(sides, caps, strict=True):
-        outliers = [int(group) for group in side.groups if int(group) in out]
-        if outliers and side.count >= CAPS_FROM:
+        outliers = [int(group) for group in side.groups if int(group) in unverified_outliers]
+        if outliers and side.count >= CAP_BIDDERS_MIN:
             cappable.append((side, cap, outliers))
     return cappable
 
@@ -223,29 +229,35 @@ def _find_cappable(
 
 
 def _flag_outliers(
-    mpc: Mpc, totals: Shares, able: Integers, sides: Sequence[_Side], known: Integers
-) -> Steps[tuple[Shares, Shares, list[Shares]]]:
+    mpc: Mpc,
+    totals: Shares,
+    capabilities: Integers,
+    sides: Sequence[_Side],
+    verified_groups: Integers,
+) -> MpcCoroutine[tuple[Shares, Shares, list[Shares]]]:
     """Return shared flags for outliers and for excess over capability, and each side's cap."""
-    differences = [_ladder(totals, side) for side in sides]
-    if len(known):
-        differences.append(mpc.constant(able[known].tolist()) - totals[known])
+    differences = [_edge_differences(totals, side) for side in sides]
+    if len(verified_groups):
+        differences.append(
+            mpc.constant(capabilities[verified_groups].tolist()) - totals[verified_groups]
+        )
     empty = mpc.constant([])
     if not differences:
         return empty, empty, []
-    comparisons = _cut(
+    comparisons = _split(
         (yield from is_negative_in_chunks(mpc, concatenate(differences))),
         [len(part) for part in differences],
     )
-    exceeds_capability = comparisons[-1] if len(known) else empty
+    exceeds_capability = comparisons[-1] if len(verified_groups) else empty
     if not sides:
         return empty, exceeds_capability, []
     counts = [
-        _column_counts(bits, len(side.sample))
+        _count_below_edges(bits, len(side.sample))
         for side, bits in zip(sides, comparisons, strict=False)
     ]
     median_classes = yield from _median_classes(mpc, sides, counts)
     deviations = yield from _deviations(mpc, sides, counts, median_classes)
-    thresholds = yield from _limits(mpc, sides, median_classes, deviations)
+    thresholds = yield from _outlier_thresholds(mpc, sides, median_classes, deviations)
     caps = [
         median_class.weighted_sum(cap_table(side.count))
         for side, median_class in zip(sides, median_classes, strict=True)
@@ -256,86 +268,90 @@ def _flag_outliers(
     ]
     is_outlier = yield from is_negative_in_chunks(mpc, concatenate(excess))
     screened_groups = np.concatenate([side.groups for side in sides])
-    verified_positions = np.flatnonzero(able[screened_groups] >= 0)
+    verified_positions = np.flatnonzero(capabilities[screened_groups] >= 0)
     if len(verified_positions):
         # A verified capability permits a large order, up to that capability.
         is_unjustified = yield from mpc.multiply(
             is_outlier[verified_positions],
-            exceeds_capability[np.searchsorted(known, screened_groups[verified_positions])],
+            exceeds_capability[
+                np.searchsorted(verified_groups, screened_groups[verified_positions])
+            ],
         )
-        is_outlier = place_at(is_outlier, verified_positions, is_unjustified.claim(1))
+        is_outlier = replace_at(is_outlier, verified_positions, is_unjustified.with_bound(1))
     return is_outlier, exceeds_capability, caps
 
 
-def _ladder(totals: Shares, side: _Side) -> Shares:
+def _edge_differences(totals: Shares, side: _Side) -> Shares:
     """Return each sampled participant's distance above each class edge: (participant * edge)."""
     sizes = totals[side.sample] * (side.count << SCALE_BITS)
-    scaled_edges = side.total * list(edges())
-    return sizes.repeat(CLASSES) - scaled_edges.tile(len(side.sample))
+    scaled_edges = side.total * list(class_edges())
+    return sizes.repeat(EDGE_COUNT) - scaled_edges.tile(len(side.sample))
 
 
-def _cut(x: Shares, sizes: Sequence[int]) -> list[Shares]:
+def _split(x: Shares, sizes: Sequence[int]) -> list[Shares]:
     ends = np.cumsum(sizes)
     return [x[end - size : end] for end, size in zip(ends, sizes, strict=True)]
 
 
-def _column_counts(bits: Shares, rows: int) -> Shares:
+def _count_below_edges(bits: Shares, rows: int) -> Shares:
     """Return how many of the sample are below each edge."""
-    order = np.arange(rows * CLASSES).reshape(rows, CLASSES).T.reshape(-1)
+    order = np.arange(rows * EDGE_COUNT).reshape(rows, EDGE_COUNT).T.reshape(-1)
     return bits[order].sum(rows)
 
 
 def _median_classes(
     mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares]
-) -> Steps[list[Shares]]:
+) -> MpcCoroutine[list[Shares]]:
     """Return each side's median size class as a one-hot vector."""
     differences = [entry * 2 - len(side.sample) for side, entry in zip(sides, counts, strict=True)]
     is_below_half = yield from mpc.is_negative(concatenate(differences))
-    return [_one_hot(mpc, entry) for entry in _cut(is_below_half, [CLASSES] * len(sides))]
+    return [_one_hot(mpc, entry) for entry in _split(is_below_half, [EDGE_COUNT] * len(sides))]
 
 
-def _one_hot(mpc: Mpc, falling: Shares) -> Shares:
+def _one_hot(mpc: Mpc, unary: Shares) -> Shares:
     """Turn ones followed by zeros into the one-hot vector of how many ones there are."""
-    padded = concatenate([mpc.constant([1]), falling, mpc.constant([0])])
-    return (padded[:-1] - padded[1:]).claim(1)
+    padded = concatenate([mpc.constant([1]), unary, mpc.constant([0])])
+    return (padded[:-1] - padded[1:]).with_bound(1)
 
 
 def _deviations(
-    mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares], middles: Sequence[Shares]
-) -> Steps[list[Shares]]:
+    mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares], median_classes: Sequence[Shares]
+) -> MpcCoroutine[list[Shares]]:
     """Return each side's median absolute deviation, in classes, as a one-hot vector."""
     programs = []
-    for side, count, median_class in zip(sides, counts, middles, strict=True):
+    for side, count, median_class in zip(sides, counts, median_classes, strict=True):
         cumulative = concatenate([mpc.constant([0]), count, mpc.constant([len(side.sample)])])
-        classes = np.arange(CLASSES + 1)
+        classes = np.arange(EDGE_COUNT + 1)
         window_counts = []
-        for deviation in range(DEVIATIONS):
-            upper = np.clip(classes + deviation, 0, CLASSES) + 1
-            lower = np.clip(classes - deviation - 1, -1, CLASSES) + 1
-            window_counts.append((cumulative[upper] - cumulative[lower]).claim(len(side.sample)))
-        programs.append(mpc.inner_each(median_class, concatenate(window_counts)))
-    counts_within = yield from together(*programs)
-    sizes = np.repeat([len(side.sample) for side in sides], DEVIATIONS)
-    all_counts = concatenate(counts_within).claim(int(sizes.max()))
+        for deviation in range(DEVIATION_MAX):
+            upper = np.clip(classes + deviation, 0, EDGE_COUNT) + 1
+            lower = np.clip(classes - deviation - 1, -1, EDGE_COUNT) + 1
+            window_counts.append(
+                (cumulative[upper] - cumulative[lower]).with_bound(len(side.sample))
+            )
+        programs.append(mpc.inner_products_with(median_class, concatenate(window_counts)))
+    counts_within = yield from run_concurrently(*programs)
+    sizes = np.repeat([len(side.sample) for side in sides], DEVIATION_MAX)
+    all_counts = concatenate(counts_within).with_bound(int(sizes.max()))
     is_below_half = yield from mpc.is_negative(all_counts * 2 - sizes.tolist())
-    return [_one_hot(mpc, entry) for entry in _cut(is_below_half, [DEVIATIONS] * len(sides))]
+    return [_one_hot(mpc, entry) for entry in _split(is_below_half, [DEVIATION_MAX] * len(sides))]
 
 
-def _limits(
-    mpc: Mpc, sides: Sequence[_Side], middles: Sequence[Shares], deviations: Sequence[Shares]
-) -> Steps[list[Shares]]:
+def _outlier_thresholds(
+    mpc: Mpc, sides: Sequence[_Side], median_classes: Sequence[Shares], deviations: Sequence[Shares]
+) -> MpcCoroutine[list[Shares]]:
     """Return each side's outlier threshold, in that side's scale."""
     rows = [
-        public_matrix(np.array(limit_table(side.count), np.int64), deviation)
+        apply_public_matrix(np.array(threshold_table(side.count), np.int64), deviation)
         for side, deviation in zip(sides, deviations, strict=True)
     ]
-    maxima = [max(max(row) for row in limit_table(side.count)) for side in sides]
-    selected = yield from mpc.inner(
-        concatenate(middles),
-        concatenate([row.claim(bound) for row, bound in zip(rows, maxima, strict=True)]),
-        CLASSES + 1,
+    maxima = [max(max(row) for row in threshold_table(side.count)) for side in sides]
+    selected = yield from mpc.inner_product(
+        concatenate(median_classes),
+        concatenate([row.with_bound(bound) for row, bound in zip(rows, maxima, strict=True)]),
+        EDGE_COUNT + 1,
     )
-    factors = selected.claim(max(maxima))
+    factors = selected.with_bound(max(maxima))
     totals = concatenate([side.total for side in sides])
     product = yield from mpc.multiply(totals, factors)
     return [product[k] for k in range(len(sides))]
@@ -347,26 +363,28 @@ def _limits(
 def _apply_caps(
     mpc: Mpc,
     batch: BulkBatch,
-    amounts: Shares,
-    groups: Groups,
-    proved: set[int],
-    loose: Sequence[tuple[_Side, Shares, list[int]]],
-) -> Steps[BulkBatch]:
+    quantities: Shares,
+    groups: OrderGroups,
+    exceeding_groups: set[int],
+    cappable: Sequence[tuple[_Side, Shares, list[int]]],
+) -> MpcCoroutine[BulkBatch]:
     """Cap the flagged participants' quantities, filling their orders in row order."""
-    if not proved and not loose:
+    if not exceeding_groups and not cappable:
         return batch
-    caps: dict[int, Shares] = {group: mpc.constant([int(groups.able[group])]) for group in proved}
-    for side, factor, outliers in loose:
-        shift, multiplier = rounding(side.count)
+    caps: dict[int, Shares] = {
+        group: mpc.constant([int(groups.group_capabilities[group])]) for group in exceeding_groups
+    }
+    for side, factor, outliers in cappable:
+        shift, multiplier = reciprocal(side.count)
         cap = yield from mpc.multiply(side.total, factor)
         cap = yield from mpc.truncate(cap, SCALE_BITS + shift)
-        cap = yield from mpc.truncate(cap * multiplier, _PART_BITS)
+        cap = yield from mpc.truncate(cap * multiplier, _RECIPROCAL_BITS)
         caps |= dict.fromkeys(outliers, cap)
     rows, limits, cumulative_before = [], [], []
     for group in sorted(caps):
         group_rows = groups.rows(group)
-        sizes = amounts[group_rows]
-        sums = mpc.wrap(running_sums(sizes.data), amounts.bound * len(group_rows))
+        sizes = quantities[group_rows]
+        sums = mpc.wrap(prefix_sums(sizes.data), quantities.bound * len(group_rows))
         rows.append(group_rows)
         limits.append(caps[group].repeat(len(group_rows)))
         cumulative_before.append(sums - sizes)
@@ -375,10 +393,10 @@ def _apply_caps(
         mpc,
         concatenate(limits) - concatenate(cumulative_before),
         mpc.constant([0] * len(capped_rows)),
-        amounts[capped_rows],
+        quantities[capped_rows],
     )
-    capped = capped.claim(amounts.bound)
-    first_digits = select_orders(batch, capped_rows).rows(PLACE)
+    capped = capped.with_bound(quantities.bound)
+    first_digits = select_orders(batch, capped_rows).rows(FIRST_DIGIT)
     digit_quantities = yield from mpc.multiply(capped.repeat(RADIX), first_digits)
     return replace_part(batch, "digit 0", capped_rows, digit_quantities.data.reshape(-1, RADIX, 2))
 
@@ -387,31 +405,33 @@ def _apply_caps(
 
 
 def _flag_wash_trades(
-    mpc: Mpc, batch: BulkBatch, amounts: Shares, groups: Groups
-) -> Steps[tuple[Integers, Shares]]:
+    mpc: Mpc, batch: BulkBatch, quantities: Shares, groups: OrderGroups
+) -> MpcCoroutine[tuple[Integers, Shares]]:
     """Return the participants on both sides and shared bits for whether their prices cross."""
-    owners = np.intersect1d(groups.owner[groups.side(True)], groups.owner[groups.side(False)])
+    owners = np.intersect1d(
+        groups.group_owners[groups.on_side(True)], groups.group_owners[groups.on_side(False)]
+    )
     if not len(owners):
         return owners, mpc.constant([])
     rows = np.flatnonzero(np.isin(groups.owners, owners))
     orders = select_orders(batch, rows)
-    tick_count = RADIX ** digits_of(batch.layout)
+    tick_count = RADIX ** count_price_digits(batch.layout)
     tick = mpc.constant([0] * len(rows))
-    for position in range(digits_of(batch.layout)):
-        name = PLACE if position == 0 else f"digit {position}"
+    for position in range(count_price_digits(batch.layout)):
+        name = FIRST_DIGIT if position == 0 else f"digit {position}"
         tick = tick * RADIX + orders.project(name, np.arange(RADIX))
     buys = groups.is_buy[rows]
     signs = np.where(buys, 1, -1).tolist()
-    aggressiveness = (tick * signs + np.where(buys, 1, tick_count).tolist()).claim(tick_count)
-    is_positive = yield from mpc.is_negative(-amounts[rows])
-    aggressiveness = (yield from mpc.multiply(is_positive, aggressiveness)).claim(tick_count)
-    best = yield from _largest(mpc, aggressiveness, groups.of_order[rows])
+    aggressiveness = (tick * signs + np.where(buys, 1, tick_count).tolist()).with_bound(tick_count)
+    is_positive = yield from mpc.is_negative(-quantities[rows])
+    aggressiveness = (yield from mpc.multiply(is_positive, aggressiveness)).with_bound(tick_count)
+    best = yield from _max_by_index(mpc, aggressiveness, groups.group_of_order[rows])
     pairs = best.sum(2)
     is_uncrossed = yield from mpc.is_negative(pairs - (tick_count + 1))
-    return owners, (1 - is_uncrossed).claim(1)
+    return owners, (1 - is_uncrossed).with_bound(1)
 
 
-def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
+def _max_by_index(mpc: Mpc, x: Shares, index: Integers) -> MpcCoroutine[Shares]:
     """Return the largest element of each index, in the order of indices."""
     order = np.argsort(index, kind="stable")
     members = np.split(order, np.flatnonzero(np.diff(index[order])) + 1)
@@ -421,8 +441,8 @@ def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
     while width > 1:
         half = len(values) // 2
         first, second = values[:half], values[half:]
-        increase = yield from mpc.where_negative(first - second, second - first)
-        values, width = (first + increase).claim(x.bound), width // 2
+        increase = yield from mpc.select_if_negative(first - second, second - first)
+        values, width = (first + increase).with_bound(x.bound), width // 2
     return values
 
 
@@ -430,52 +450,60 @@ def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
 
 
 def screen_outcome(
-    mpc: Mpc, groups: Groups, totals: Shares, volume: Shares, willing: Shares, unit: int
-) -> Steps[Shares]:
+    mpc: Mpc,
+    groups: OrderGroups,
+    totals: Shares,
+    volume: Shares,
+    eligible: Shares,
+    weight_scale: int,
+) -> MpcCoroutine[Shares]:
     """Return shared flags for pivotal and withholding sellers; see :func:`decode_flags`.
 
-    ``willing`` (order,) is each order's quantity at the price or better. ``unit`` is the weight
-    that represents one.
+    ``eligible`` (order,) is each order's quantity at the price or better. ``weight_scale`` is the
+    weight that represents one.
     """
-    sellers = groups.side(False)
-    verified_sellers = _able_sellers(groups)
+    sellers = groups.on_side(False)
+    verified_sellers = _sellers_with_capability(groups)
     if not len(sellers):
         return mpc.constant([])
     total = totals[sellers].sum()
-    share_numerator, share_denominator = influence_of(len(sellers))
+    share_numerator, share_denominator = market_share_fraction(len(sellers))
     # A pivotal seller is indispensable and above its share: it exceeds both limits.
-    limits = [total * (share_numerator * unit), (total * unit - volume) * share_denominator]
-    increase = yield from mpc.where_negative(limits[0] - limits[1], limits[1] - limits[0])
-    limit = (limits[0] + increase).claim(max(part.bound for part in limits))
-    differences = [limit - totals[sellers] * (share_denominator * unit)]
+    limits = [
+        total * (share_numerator * weight_scale),
+        (total * weight_scale - volume) * share_denominator,
+    ]
+    increase = yield from mpc.select_if_negative(limits[0] - limits[1], limits[1] - limits[0])
+    limit = (limits[0] + increase).with_bound(max(part.bound for part in limits))
+    differences = [limit - totals[sellers] * (share_denominator * weight_scale)]
     if len(verified_sellers):
         differences += [
-            totals[verified_sellers] * 2 - groups.able[verified_sellers].tolist(),
-            -groups.sums(mpc, willing)[verified_sellers],
+            totals[verified_sellers] * 2 - groups.group_capabilities[verified_sellers].tolist(),
+            -groups.sum_by_group(mpc, eligible)[verified_sellers],
         ]
-    comparisons = _cut(
+    comparisons = _split(
         (yield from is_negative_in_chunks(mpc, concatenate(differences))),
         [len(part) for part in differences],
     )
     if not len(verified_sellers):
         return comparisons[0]
     is_withholding = yield from mpc.multiply(comparisons[1], comparisons[2])
-    return concatenate([comparisons[0], is_withholding]).claim(1)
+    return concatenate([comparisons[0], is_withholding]).with_bound(1)
 
 
-def _able_sellers(groups: Groups) -> Integers:
-    sellers = groups.side(False)
-    return sellers[groups.able[sellers] > 0]
+def _sellers_with_capability(groups: OrderGroups) -> Integers:
+    sellers = groups.on_side(False)
+    return sellers[groups.group_capabilities[sellers] > 0]
 
 
-def decode_flags(groups: Groups, marks: Sequence[int]) -> Mapping[int, tuple[str, ...]]:
+def decode_flags(groups: OrderGroups, flag_bits: Sequence[int]) -> Mapping[int, tuple[str, ...]]:
     """Decode the opened output of :func:`screen_outcome` into each participant's flags."""
-    sellers, verified_sellers = groups.side(False), _able_sellers(groups)
+    sellers, verified_sellers = groups.on_side(False), _sellers_with_capability(groups)
     flags: dict[int, tuple[str, ...]] = {}
     names = ["pivotal"] * len(sellers) + ["withholding"] * len(verified_sellers)
     screened_groups = np.concatenate([sellers, verified_sellers])
-    for name, group, bit in zip(names, screened_groups, marks, strict=True):
+    for name, group, bit in zip(names, screened_groups, flag_bits, strict=True):
         if bit:
-            owner = int(groups.owner[group])
+            owner = int(groups.group_owners[group])
             flags[owner] = (*flags.get(owner, ()), name)
     return flags

@@ -18,7 +18,7 @@ import numpy as np
 
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.coordination.public.serialise import pack_public, unpack_public
-from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import ConfigError, Finding
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -40,7 +40,7 @@ _PART_DESCRIPTIONS: Final = {
 """For each attribute of a shape, the words with which a difference is reported."""
 
 
-class _File(msgspec.Struct, frozen=True, array_like=True):
+class _EncodedFile(msgspec.Struct, frozen=True, array_like=True):
     format: int
     day: str
     base_mva: float
@@ -48,7 +48,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class PublicParametersFile:
     """The contents of the file of public parameters.
 
     Attributes
@@ -64,7 +64,7 @@ class Registered:
     public: PublicDay
 
     @classmethod
-    def of(cls, scenario: Scenario) -> "Registered":
+    def of(cls, scenario: Scenario) -> "PublicParametersFile":
         """Extract the public parameters from a scenario.
 
         Raises
@@ -85,13 +85,13 @@ class Registered:
         """Names of all buses, in the network's order."""
         return tuple(shape.name for shape in self.public.shapes)
 
-    def octets(self) -> bytes:
+    def encode(self) -> bytes:
         """Return the contents of the file, which are deterministic."""
         packed = pack_public(self.public)
-        return msgspec.msgpack.encode(_File(FORMAT, self.day, self.base_mva, packed))
+        return msgspec.msgpack.encode(_EncodedFile(FORMAT, self.day, self.base_mva, packed))
 
     @classmethod
-    def read(cls, data: bytes, source: str) -> "Registered":
+    def decode(cls, data: bytes, source: str) -> "PublicParametersFile":
         """Parse the contents of a file whose digest has been verified.
 
         Raises
@@ -101,7 +101,7 @@ class Registered:
         """
         advice = "the operator can create it again with `veilgrid init --scheme sealed`"
         try:
-            file = msgspec.msgpack.decode(data, type=_File)
+            file = msgspec.msgpack.decode(data, type=_EncodedFile)
         except (msgspec.DecodeError, UnicodeDecodeError):
             problem = "is not a file of public parameters"
             raise ConfigError([Finding(source, problem, advice)]) from None
@@ -111,8 +111,8 @@ class Registered:
         return cls(file.day, file.base_mva, unpack_public(file.public))
 
 
-def unfit(
-    scenario: Scenario, day: Day, own_buses: Collection[str], registered: Registered
+def find_mismatches(
+    scenario: Scenario, day: Day, own_buses: Collection[str], parameters_file: PublicParametersFile
 ) -> Iterator[str]:
     """Yield each difference between a site owner's scenario and the public parameters.
 
@@ -120,37 +120,37 @@ def unfit(
     forecasts and loads are private to the owner.
     """
     names = tuple(str(site.name) for site in day.sites)
-    params = registered.public.register
-    if names != registered.buses:
+    params = parameters_file.public.public_parameters
+    if names != parameters_file.buses:
         yield "its buses or their order differ from the public parameters"
         return
     if day.horizon.interval_count != params.interval_count:
         count = day.horizon.interval_count
         yield f"it has {count} intervals, but the public parameters have {params.interval_count}"
         return
-    if scenario.network.base_mva != registered.base_mva:
-        local_mva, public_mva = scenario.network.base_mva, registered.base_mva
+    if scenario.network.base_mva != parameters_file.base_mva:
+        local_mva, public_mva = scenario.network.base_mva, parameters_file.base_mva
         yield f"base_mva is {local_mva:g}, but {public_mva:g} in the public parameters"
         return
-    if day.name != registered.day:
-        yield f"its name is {day.name!r}, but {registered.day!r} in the public parameters"
+    if day.name != parameters_file.day:
+        yield f"its name is {day.name!r}, but {parameters_file.day!r} in the public parameters"
     for name, local, published in (("buy", day.buy, params.buy), ("sell", day.sell, params.sell)):
         mismatches = np.flatnonzero(~np.isclose(local, published, rtol=1e-9, atol=0.0))
         if len(mismatches):
             problem = f"differs from the public parameters in interval {mismatches[0]}"
             yield f"tariff.csv, column {name}: {problem}"
-    for site, shape in zip(day.sites, registered.public.shapes, strict=True):
+    for site, shape in zip(day.sites, parameters_file.public.shapes, strict=True):
         if str(site.name) in own_buses:
-            for part in _differing_parts(Shape.of(site), shape):
+            for part in _differing_parts(ProblemShape.of(site), shape):
                 yield f"devices.csv, bus {site.name}: differs from the public parameters: {part}"
 
 
-def _differing_parts(local: Shape, published: Shape) -> list[str]:
+def _differing_parts(local: ProblemShape, published: ProblemShape) -> list[str]:
     sizes = [
         (shape.row_count, shape.variable_count, shape.interval_count)
         for shape in (local, published)
     ]
-    if sizes[0] != sizes[1] or _entries(local) != _entries(published):
+    if sizes[0] != sizes[1] or _injection_entries(local) != _injection_entries(published):
         return ["number or kinds of devices"]
     parts = [
         description
@@ -160,7 +160,7 @@ def _differing_parts(local: Shape, published: Shape) -> list[str]:
     return list(dict.fromkeys(parts))
 
 
-def _entries(shape: Shape) -> list[tuple[int, int, float]]:
+def _injection_entries(shape: ProblemShape) -> list[tuple[int, int, float]]:
     entries = shape.inject_p.tocoo()
     return sorted(
         zip(entries.row.tolist(), entries.col.tolist(), entries.data.tolist(), strict=True)

@@ -14,34 +14,34 @@ import pytest
 from tests.support.community import Community, veilgrid
 from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily import member, operator, transport
-from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
-from veilgrid.deploy.daily.public_parameters import declare, shape_of
+from veilgrid.deploy.daily.messages import Request, Response, sign_message, verify_message
+from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.store import (
     announced_deployment,
     membership_changes,
     save_record,
     settings_for_run,
 )
-from veilgrid.deploy.daily.transport import serving
-from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.daily.transport import serve_requests
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.maintenance import renew_certificate
-from veilgrid.deploy.next_day import with_keys
-from veilgrid.deploy.node.role import session_of
+from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.node.role import session_name
 from veilgrid.deploy.preflight import check_files
 from veilgrid.errors import InputError, SetupError
-from veilgrid.grid.lindistflow import flows
+from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.pki import Authority, validity_of
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
 
 SITES = ("site-1", "anna-site", "ben-site")
-LONG, NEXT = Turn(0.0, "2026-10-25"), Turn(1.0, "2026-10-26")
+LONG, NEXT = PlanningRun(0.0, "2026-10-25"), PlanningRun(1.0, "2026-10-26")
 
 
 @pytest.fixture
 def community(tmp_path: Path) -> Iterator[Community]:
     founded = Community(tmp_path)
-    with serving(founded.settings("operator"), founded.service.respond):
+    with serve_requests(founded.settings("operator"), founded.service.respond):
         yield founded
 
 
@@ -58,12 +58,16 @@ def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_a
     prices = [-20.0, *np.arange(201.0, 225.0).tolist()]
     publish(community, "2026-10-25T00:00+02:00", prices)
     bulletin = community.open(LONG, SITES)
-    assert (bulletin.inputs.warnings, bulletin.left_out) == ((), {})
+    assert (bulletin.inputs.warnings, bulletin.excluded) == ((), {})
     sessions = set()
     for node in ("operator", "party-2", *SITES):
         known = community.known(node, LONG, bulletin)
-        assert known.public.register.buy / known.registered.base_mva == pytest.approx(prices)
-        sessions.add(session_of(settings_for_run(community.settings(node), LONG, bulletin), "day"))
+        assert known.public.public_parameters.buy / known.parameter_file.base_mva == pytest.approx(
+            prices
+        )
+        sessions.add(
+            session_name(settings_for_run(community.settings(node), LONG, bulletin), "day")
+        )
     assert len(sessions) == 1
     publish(community, "2026-10-26T00:00+01:00", [300.0, 301.0])
     inputs = community.open(NEXT, SITES).inputs
@@ -91,18 +95,22 @@ def test_absent_and_faulty_members_are_left_out_and_return_in_the_next_replan(
     valid = devices.read_text()
     devices.write_text("device,kind\nsecret-name,nonsense\n")
     bulletin = community.open(NEXT, ("site-1", "anna-site"))
-    assert "files are invalid" in bulletin.left_out["anna-site"]
-    assert "has not reported" in bulletin.left_out["ben-site"]
+    assert "files are invalid" in bulletin.excluded["anna-site"]
+    assert "has not reported" in bulletin.excluded["ben-site"]
     assert b"secret-name" not in msgspec.msgpack.encode(bulletin)
     known = community.known("site-1", NEXT, bulletin)
     assert {known.buses[bus] for bus in known.public.flexible} == {"home-3", "home-4", "home-5"}
-    reserve_kw = 1e3 * known.registered.base_mva * known.public.register.limits.correction.rating
+    reserve_kw = (
+        1e3
+        * known.parameter_file.base_mva
+        * known.public.public_parameters.limits.correction.rating
+    )
     branches = [known.buses.index(bus) for bus in ("home-1", "home-2")]
     assert reserve_kw[branches, 0] == pytest.approx([10, 5]), "both absent homes, and the far one"
     devices.write_text(valid)
-    replan = Turn(2.0, NEXT.day, "06:00")
+    replan = PlanningRun(2.0, NEXT.day, "06:00")
     bulletin = community.open(replan, SITES)
-    assert bulletin.left_out == {}
+    assert bulletin.excluded == {}
     (site,) = community.known("ben-site", replan, bulletin).sites.values()
     assert site.lower[:6] == pytest.approx(site.upper[:6]), "the past is fixed"
 
@@ -121,7 +129,7 @@ def test_members_join_leave_and_add_devices_without_other_members_doing_anything
     )
     veilgrid("leave", home / "ben", group=member_commands)
     bulletin = community.open(NEXT, ("site-1", "anna-site", "cleo-site"))
-    assert bulletin.left_out == {}
+    assert bulletin.excluded == {}
     changes = membership_changes(community.settings("anna-site"), NEXT, bulletin.inputs)
     assert changes == (["cleo-site has joined", "ben-site has left"], [])
     for node in ("site-1", "anna-site", "cleo-site"):
@@ -138,22 +146,22 @@ def test_a_limit_narrows_the_feeder_in_its_intervals(community: Community) -> No
     with (community.dso / "inputs.toml").open("a") as file:
         file.write('[limit]\nsource = "limit.json"\nunit = "kW"\n')
     known = community.known("party-1", NEXT, community.open(NEXT, SITES))
-    limits, demand = known.public.register.limits, np.zeros((len(known.buses), 24))
+    limits, demand = known.public.public_parameters.limits, np.zeros((len(known.buses), 24))
     for power_kw, exceeded in ((4.95, []), (5.01, [18, 19]), (-5.01, [18, 19])):
-        demand[known.buses.index("home-1")] = power_kw / 1e3 / known.registered.base_mva
-        excess = limits.excess(flows(limits.tree, demand, 0.0 * demand))
+        demand[known.buses.index("home-1")] = power_kw / 1e3 / known.parameter_file.base_mva
+        excess = limits.excess(linear_flows(limits.tree, demand, 0.0 * demand))
         assert np.flatnonzero(excess.max(axis=0) > 0.0).tolist() == exceeded
 
 
 def test_without_the_operator_the_last_inputs_are_used_with_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    community, later = Community(tmp_path), Turn(2.0, "2026-10-27")
-    with serving(community.settings("operator"), community.service.respond):
+    community, later = Community(tmp_path), PlanningRun(2.0, "2026-10-27")
+    with serve_requests(community.settings("operator"), community.service.respond):
         community.open(NEXT, SITES)
     monkeypatch.setattr(member, "_OPERATOR_TIMEOUTS", 0)
     party, site = (
-        member.fetch_bulletin(community.settings(node), later, lambda *_: None)
+        member.fetch_daily_inputs(community.settings(node), later, lambda *_: None)
         for node in ("party-1", "anna-site")
     )
     assert party == site
@@ -171,12 +179,12 @@ def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
     _, response = verify_message(community.service.respond(forged), Response, keys)
     assert "signature" in response.error
     bulletin = community.open(NEXT, SITES)
-    directory = bulletin.inputs.directory.replace(keys["party-2"], "ab" * 32)
-    inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
+    directory = bulletin.inputs.membership_text.replace(keys["party-2"], "ab" * 32)
+    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=directory)
     with pytest.raises(SetupError, match="other parties"):
         community.known("anna-site", NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
-    directory = bulletin.inputs.directory.replace(keys["ben-site"], "ab" * 32)
-    inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
+    directory = bulletin.inputs.membership_text.replace(keys["ben-site"], "ab" * 32)
+    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=directory)
     _, (warning,) = membership_changes(community.settings("anna-site"), NEXT, inputs)
     assert "a new signing key for ben-site" in warning
 
@@ -191,37 +199,39 @@ def test_keys_hidden_in_a_toml_string_do_not_take_effect(community: Community, n
         for p in settings.deployment.process
     )
     key = next(p.verify_key for p in settings.deployment.process if p.node == node)
-    head = bulletin.inputs.directory.partition("[[process]]")[0]
+    head = bulletin.inputs.membership_text.partition("[[process]]")[0]
     head = "".join(line for line in head.splitlines(True) if not line.startswith("run "))
     lines = ["currency = @", "run = @", f"process = [{real}]", "network_fee = @"]
     lines += [f"process = [{real.replace(key, 'ab' * 32)}]", "# @", ""]
     crafted = head + "\n".join(lines).replace("@", "'" * 3)
-    inputs = msgspec.structs.replace(bulletin.inputs, directory=crafted)
+    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=crafted)
     assert announced_deployment(settings, inputs).process == settings.deployment.process
     with pytest.raises(SetupError, match="other parties"):
         settings_for_run(settings, NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
 
-    keyless = bulletin.inputs.directory.replace(settings.me.verify_key, "")
+    keyless = bulletin.inputs.membership_text.replace(settings.me.verify_key, "")
     with pytest.raises(SetupError, match="malformed signing key for anna-site"):
-        announced_deployment(settings, msgspec.structs.replace(inputs, directory=keyless))
+        announced_deployment(settings, msgspec.structs.replace(inputs, membership_text=keyless))
 
 
 def test_rejected_inputs_do_not_hide_a_changed_key(community: Community) -> None:
     bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
-    text = bulletin.inputs.directory.replace(community.settings("ben-site").me.verify_key, "a" * 64)
-    rejected = msgspec.structs.replace(
-        bulletin.inputs, directory=with_keys(text, {"attested": "true"})
+    text = bulletin.inputs.membership_text.replace(
+        community.settings("ben-site").me.verify_key, "a" * 64
     )
-    save_record(settings, LONG.slug, msgspec.structs.replace(bulletin, inputs=rejected))
-    inputs = msgspec.structs.replace(bulletin.inputs, directory=text)
+    rejected = msgspec.structs.replace(
+        bulletin.inputs, membership_text=set_toml_keys(text, {"attested": "true"})
+    )
+    save_record(settings, LONG.run_id, msgspec.structs.replace(bulletin, inputs=rejected))
+    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=text)
     _, (warning,) = membership_changes(settings, NEXT, inputs)
     assert "new signing key for ben-site" in warning
 
 
 def test_a_declared_size_cannot_replace_a_checked_array() -> None:
     """Every party would have failed on such a shape."""
-    (site,) = declare(open_scenario("six-bus"), ["village"]).sites
-    shape = shape_of(msgspec.structs.replace(site, sizes=site.sizes | {"rows": 5}), 24)
+    (site,) = make_declaration(open_scenario("six-bus"), ["village"]).sites
+    shape = declared_shape(msgspec.structs.replace(site, sizes=site.sizes | {"rows": 5}), 24)
     assert shape.rows.tolist() == site.arrays["rows"]
 
 
@@ -238,10 +248,10 @@ def test_a_request_that_trickles_in_is_given_up(monkeypatch: pytest.MonkeyPatch)
     "change", [{"columns": [10**6]}, {"inject_p": [0, 0, 2]}, {"inject_p": [99, 0, 1]}, {"x": []}]
 )
 def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -> None:
-    (site,) = declare(open_scenario("six-bus"), ["village"]).sites
-    assert shape_of(site, 24).variable_count
+    (site,) = make_declaration(open_scenario("six-bus"), ["village"]).sites
+    assert declared_shape(site, 24).variable_count
     with pytest.raises(ValueError, match=r"declaration|exceeds"):
-        shape_of(msgspec.structs.replace(site, arrays=site.arrays | change), 24)
+        declared_shape(msgspec.structs.replace(site, arrays=site.arrays | change), 24)
 
 
 @pytest.mark.parametrize("node", ["anna-site", "party-1"])

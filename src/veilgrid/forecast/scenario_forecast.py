@@ -18,7 +18,7 @@ from veilgrid.forecast.profiles import (
     estimate_prices,
     forecast_series,
 )
-from veilgrid.forecast.rolling import cut
+from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
@@ -31,7 +31,7 @@ _PRICES: Final = ("buy", "sell", "import_fee", "export_fee")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Outlook:
+class ScenarioForecast:
     """A planning horizon with forecasts, and samples of each site's forecast error.
 
     Attributes
@@ -89,10 +89,10 @@ def forecast_scenario(
     start: int,
     stop: int,
     *,
-    horizon: Scenario | None = None,
+    horizon_scenario: Scenario | None = None,
     external: Mapping[SeriesKey, Floats] | None = None,
     prices_until: int | None = None,
-) -> Outlook:
+) -> ScenarioForecast:
     """Forecast the intervals ``start`` to ``stop - 1`` from the readings before ``start``.
 
     Parameters
@@ -102,9 +102,9 @@ def forecast_scenario(
         ``stop``, but no measured value from ``start`` on is read.
     start, stop
         Interval numbers.
-    horizon
-        The result of :func:`~veilgrid.forecast.rolling.cut` with the present device states; by
-        default the devices begin as ``recorded`` says.
+    horizon_scenario
+        The result of :func:`~veilgrid.forecast.rolling.slice_scenario` with the present device
+        states; by default the devices begin as ``recorded`` says.
     external
         Forecasts from other sources along the whole time axis, NaN where there is none.
     prices_until
@@ -123,7 +123,7 @@ def forecast_scenario(
         for key, values in measured_series(recorded).items()
     }
     means = {key: forecast.mean for key, forecast in series.items()}
-    scenario = with_series(horizon or cut(recorded, start, stop), means)
+    scenario = with_series(horizon_scenario or slice_scenario(recorded, start, stop), means)
     if prices_until is not None and prices_until < stop:
         since = max(min(start, prices_until) - HISTORY_DAYS * per_day, 0)
         price_calendar = Calendar.of(recorded.horizon, since, stop)
@@ -148,7 +148,7 @@ def forecast_scenario(
     for device in scenario.devices:
         if ("available_mw", device.name) in series:
             generation[names.index(device.bus)] += series["available_mw", device.name].errors
-    return Outlook(
+    return ScenarioForecast(
         scenario=scenario,
         series=series,
         load_errors=active / base,

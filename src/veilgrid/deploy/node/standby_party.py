@@ -11,17 +11,17 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.pki import write_private
 
 
-def read_spare(settings: Settings) -> str:
+def read_standby_party(settings: Settings) -> str:
     """Return the standby party of the last day that had a result, or an empty string."""
     with suppress(OSError, UnicodeDecodeError):
         return _path(settings).read_text("utf-8")
     return ""
 
 
-def write_spare(settings: Settings, spare: str) -> None:
+def write_standby_party(settings: Settings, party: str) -> None:
     """Record today's standby party."""
     with suppress(OSError):  # A full disk is reported when the journal is written.
-        write_private(_path(settings), spare.encode())
+        write_private(_path(settings), party.encode())
 
 
 def _path(settings: Settings) -> Path:
