@@ -74,7 +74,7 @@ def test_histories_and_budgets_know_what_they_knew(tmp_path: Path) -> None:
         assert [state for _, _, state in market.rounds()] == ["done", "done"]
     with open_budget(tmp_path / "privacy.budget", None, 1e-6) as ledger:
         assert ledger.budget.count_releases("2024-05-01") == 1
-        assert 0.0 < ledger.budget.loss("2024-05-01").epsilon(ledger.budget.terms.delta) <= 0.1
+        assert 0.0 < ledger.budget.loss("2024-05-01").epsilon(ledger.budget.allowance.delta) <= 0.1
 
 
 def test_aggregates_go_on_from_a_history_and_pay_from_a_budget(tmp_path: Path) -> None:
