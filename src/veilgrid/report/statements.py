@@ -31,9 +31,9 @@ LABELS: Final = {
 }
 KEY_DESCRIPTIONS: Final = {
     "pro-rata": "in proportion to what each member drew",
-    "static": "by the agreed shares, and what a member could not use went to the grid",
-    "hybrid": "by the agreed shares, and the rest in proportion to unmet demand",
-    "repeated": "by the agreed shares, repeatedly, until it was used up or all demand was met",
+    "static": "by each member's agreed share, and what a member could not use went to the grid",
+    "hybrid": "by each member's agreed share, and any rest in proportion to remaining demand",
+    "repeated": "by each member's agreed share, repeatedly, until none was left or needed",
 }
 
 
@@ -129,6 +129,7 @@ def accounts_html(bill: Bill) -> str:
         terms=bill.terms,
         period=period_text(bill.terms.horizon),
         sums=sums,
+        key_description=KEY_DESCRIPTIONS[bill.terms.key],
         labels=LABELS,
     )
 
