@@ -235,6 +235,8 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     assert "Discharging 0.8 kW" in user.field("devices").text
     user.browser.find_element(By.TAG_NAME, "summary").click()
     user.check_page()
+    earlier, later = (a.rect for a in user.browser.find_elements(By.CSS_SELECTOR, ".day-links a"))
+    assert later["x"] - earlier["x"] - earlier["width"] >= 16, "the links are apart on a phone"
     user.browser.find_element(By.LINK_TEXT, "CSV").click()
     user.wait((tmp_path / "2026-05-001_home-1.csv").exists)
     user.follow("May 2026")

@@ -4,19 +4,24 @@ import json
 import re
 import shutil
 from copy import copy
+from html import unescape
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from tests.support.community import veilgrid
 from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommunity
 from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
+from veilgrid.billing.run import bill
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer
 from veilgrid.deploy.service.setpoint_file import SetpointFile, setpoints_path
+from veilgrid.report.statements import accounts_html, statement_html
 from veilgrid.secret import Secret
+from veilgrid.web.day_chart import step_paths
 from veilgrid.web.middleware import Token
 from veilgrid.web.processes import ProcessMonitor
 
@@ -48,7 +53,24 @@ def show(folder, page, now_s=NOW_S):
     """Return the JSON of a page, and the page's text without markup."""
     response, html = get(dashboard(folder, now_s), f"/api/{page}", f"/{page}")
     assert (response.status_code, html.status_code) == (200, 200), response.text
-    return response.json(), " ".join(re.sub("<[^>]*>", " ", html.text).split())
+    return response.json(), without_markup(html.text)
+
+
+def without_markup(html):
+    return " ".join(unescape(re.sub("<[^>]*>", " ", html)).split())
+
+
+def show_with_status(community, node, page, **status):
+    """Return a page while a process of its host reports this health status."""
+    registry = StatusRegistry(node, "operator" if node == "operator" else "site")
+    registry.update(**status)
+    settings = community.settings(node)
+    before = settings.path.read_text()
+    with StatusServer(registry, "127.0.0.1:0") as server:
+        settings.path.write_text(f'status = "{server.address}"\n{before}')
+        shown = show(settings.deployment_path.parent, page)
+    settings.path.write_text(before)
+    return shown
 
 
 def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
@@ -97,6 +119,7 @@ def test_a_host_shows_nothing_of_another_member(original):
     assert view["sites"] == ["home-2", "home-3", "home-4", "home-5"]
     assert [entry["number"] for entry in view["statements"]] == ["2026-05-002"]
     assert "the operator has all its data" in text
+    assert "Hidden: When you use energy" not in text
 
 
 def test_readers_on_other_machines_need_the_token(original):
@@ -124,14 +147,65 @@ def test_the_operator_sees_payments_absences_totals_and_bills(original):
 
 
 def test_the_operator_sees_who_is_missing_now_and_why(community):
-    board = StatusRegistry("operator", "operator")
-    board.update(missing={"coop2-party": "coop2-party: not reachable"}, warnings=("no prices",))
-    with StatusServer(board, "127.0.0.1:0") as server:
-        with (community.dso / "nodes" / "operator.toml").open("a") as file:
-            file.write(f'status = "{server.address}"\n')
-        view, text = show(community.dso, "operator")
+    missing = {"coop2-party": "coop2-party: not reachable"}
+    view, text = show_with_status(community, "operator", "operator", missing=missing)
     assert [(a["name"], a["reason"]) for a in view["missing"]] == [("coop2-party", "not reachable")]
+    assert "reports no missing member" not in text
+
+
+def test_a_member_that_goes_offline_after_planning_is_shown_as_missing_now(community):
+    community.store_result("operator", PlanningRun(0.0, TODAY, "12:00"), warnings=["no prices"])
+    planned = "When today was re-planned at 12:00 No site was left out."
+    assert "Now, at 13:20 Unknown, because" in show(community.dso, "operator")[1]
+    text = show_with_status(community, "operator", "operator", warnings=("no prices",))[1]
     assert "No prices." in text
+    assert "Now, at 13:20 The operator's process reports no missing member." in text
+    assert f"it notices an offline member only at a planning run. {planned}" in text
+    warnings = ("no prices", "ben-site is offline")
+    text = show_with_status(community, "operator", "operator", warnings=warnings)[1]
+    assert f"Now, at 13:20 ben-site is offline. {planned}" in text
+    problems = {"connections": "ben-site is offline"}
+    for node, page in (("operator", "operator?day=2026-06-17"), ("anna-site", "member")):
+        text = show_with_status(community, node, page, service_warnings=problems)[1]
+        assert "Connections: ben-site is offline." in text
+
+
+def test_planned_amounts_are_not_owed_where_the_community_bills_by_sharing_key(community):
+    for folder, page, note in (
+        (community.dso, "operator", "Nobody owes these amounts"),
+        (community.anna, "member", "Only your statement says what you owe"),
+    ):
+        assert note in show(folder, page)[1]
+        shutil.rmtree(folder / "plans/bills")
+        assert note not in show(folder, page)[1]
+        path = folder / "deployment.toml"
+        path.write_text(f'community_price = "18 ct/kWh"\n{path.read_text()}')
+        text = show(folder, page)[1]
+        assert note in text
+    assert "not billed at this price: your statement uses the community price of 18 ct/kWh" in text
+
+
+def test_charts_have_a_scale_and_show_consumption_below_zero(community):
+    assert step_paths([4.0, -4.0]).scale == [(2.0, 4.0), (50.0, 0.0), (98.0, -4.0)]
+    assert step_paths([5.0, -0.1]).scale == [(2.0, 5.0), (96.1, 0.0)], "labels do not overlap"
+    assert step_paths([0.0, 0.0]).scale == [(98.0, 0.0)]
+    path = community.anna / f"state/anna-site/plans/{TODAY}.json"
+    (site,) = json.loads(path.read_text())
+    site["devices"] = [{"device": "washer", "kind": "flexible_load", "p_mw": [-0.002] * 24}]
+    path.write_text(json.dumps([site]))
+    assert "washer Running 2.0 kW 0 \N{MINUS SIGN}2.0 kW" in show(community.anna, "member")[1]
+    assert "Grid prices EUR/kWh 0.40 0 " in show(community.dso, "operator")[1]
+
+
+def test_percentages_are_rounded_and_a_loss_is_not_called_a_saving():
+    times = pd.date_range("2026-05-01", periods=24, freq="h", tz="UTC")
+    readings = pd.DataFrame({"anna": 1.8522, "ben": -0.5178}, times)
+    tariff = pd.DataFrame({"buy [EUR/kWh]": [0.30], "sell [EUR/kWh]": [0.08]})
+    fees = {"community_price": "0.18 EUR/kWh", "network_fee": "0.50 EUR/kWh"}
+    result = bill(readings, tariff, unit="kWh", **fees)
+    assert "from the community (28 %)" in statement_html(result.statements[0], result.terms)
+    # The members pay 15.82 EUR, against 13.34 EUR less 0.99 EUR at the grid tariff.
+    assert "Extra cost of sharing 3.47 EUR" in without_markup(accounts_html(result))
 
 
 def test_a_member_sees_live_set_points_while_they_are_fresh(community):
@@ -141,10 +215,14 @@ def test_a_member_sees_live_set_points_while_they_are_fresh(community):
         ("local", 4.9),
         ("live", 0.8),
     ]
-    assert "Producing 4.9 kW Controls itself. Planned: producing 5.4 kW" in text
-    assert "the set-points that your devices got at 13:19:55" in text
+    assert "Producing 4.9 kW Controls itself (planned: producing 5.4 kW)." in text
+    assert "Discharging 0.8 kW Adjusted by live control (planned: idle)." in text
+    assert "what your devices were told to do at 13:19:55" in text
     assert not show(community.anna, "member?day=2026-06-19")[0]["live_at"]
     assert "Solar panels roof-1 Producing 5.4 kW" in show(community.anna, "member", NOW_S + 60)[1]
+    idle = {"battery-1": LiveSetpoint("live", 0.0, None)}
+    SetpointFile(community.settings("anna-site")).update(idle, NOW_S)
+    assert "battery-1 Idle As planned." in show(community.anna, "member")[1]
 
 
 def test_set_points_are_written_at_intervals_and_when_a_mode_changes(community):
@@ -162,7 +240,7 @@ def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(
     community.store_billing_status(state="running")
     text = show(community.dso, "operator")[1]
     assert "passed, with voltages of 98.1 to 102.0 % of nominal and a highest loading of 64" in text
-    assert "May 2026, correction Being billed The parties have been computing" in text
+    assert "May 2026, correction Being billed The computing parties have been" in text
     community.store_result("operator", PlanningRun(0.0, TODAY), ac_check={"passed": False})
     community.store_billing_status(state="failed", detail="The disk is full.")
     shutil.rmtree(community.dso / "plans/bills")
@@ -198,6 +276,11 @@ def test_a_correction_is_listed_with_the_statement_that_it_replaces(community):
     assert new["due"] == statement.due_cents / 100 == pytest.approx(3.57, abs=0.02)
     pages = get(dashboard(community.anna), *(f"{entry['url']}.html" for entry in (new, old)))
     assert ["Corrected statement" in page.text for page in pages] == [True, False]
+    rows = f"Already credited to you, added back {-old['total']:.2f} Difference to pay {new['due']}"
+    assert rows in without_markup(pages[0].text)
+    payer = load_period(community.dso / "plans/bills/2026-05").bill.statements[1]
+    row = f"Already charged to you, deducted \N{MINUS SIGN}{payer.previous_cents / 100:.2f}"
+    assert row in without_markup(statement_html(payer, community.bill.terms))
 
 
 def test_damaged_files_are_named_and_the_rest_is_shown(community):
@@ -213,6 +296,7 @@ def test_damaged_files_are_named_and_the_rest_is_shown(community):
 def test_the_privacy_notes_follow_from_the_deployment(community):
     (warning,) = show(community.anna, "member")[0]["visibility"]["warnings"]
     assert "had your meter readings" in warning
+    assert "Limit: A dishonest operator can single out" in show(community.anna, "member")[1]
     shutil.rmtree(community.anna / "plans/bills")
     assert show(community.anna, "member")[0]["visibility"]["warnings"] == []
     directory = community.anna / "deployment.toml"
@@ -239,4 +323,5 @@ def test_a_deployment_that_plans_a_single_day(original, tmp_path, scheme):
     expected = show(original.anna, "member")[0]["plan"]["grid"]["power_kw"]
     assert view["plan"]["grid"]["power_kw"] == pytest.approx(expected)
     assert ("Masking is not encryption" in text) == (scheme == "masked")
+    assert "not billed" not in text
     assert "failed the AC power flow check" in show(folder, "operator")[1]

@@ -8,6 +8,8 @@ import msgspec
 from veilgrid.grid.horizon import Horizon
 
 _TICK_COUNT: Final = 4
+_LABEL_HEIGHT: Final = 20
+"""The height of a label on the vertical scale, in percent of the chart's height."""
 
 
 class TimeAxis(msgspec.Struct, frozen=True):
@@ -31,13 +33,15 @@ class TimeAxis(msgspec.Struct, frozen=True):
 class StepPaths(msgspec.Struct, frozen=True):
     """SVG paths in a 100 by 100 view box: the outline and the areas above and below zero.
 
-    ``zero`` is the y coordinate of the value zero.
+    ``zero`` is the y coordinate of the value zero. ``scale`` has the y coordinate and the value of
+    each label: zero, and the extremes that are far enough from it not to overlap.
     """
 
     line: str
     above: str
     below: str
     zero: float
+    scale: list[tuple[float, float]]
 
 
 def time_axis(horizon: Horizon, position: float | None) -> TimeAxis:
@@ -56,7 +60,8 @@ def time_axis(horizon: Horizon, position: float | None) -> TimeAxis:
 def step_paths(values: Sequence[float], *other_series: Sequence[float]) -> StepPaths:
     """Return the paths of a series, on a scale that includes zero and any further series."""
     everything = [0.0, *values, *(value for series in other_series for value in series)]
-    high, span = max(everything), max(everything) - min(everything)
+    high, low = max(everything), min(everything)
+    span = high - low
 
     def height(value: float) -> float:
         return round(2 + 96 * (high - value) / span, 1) if span > 1e-3 else 98.0
@@ -66,9 +71,11 @@ def step_paths(values: Sequence[float], *other_series: Sequence[float]) -> StepP
         return "".join(f"V{height(v)}H{(i + 1) * width:.2f}" for i, v in enumerate(series))
 
     zero = height(0.0)
+    extremes = [value for value in (high, low) if abs(height(value) - zero) >= _LABEL_HEIGHT]
     return StepPaths(
         line=f"M0 {height(values[0])}{outline(values)}",
         above=f"M0 {zero}{outline([max(value, 0.0) for value in values])}V{zero}Z",
         below=f"M0 {zero}{outline([min(value, 0.0) for value in values])}V{zero}Z",
         zero=zero,
+        scale=sorted((height(value), value) for value in (0.0, *extremes)),
     )

@@ -166,9 +166,11 @@ class HostFiles:
         return f"The next planning run is {when} {start:%Z}, for {subject}."
 
 
-def day_text(day: str) -> str:
-    """Return an ISO date in words, for example ``Monday, 1 June``."""
+def day_text(day: str, *, is_short: bool = False) -> str:
+    """Return an ISO date in words, for example ``Monday, 1 June`` or, if short, ``Mon 1 Jun``."""
     parsed = date.fromisoformat(day)
+    if is_short:
+        return f"{parsed:%a} {parsed.day} {parsed:%b}"
     return f"{parsed:%A}, {parsed.day} {parsed:%B}"
 
 

@@ -140,6 +140,11 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
         The time of the live set-points, or empty if the devices follow the plan.
     is_responding
         Whether the site's process responds, or None if that is unknown.
+    service_problems
+        The present problems of the process's services, such as live control.
+    bills_by_key, community_price
+        Whether the member pays by statements, so that the planned cost is not owed, and the price
+        of shared energy with its unit if the deployment states one.
     problems
         Files that could not be read.
     """
@@ -162,6 +167,9 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     next_run: str
     live_at: str
     is_responding: bool | None
+    service_problems: list[str]
+    bills_by_key: bool
+    community_price: str
     warnings: list[str]
     problems: list[str]
 
@@ -231,6 +239,9 @@ def member_view(
         if live_s
         else "",
         is_responding=status.answers if status and (status.seen or status.problem) else None,
+        service_problems=status.service_problems if status and status.answers else [],
+        bills_by_key=bool(process.deployment.community_price or entries),
+        community_price=process.deployment.community_price,
         warnings=result.warnings if result else [],
         problems=host.problems,
     )

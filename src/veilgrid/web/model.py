@@ -50,7 +50,9 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     missed_by
         Processes that wait for it.
     warnings
-        Its warnings about the latest planning run.
+        The warnings of its health status, for example about the latest planning run.
+    service_problems
+        The present failures and warnings of its services, such as live control and billing.
     """
 
     node: str
@@ -68,6 +70,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     days_planned: int
     days_failed: int
     warnings: list[str] = []
+    service_problems: list[str] = []
 
 
 class Processes(msgspec.Struct, frozen=True):

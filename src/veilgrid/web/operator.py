@@ -112,6 +112,13 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
         The AC power flow's verdict on the last run of the day, if its result records one.
     left_out, missing
         The sites that the day's last run left out, and the processes that are missing now.
+    current_warnings
+        The warnings of the operator's health status other than those of a plan, for example about
+        a member that is offline. None if that status cannot be read.
+    monitors_members
+        Whether the operator stays connected to the members between planning runs.
+    bills_by_key
+        Whether members pay by statements, so that the planned payments are not owed.
     days_planned, days_elapsed
         Days of the current month up to today.
     billing_runs, next_bill
@@ -139,6 +146,9 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
     prices: Prices | None
     left_out: list[Absence]
     missing: list[Absence]
+    current_warnings: list[str] | None
+    monitors_members: bool
+    bills_by_key: bool
     days_planned: int
     days_elapsed: int
     periods: list[Period]
@@ -173,9 +183,8 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     payments, periods = _payments(host, files.get(day, ())), host.periods()
     left_out = last.left_out if last else {}
     unmetered = set() if scenario is None else unmetered_buses(scenario)
-    live_warnings = next(
-        (p.warnings for p in processes if p.node == operator.me.node and p.answers), []
-    )
+    health = next((p for p in processes if p.node == operator.me.node and p.answers), None)
+    live_warnings = health.warnings if health else []
     node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
     previous_day, next_day = adjacent_days([*files, today], day)
     statuses = _run_statuses(host, operator)
@@ -208,6 +217,9 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
             Absence(site, reason) for site, reason in left_out.items() if site not in unmetered
         ],
         missing=_missing_processes(processes),
+        current_warnings=_current_warnings(host, health, files) if health else None,
+        monitors_members=bool(operator.deployment.service_offset),
+        bills_by_key=bool(operator.deployment.community_price or periods),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,
         periods=[_period(bills[-1], host.bill_url(bills[-1]), statuses) for bills in periods],
@@ -288,6 +300,16 @@ def _missing_processes(processes: Sequence[Process]) -> list[Absence]:
             reason = "The process does not answer its health check."
             missing[process.node] = Absence(process.node, reason, process.seen)
     return sorted(missing.values(), key=lambda absence: absence.name)
+
+
+def _current_warnings(
+    host: HostFiles, health: Process, files: Mapping[str, Sequence[Path]]
+) -> list[str]:
+    """Return the warnings of a health status that do not repeat those of the latest plans."""
+    # The last run was either tomorrow's plan or a re-plan of today.
+    latest = [host.decode(files[day][-1], StoredResult) for day in sorted(files)[-2:]]
+    of_plans = {warning for result in latest if result for warning in result.warnings}
+    return [w for w in (*health.warnings, *health.service_problems) if w not in of_plans]
 
 
 def _run_statuses(host: HostFiles, operator: Settings) -> list[RunStatus]:

@@ -45,6 +45,13 @@ class _Status(msgspec.Struct, frozen=True):
     days_ended: int
     days_failed: int
     warnings: list[str] = []
+    service_failures: dict[str, str] = {}
+    service_warnings: dict[str, str] = {}
+
+    def service_problems(self) -> list[str]:
+        """Return the failures and warnings of the services, each after its service's name."""
+        problems = (*self.service_failures.items(), *self.service_warnings.items())
+        return [f"{name.replace('_', ' ').capitalize()}: {text}" for name, text in problems]
 
 
 @dataclass(slots=True)
@@ -173,6 +180,7 @@ class ProcessMonitor:
             days_planned=status.days_ended if status else 0,
             days_failed=status.days_failed if status else 0,
             warnings=status.warnings if status else [],
+            service_problems=status.service_problems() if status else [],
         )
 
     def _waits_for(self, process: _MonitoredProcess) -> list[AwaitedPeer]:

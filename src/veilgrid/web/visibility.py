@@ -15,11 +15,16 @@ from veilgrid.plan.schemes import uses_mpc
 
 
 class Observer(msgspec.Struct, frozen=True):
-    """A role in the community, with what it can and cannot see of a member."""
+    """A role in the community, with what it can and cannot see of a member.
+
+    ``description`` explains the role, and ``caveat`` says how it could learn more by cheating.
+    """
 
     who: str
     sees: str
     does_not_see: str = ""
+    description: str = ""
+    caveat: str = ""
 
 
 class Visibility(msgspec.Struct, frozen=True):
@@ -29,12 +34,25 @@ class Visibility(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
+_SEALED_OPERATOR = Observer(
+    "The operator",
+    "The same, and your planned payment for each day, which suggests your daily energy. It "
+    "also sees the totals on your statements, and any data that it used to set up your "
+    "site.",
+    "When you use energy and what your devices do, as long as the operator is honest.",
+    caveat="A dishonest operator can single out your demand: by leaving out everybody "
+    "else, inventing members, comparing two live totals that differ only by you, or "
+    "computing a bill repeatedly. This is not prevented. Your plans and your log show who "
+    "joined or was left out, but you cannot see how live totals are grouped.",
+)
+_HOSTING_OPERATOR = Observer("The operator", "Everything, because your site runs on its host.")
 _LIVE_OBSERVER = Observer(
     "During live control",
-    "If you send live readings, the parties and the other contributing members see the group's "
-    "sums every second. When you join or drop out, the change in those sums approximates your "
-    "demand at that moment.",
-    "Your own readings, unless all the other members of the group collude.",
+    "If you send live readings, the computing parties and the other members who send theirs see "
+    "the group's totals every second. When you join or drop out, the change in those totals "
+    "approximates your demand at that moment.",
+    "Your own readings, unless all the other members of the group pool theirs. In a group of "
+    "three, that takes only two members.",
 )
 
 
@@ -54,7 +72,7 @@ def visibility(
     keys = {bytes.fromhex(party.verify_key) for party in parties}
     if any(not terms.party_keys or set(terms.party_keys) != keys for terms in billing_terms):
         warnings.append(
-            "At least one of your statements was not computed by the community's parties. Whoever "
+            "At least one of your statements was not computed by the computing parties. Whoever "
             "computed it had your meter readings for that period."
         )
     if not uses_mpc(deployment.scheme):
@@ -67,13 +85,13 @@ def visibility(
             f"{colocated_count} of the {count} computing parties have the same host address. "
             "Whoever controls that host can reconstruct your data."
         )
-    observers = _sealed_observers(count, degree)
+    observers = _sealed_observers(count, degree, is_operator_host=is_operator_host)
     if deployment.service_offset:
         observers.append(_LIVE_OBSERVER)
     return Visibility(observers, warnings)
 
 
-def _sealed_observers(party_count: int, degree: int) -> list[Observer]:
+def _sealed_observers(party_count: int, degree: int, *, is_operator_host: bool) -> list[Observer]:
     return [
         Observer(
             "Other members",
@@ -82,26 +100,24 @@ def _sealed_observers(party_count: int, degree: int) -> list[Observer]:
             "reveal their demand.",
             "Your schedules, forecasts, meter readings and payments.",
         ),
-        Observer(
-            "The operator",
-            "The same, and your payment for each day, which suggests your daily energy. It also "
-            "sees the totals on your statements, and any data that it used to set up your site.",
-            "When you use energy, and what your devices do.",
-        ),
+        _HOSTING_OPERATOR if is_operator_host else _SEALED_OPERATOR,
         Observer(
             f"The {party_count} computing parties",
-            "The same as other members, and random-looking shares of your data.",
-            f"The data themselves, unless {degree + 1} or more of the parties collude.",
+            "The same as other members. Each also gets one piece of your data, which looks random.",
+            f"The data themselves, unless {degree + 1} or more of them combine their pieces.",
+            description="These servers compute the plans and bills together. They should be run "
+            "by independent organisations.",
         ),
     ]
 
 
 def _masked_observers() -> list[Observer]:
     return [
-        Observer("Other members", "Your payment for each day, which the ledger records."),
+        Observer("Other members", "Your planned payment for each day."),
         Observer("The operator", "Your planned demand in every interval, your costs and payments."),
         Observer(
             "Workers and validators",
             "Your schedules, forecasts and battery data. Masking is not encryption.",
+            description="These servers compute the plans and check them.",
         ),
     ]

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from veilgrid.web.day_chart import step_paths
 from veilgrid.web.host import day_text
-from veilgrid.web.member import IDLE_KW
+from veilgrid.web.member import IDLE_KW, Flow
 
 _TOTAL_LABELS: Final = {
     "grid": ("Feed-in", "Draw"),
@@ -24,11 +24,6 @@ _DEVICE_PHRASES: Final = {
     "flexible_load": ("Flexible load", "Feeding in", "Running", "Off"),
 }
 """The name of each kind of device, and its activity at positive, negative and zero power."""
-_MODE_DESCRIPTIONS: Final = {
-    "live": "Serves the community",
-    "self-consumption": "Serves your own site",
-    "local": "Controls itself",
-}
 
 
 def _phrases(kind: str) -> tuple[str, str, str, str]:
@@ -44,6 +39,20 @@ def describe_activity(power_kw: float, kind: str, *, with_power: bool = True) ->
         return idle
     verb = positive if power_kw > 0 else negative
     return f"{verb} {abs(power_kw):,.1f} kW" if with_power else verb
+
+
+def describe_control(flow: Flow) -> str:
+    """Explain how a device's live set-point relates to its plan."""
+    planned = describe_activity(flow.now_kw or 0.0, flow.kind)
+    is_as_planned = planned == describe_activity(flow.live_kw or 0.0, flow.kind)
+    planned = planned[:1].lower() + planned[1:]
+    if flow.live_mode == "local":
+        return "Controls itself." if is_as_planned else f"Controls itself (planned: {planned})."
+    if is_as_planned:
+        return "As planned."
+    if flow.live_mode == "self-consumption":
+        return f"Adjusted to your own meter (planned: {planned})."
+    return f"Adjusted by live control (planned: {planned})."
 
 
 def describe_change(next_kw: float, kind: str, time: str) -> str:
@@ -63,10 +72,11 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "activity": describe_activity,
     "amount": format_amount,
     "change": describe_change,
+    "control": describe_control,
     "day_text": day_text,
     "kind_name": lambda kind: _phrases(kind)[0],
-    "mode_text": lambda mode: _MODE_DESCRIPTIONS.get(mode, mode),
     "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
+    "sentence": lambda text: f"{text.rstrip('.')}.",
     "step_paths": step_paths,
     "uncapitalised": lambda text: text[:1].lower() + text[1:],
     "total_names": lambda kind: _TOTAL_LABELS.get(kind, ("Production", "Consumption")),
