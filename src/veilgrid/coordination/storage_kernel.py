@@ -399,7 +399,7 @@ def compile_storage_kernel() -> None:
     by_interval, by_generator = np.zeros((0, 1)), np.zeros((0, 1, 1))
     stores = StorageParameters(
         *(
-            by_generator if name.startswith("produce") else by_interval
+            by_generator if name.startswith("generation_") else by_interval
             for name in StorageParameters._fields
         )
     )

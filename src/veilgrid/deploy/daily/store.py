@@ -116,19 +116,24 @@ def settings_for_run(
     """
     announced = announced_deployment(settings, daily_inputs.inputs)
     path = settings.state_folder / DAILY_INPUTS_FOLDER / planning_run.run_id / DEPLOYMENT_FILE
-    local_values = {
-        "register": PUBLIC_PARAMETERS_FILE,
-        "register_sha256": hashlib.sha256(daily_inputs.encoded_parameters).hexdigest(),
-        "run": settings.deployment.run,
+    expected = msgspec.structs.replace(
+        announced,
+        public_parameters_file=PUBLIC_PARAMETERS_FILE,
+        public_parameters_sha256=hashlib.sha256(daily_inputs.encoded_parameters).hexdigest(),
+        run=settings.deployment.run,
+    )
+    keys = {
+        "register": json.dumps(expected.public_parameters_file),
+        "register_sha256": json.dumps(expected.public_parameters_sha256),
+        "run": str(expected.run),
     }
-    keys = {key: json.dumps(value) for key, value in local_values.items()}
     digest = hashlib.sha256(msgspec.msgpack.encode(daily_inputs)).hexdigest()
     text = f"# bulletin {digest}\n{set_toml_keys(daily_inputs.inputs.membership_text, keys)}"
     _write(path.with_name(PUBLIC_PARAMETERS_FILE), daily_inputs.encoded_parameters)
     _write(path, text.encode())
     deployment = read_deployment(path)
     # Replacing a line of crafted TOML can change the meaning of the others, so check what is used.
-    if deployment != msgspec.structs.replace(announced, **local_values):
+    if deployment != expected:
         raise SetupError(
             f"the operator's {DEPLOYMENT_FILE} hides other parties, members or settings"
         )
