@@ -200,6 +200,15 @@ def test_a_bundle_weakens_privacy_only_with_consent(
         assert read_deployment(home / "deployment.toml").min_group_size == 1
 
 
+def test_an_invalid_bundle_is_not_installed(hosts: dict[str, Path], tmp_path: Path) -> None:
+    """The next bundle could otherwise weaken privacy while it repairs the file."""
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    bundle = edited_bundle(hosts, tmp_path / "b", "deployment.toml", "format = 1", "format = 9")
+    with pytest.raises(InputError, match="key format"):
+        veilgrid("join", home, bundle)
+    assert read_deployment(home / "deployment.toml").format == 1
+
+
 def test_a_key_in_upper_case_cannot_spoil_the_membership_file(hosts: dict[str, Path]) -> None:
     request = (hosts["coop"] / "coop.request").read_text()
     key = party_keys(hosts["coop"])["coop-party"]

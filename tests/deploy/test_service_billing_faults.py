@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from tests.support.billing_service import BUSES, PARTIES, BillingService
 from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.terms import Member
+from veilgrid.deploy.maintenance import BILLING_RETENTION_DAYS
 from veilgrid.deploy.service import bill_runs
 from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
 from veilgrid.deploy.service.bill_messages import Account, StatementDelivery
@@ -229,16 +230,38 @@ def test_a_site_submits_in_at_most_four_rounds_of_one_run(street):
         call = signed_call(
             RoundCall(committee.committee, number, 0, [1, 2, 3], 1, []), operator.signer
         )
-        submitted.append(any(isinstance(e.message, Submission) for e in gateway.answer(call)))
+        submitted.append(
+            any(isinstance(e.message, Submission) for e in gateway.respond_to_call(call))
+        )
     assert submitted == [True] * 4 + [False] * 2
 
 
-def test_the_limit_allows_at_most_22_rounds_in_a_hundred_days(template):
-    record = PeriodRecord(weekly_job(template))
-    while (start_s := max(next_run_s(record), 0.0)) < 100 * 86_400:
-        record = replace(record, round_count=record.round_count + 1, last_round_s=start_s)
-    assert record.round_count == 19
-    assert record.round_count - 1 + ROUNDS_PER_RUN_MAX == 22  # The last run may use all its rounds.
+def test_the_limit_allows_36_rounds_while_a_period_can_be_corrected(template):
+    """Search all choices of the number of rounds in each run."""
+    job, earliest_s = weekly_job(template), {0: 0.0}
+    for count in range(100):
+        if count in earliest_s:
+            record = PeriodRecord(job, round_count=count, last_round_s=earliest_s[count])
+            if (start_s := max(next_run_s(record), 0.0)) <= BILLING_RETENTION_DAYS * 86_400:
+                for total in range(count + 1, count + ROUNDS_PER_RUN_MAX + 1):
+                    earliest_s[total] = min(earliest_s.get(total, math.inf), start_s)
+    assert max(earliest_s) == 36
+
+
+def test_a_restarted_party_rejects_a_replayed_run(street):
+    job = replace(weekly_job(street), issued_s=120.0)
+    for is_first in (True, False):
+        party = PartyService(weekly(street, PARTIES[0]), set, lambda: 100.0)
+        party.on_message("operator", job)
+        assert bool(party.jobs) == is_first
+
+
+def test_a_site_rejects_a_period_that_overlaps_a_billed_one(street):
+    """Another label for the same days would have a limit of its own."""
+    PeriodRecords(street.settings("anna-site")).save("2026-10-19", PeriodRecord(weekly_job(street)))
+    street.start(*street.nodes(), "dora-site")
+    street.run(3)
+    assert "overlap a period" in street.machines["anna-site"].status.failures["billing"]
 
 
 def test_a_member_that_has_left_blocks_no_correction_and_keeps_its_totals(street):

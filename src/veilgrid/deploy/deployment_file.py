@@ -184,8 +184,12 @@ def read_deployment(path: Path) -> DeploymentFile:
     ConfigError
         Lists all errors.
     """
-    deployment = read_toml(path, DeploymentFile)
-    findings = list(_check_deployment(deployment, str(path)))
+    return validate_deployment(read_toml(path, DeploymentFile), str(path))
+
+
+def validate_deployment(deployment: DeploymentFile, where: str) -> DeploymentFile:
+    """Return a decoded membership file, or raise a `ConfigError` that lists all its errors."""
+    findings = list(_check_deployment(deployment, where))
     if findings:
         raise ConfigError(findings)
     return deployment

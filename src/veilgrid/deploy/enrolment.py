@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from veilgrid.config import load
-from veilgrid.deploy.deployment_file import MPC_SCHEMES
+from veilgrid.deploy.deployment_file import MPC_SCHEMES, validate_deployment
 from veilgrid.deploy.member_data import SITES_FOLDER, newer_template_folder, write_template
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, QUERIES_FILE
 from veilgrid.deploy.settings import (
@@ -277,7 +277,10 @@ def install_bundle(
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
-    offered = load(files[DEPLOYMENT_FILE].decode(errors="replace"), DeploymentFile, where)
+    try:
+        offered = load(files[DEPLOYMENT_FILE].decode(), DeploymentFile, where)
+    except UnicodeDecodeError:
+        raise SetupError(f"{DEPLOYMENT_FILE} in {where} is not UTF-8 text") from None
     if requires_sealed and not (offered.scheme == "sealed" and offered.public_parameters_file):
         raise SetupError(f"{where} is not for the scheme sealed, which keeps your data private")
     if not accepts_weaker_privacy and (changes := _privacy_losses(folder, offered)):
@@ -285,6 +288,8 @@ def install_bundle(
             f"{where} would weaken your privacy: {'; '.join(changes)}. Nothing was changed. "
             "If the community has agreed on this, repeat the command with --accept-weaker-privacy"
         )
+    # An invalid file must not be installed: the next bundle could not be compared with it.
+    validate_deployment(offered, f"{DEPLOYMENT_FILE} in {where}")
     for node in nodes:
         if not (folder / "nodes" / f"{node}.toml").exists():
             _check_node_file(node, files[f"nodes/{node}.toml"], where)

@@ -97,7 +97,9 @@ def join(
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
             raise InputError([Finding("--invitation", "sets the name and the buses", advice)])
-        entries = join_with_invitation(folder, decode_invitation(invitation))
+        entries = join_with_invitation(
+            folder, decode_invitation(invitation), accepts_weaker_privacy=accepts_weaker_privacy
+        )
     elif bundle is not None:
         if roles or buses:
             raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])

@@ -13,7 +13,9 @@ from veilgrid.deploy.settings import DEPLOYMENT_FILE, ProcessEntry, read_deploym
 from veilgrid.errors import Finding, InputError, Unreachable
 
 
-def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[ProcessEntry]:
+def join_with_invitation(
+    folder: Path, invitation: MemberInvitation, *, accepts_weaker_privacy: bool = False
+) -> list[ProcessEntry]:
     """Generate keys in a folder, have the operator admit them, and return the new process.
 
     The call may be repeated, after a failure or a success; it then uses the same keys.
@@ -36,7 +38,9 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[Pro
         raise Unreachable(f"{error}; {advice}") from None
     if response.error:
         raise InputError([Finding("--invitation", f"was rejected: {response.error}")])
-    return install_bundle(folder, response.bundle, requires_sealed=True)
+    return install_bundle(
+        folder, response.bundle, requires_sealed=True, accepts_weaker_privacy=accepts_weaker_privacy
+    )
 
 
 def _has_another_operator(folder: Path, invitation: MemberInvitation) -> bool:

@@ -319,7 +319,9 @@ class DailyRunner:
                 daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
             inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.excluded)
             notices, key_warnings = membership_changes(settings, planning_run, inputs)
-            for notice in notices:
+            # Changed keys are logged now, because the next run compares with these inputs even
+            # if they are rejected below.
+            for notice in (*notices, *key_warnings):
                 _log.warning("%s: %s", planning_run.name, notice)
             if all(
                 entry.node != settings.node
@@ -331,9 +333,10 @@ class DailyRunner:
         warnings = (
             tuple(tariff_warnings(settings, planning_run)) if inputs is None else inputs.warnings
         )
-        warnings = (*warnings, *key_warnings)
         self._status_registry.update(
-            warnings=warnings, left_out=_by_site(settings, excluded_nodes), missing={}
+            warnings=(*warnings, *key_warnings),
+            left_out=_by_site(settings, excluded_nodes),
+            missing={},
         )
         for warning in warnings:
             _log.warning("%s: %s", planning_run.name, warning)

@@ -2,10 +2,10 @@
 
 Each *round*, that is each attempt at the computation, reveals the members' totals to the operator.
 An operator that changes the readings of one account between two rounds can derive the members'
-readings in one interval from the difference. Each site process therefore counts the rounds in which
-it has submitted its readings of a period, and enforces a wait that doubles with every further
-round. The number of rounds thus grows only with the logarithm of the time, and a correction is
-never ruled out. The operator's service counts in the same way, so that no site has to reject it.
+readings in a few intervals from the difference. Each site process therefore counts the rounds in
+which it has submitted its readings of a period, and enforces a wait that doubles with every further
+round, up to three weeks. It stops altogether when the period's daily inputs have been pruned. The
+operator's service counts in the same way, so that no site has to reject it.
 """
 
 import math
@@ -20,13 +20,15 @@ PROMPT_ROUNDS: Final = 8
 ROUNDS_PER_RUN_MAX: Final = 4
 """A run needs a further round for each party that fails, and at most three may fail."""
 _FIRST_WAIT_S: Final = 3600.0
+_WAIT_MAX_S: Final = 21 * 86_400.0
 
 
 def next_run_s(record: PeriodRecord) -> float:
     """Return the earliest start of a period's next run, in seconds since 1970."""
     if record.round_count < PROMPT_ROUNDS:
         return -math.inf
-    return record.last_round_s + math.ldexp(_FIRST_WAIT_S, record.round_count - PROMPT_ROUNDS)
+    wait_s = math.ldexp(_FIRST_WAIT_S, record.round_count - PROMPT_ROUNDS)
+    return record.last_round_s + min(wait_s, _WAIT_MAX_S)
 
 
 def count_round(records: PeriodRecords, label: str, now_s: float) -> None:

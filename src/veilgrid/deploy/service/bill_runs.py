@@ -4,6 +4,7 @@ A period is *closed* once its first bill is stored; a later run yields a correct
 process reports a *version* of its readings of a period, which is the time of their last change.
 """
 
+import itertools
 import logging
 import math
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,7 +20,7 @@ from veilgrid.billing.machines import OperatorMachine
 from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
 from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
 from veilgrid.billing.totals import MICRO, PeriodTotals, Totals
-from veilgrid.deploy.service.bill_limit import count_round, next_run_s
+from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.bill_status import RunState, RunStatus, status_path
 from veilgrid.deploy.service.bill_tables import SubstationMeter, read_operator_addresses
@@ -240,7 +241,11 @@ class OperatorBilling:
         _log.info("billing %s under MPC", job.terms.period())
         roster = self._host.roster(job)
 
+        round_numbers = itertools.count(1)
+
         def on_round() -> None:
+            if next(round_numbers) > ROUNDS_PER_RUN_MAX:  # The sites no longer submit.
+                return
             try:
                 count_round(self._records, period.label, self._host.clock())
             except OSError as error:

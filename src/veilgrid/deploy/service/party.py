@@ -13,6 +13,7 @@ from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
 from veilgrid.deploy.service.periods import party_rejection_reason
 from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS
+from veilgrid.files import PRIVATE_FOLDER, write_file
 from veilgrid.machine import Effect, Machine, NodeId, Send
 from veilgrid.mpc import EnrolledClient
 from veilgrid.mpc.session.member import CommitteeMember
@@ -22,6 +23,7 @@ from veilgrid.tables.diagnostics import format_names
 
 _LIVE_INPUT_TIMEOUT_S: Final = 1.0
 _ROUND_TIMEOUT_S: Final = 10.0
+_LAST_BILL_FILE: Final = "last-billing-run"
 
 
 class PartyService(JobHost):
@@ -33,7 +35,8 @@ class PartyService(JobHost):
             return []
         if isinstance(message, BillJob):
             problem = party_rejection_reason(self.directory, message)
-            self.status.set_failure("billing", problem and f"the terms are rejected: {problem}")
+            problem = f"the terms are rejected: {problem}" if problem else self._record_run(message)
+            self.status.set_failure("billing", problem)
             return [] if problem else self.start(message, self._bill_machine(message))
         if self.settings.node not in message.parties:
             return []
@@ -58,6 +61,21 @@ class PartyService(JobHost):
         scale = 1 if job.is_envelope else INPUT_SCALE
         result = SumResult(job_id(job), tuple(value / scale for value in values), len(included))
         return [Send(NodeId(site), result) for site in included]
+
+    def _record_run(self, job: BillJob) -> str:
+        """Store the time of a billing run; return the problem if it is not new or cannot be stored.
+
+        After a restart, a replayed run would let the operator reuse the sites' submissions.
+        """
+        path = self.settings.state_folder / _LAST_BILL_FILE
+        try:
+            if path.exists() and job.issued_s <= float(path.read_text(encoding="ascii")):
+                return "the operator has announced a run that is not newer than the last one"
+            path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
+            write_file(path, repr(job.issued_s).encode(), durable=True)
+        except (OSError, ValueError) as error:
+            return f"{path} cannot be used ({error})"
+        return ""
 
     def _sum_machine(self, job: SumJob) -> Machine | None:
         """Return a sum's state machine; None for envelopes that contradict the daily inputs."""

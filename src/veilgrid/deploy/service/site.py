@@ -189,6 +189,9 @@ class SiteService(JobHost):
         problem = site_rejection_reason(self.directory, job, self.clock()) if record is None else ""
         if record is not None and record.job != undated_job:
             problem = "they differ from those of the first run"
+        others = (other.job for key, other in self._records.by_label.items() if key != label)
+        if record is None and any(_overlap(job, other) for other in others):
+            problem = problem or "they overlap a period that has been billed"
         if problem:
             raise SetupError(
                 f"the billing terms of the period from {label} are rejected: {problem}"
@@ -199,6 +202,8 @@ class SiteService(JobHost):
 
     def _on_bill(self, job: BillJob) -> list[Effect]:
         label, record = self._accept_terms(job)
+        if all(period.label != label for period in ended_periods(self.directory, self.clock())):
+            raise SetupError(f"the period from {label} is too old to be billed again")
         if self.clock() < next_run_s(record):
             raise SetupError(
                 f"the operator asks again for the readings of the period from {label}, which were "
@@ -244,3 +249,13 @@ class SiteService(JobHost):
         self._records.save(label, replace(record, stored_revisions=record.stored_revisions + 1))
         self.status.set_failure("billing", "")
         _log.info("the statement of %s is in %s", terms.period(), folder)
+
+
+def _overlap(first: BillJob, second: BillJob) -> bool:
+    """Return whether two bills share an interval, whose readings would then count for both."""
+    horizons = first.terms.horizon, second.terms.horizon
+    latest_start_s = max(horizon.local_time(0).timestamp() for horizon in horizons)
+    return all(
+        latest_start_s < horizon.local_time(horizon.interval_count).timestamp()
+        for horizon in horizons
+    )
