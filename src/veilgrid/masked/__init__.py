@@ -1,1 +1,6 @@
-"""The masked scheme: workers solve masked problems, and validators verify and record them."""
+"""The scheme ``masked``: ADMM whose subproblems are solved by untrusted third parties.
+
+Each site hides (masks) its optimisation problem by a secret random affine change of variables.
+Workers solve the transformed problems, and validators verify the solutions and record them on a
+ledger.
+"""

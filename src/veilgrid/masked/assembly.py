@@ -1,10 +1,10 @@
-"""Assemble a masked day: the arguments of each role, and the factories of its processes.
+"""The arguments of each role of the scheme ``masked``, and the factories of its processes.
 
 [masked 9.1, 9.2] describes the roles and the order of operations, and [masked 9.5] restarts.
 
-The *operator* coordinates the day by ADMM. Each site's *edge device* masks its optimisation
-problem, *workers* solve the masked problems, and *validators* verify the solutions and run the
-ledger.
+The *operator* coordinates the planning of one day by ADMM. Each site's controller (its *edge
+device*) masks the site's optimisation problem by a secret random affine change of variables.
+*Workers* solve the masked problems, and *validators* verify the solutions and run the ledger.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -34,7 +34,7 @@ from veilgrid.secret import Randomness
 from veilgrid.signature import SupportsSigning
 
 TIMEOUTS: Final = Timeouts(batch_ns=2_000_000)
-"""The timeouts of a masked day in processes, where sites send together and share batches."""
+"""The timeouts in a deployment. The batch delay lets simultaneous requests share a batch."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +59,7 @@ class ValidatorArguments(msgspec.Struct, frozen=True, tag=True):
 
 
 class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
-    """The arguments of the operator process: public data and the registered forecasts."""
+    """The arguments of the operator process: public data and each bus's demand forecast."""
 
     membership: LedgerMembership = msgspec.field(name="agreement")
     public: bytes
@@ -70,7 +70,7 @@ class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
 
 
 class SiteProcessArguments(msgspec.Struct, frozen=True, tag="GroupArguments"):
-    """The arguments of a site process: the bids of its own sites, by bus name."""
+    """The arguments of a site process: the private data of its own sites, by bus name."""
 
     membership: LedgerMembership = msgspec.field(name="agreement")
     sites: dict[str, bytes]
@@ -101,7 +101,7 @@ def membership_of(
     keys: Mapping[str, bytes] | None = None,
     timeouts: Timeouts | None = None,
 ) -> LedgerMembership:
-    """Name the processes of a day. Without ``keys``, :func:`with_keys` adds them later."""
+    """Name the processes of a run. Without ``keys``, :func:`with_keys` adds them later."""
     buses = tuple(str(site.name) for site in day.sites)
     return LedgerMembership(
         day=day.name,
@@ -117,7 +117,7 @@ def membership_of(
 
 
 def roles_of(membership: LedgerMembership) -> dict[NodeId, str]:
-    """Return the role of each process of a day."""
+    """Return the role of each process of a run."""
     roles = {membership.operator: "operator"}
     roles |= dict.fromkeys(membership.validators, "validator")
     roles |= dict.fromkeys(membership.workers, "worker")
@@ -133,7 +133,7 @@ def needs_evidence(node: NodeId, membership: LedgerMembership) -> bool:
 def role_arguments(
     node: NodeId, day: Day, limits: Limits, membership: LedgerMembership
 ) -> RoleArguments:
-    """Return the part of a day that the process ``node`` may know."""
+    """Return the part of the day's data that the process ``node`` may know."""
     if node == membership.operator:
         return operator_arguments(day, limits, membership)
     if node in membership.validators:
@@ -184,7 +184,7 @@ def site_process_arguments(
 def penalties_of(
     public_parameters: PublicParameters, membership: LedgerMembership, indices: Iterable[int]
 ) -> dict[str, tuple[float, float]]:
-    """Return the penalties of active and reactive demand of those sites that are flexible."""
+    """Return the ADMM penalties of active and reactive demand of those sites that are flexible."""
     penalties = {}
     for index in indices:
         if index in membership.flexible:

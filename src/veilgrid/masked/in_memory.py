@@ -1,10 +1,11 @@
-"""Run the state machines of a masked day step by step in one process [masked 9.7].
+"""Run all state machines of the scheme ``masked`` in one process [masked 9.7].
 
 The machines are the same as in a deployment, but messages are delivered immediately and the clock
 advances only when all machines are waiting.
 
-A *step* is one round on the ledger, in which workers solve one masked subproblem for each flexible
-site and validators approve the operator's report.
+Each site *masks* its ADMM subproblem by a secret random affine change of variables. A *step* is one
+round on the ledger, in which workers solve one masked subproblem (a *task*) for each flexible site
+and validators approve the result that the operator, who coordinates, reports.
 """
 
 from collections.abc import Iterator, Mapping
@@ -43,12 +44,12 @@ _EVENTS_PER_SITE_MAX: Final = 20_000
 
 @dataclass(frozen=True, kw_only=True)
 class MaskedSettings:
-    """The settings of a masked day.
+    """The settings of a run of the scheme ``masked``.
 
     Attributes
     ----------
     exchange
-        The coordination settings. :class:`NeighbourSettings` selects the stopping rule of the
+        The settings of exchange ADMM. :class:`NeighbourSettings` selects the stopping rule of the
         scheme ``neighbour`` and adds its estimated traffic [masked 3.1].
     options
         The masking options.
@@ -68,7 +69,7 @@ SETTINGS: Final = MaskedSettings()
 
 
 class MaskedDay:
-    """The operator, validators, workers and site controllers of a day, and their ledger.
+    """The operator, validators, workers and site controllers that plan a day, and their ledger.
 
     Parameters
     ----------
@@ -157,7 +158,7 @@ class MaskedDay:
 
     @property
     def sites(self) -> EdgeDevices:
-        """The edge devices, until :meth:`release_sites_and_workers`."""
+        """The site controllers, until :meth:`release_sites_and_workers`."""
         invariant(self._sites is not None, "the sites exist until the steps have ended")
         return self._sites  # type: ignore[return-value]
 
@@ -167,7 +168,7 @@ class MaskedDay:
         return sum(self._runtime.frames.values()), sum(self._runtime.sent.values())
 
     def run_steps(self) -> Iterator[Session]:
-        """Run the day; yield the operator's session after each step that validators approved.
+        """Plan the day; yield the operator's ADMM state after each step that validators approved.
 
         Raises
         ------

@@ -1,14 +1,16 @@
-"""Off-ledger messages, journal records and outcomes of a masked day [masked 9.3].
+"""Off-ledger messages, journal records and outcomes of the scheme ``masked`` [masked 9.3].
 
 The ledger orders only digests, and these messages carry the data. Receivers authenticate it by
 digest or signature. The operator's data is trusted only as far as validators and sites can check
 it.
 
-A site's masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. It is either the
-*proximal* ADMM subproblem or the *best response* to prices, which has no penalty term. In each
-*step* on the ledger, every flexible site has one such problem, its *task*, which a worker solves.
-The *recovery rows* turn a masked solution ``y`` into the site's net demand. A *micro-unit* is a
-millionth of a currency unit.
+A site's own optimisation problem, its *bid*, is hidden by a secret random affine change of
+variables, its *mask*. The masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. It is
+either the *proximal* ADMM subproblem, which pulls the net demand towards the operator's copy of it
+(the *target*), or the *best response* to prices, which has no penalty term. In each *step* on the
+ledger, every flexible site has one such problem, its *task*, which a worker solves. The *recovery
+rows* turn a masked solution ``y`` into the site's net demand. A *micro-unit* is a millionth of a
+currency unit.
 """
 
 from typing import Final
@@ -48,7 +50,7 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
 
     @property
     def digest(self) -> bytes:
-        """The digest that the site bids on the ledger."""
+        """The digest by which the site commits to its bid on the ledger."""
         return digest_of("bid", encode(self))
 
     def task_message(
@@ -172,7 +174,7 @@ class SolutionMessage(msgspec.Struct, frozen=True, tag="Solved"):
 
     @classmethod
     def of(cls, site: str, step: int, submission: WorkerSolution) -> "SolutionMessage":
-        """Convert a submission to its wire form."""
+        """Convert a worker's signed solution to its wire form."""
         commitment, solution = submission
         parts = (part.astype("<i8").tobytes() for part in (solution.y, solution.multipliers))
         return cls(site, step, commitment, *parts)
@@ -197,7 +199,10 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
     ----------
     demand_p, demand_q, target_p, target_q : (flexible site, interval) doubles
     price_p, price_q, total_p, total_q : (bus, interval) doubles
-        The prices and net demands of all buses, in the last step only.
+        The prices and net demands of all buses, in the last step only. That step also has the
+        targets of all buses.
+    rent : currency
+        The congestion rent, in the last step only.
     tightening_margin : per-unit
         The constraint tightening margin with which the last network step gives these prices.
         Validators use it to repeat that step. It is not part of the approved digest.
@@ -266,7 +271,7 @@ OFF_LEDGER_MESSAGES = (
     | FetchCosts
 )
 MESSAGES = DAY_MESSAGES | OFF_LEDGER_MESSAGES
-"""The message types of a masked day."""
+"""The message types of the scheme."""
 
 
 # -- local commands, which the host process passes to its own state machine -----------------------
@@ -299,9 +304,9 @@ class DeclarationReceived(msgspec.Struct, frozen=True, tag="Known"):
 
 
 class CoordinationStarted(msgspec.Struct, frozen=True, tag="Begun"):
-    """Journal record that the operator began coordinating without these sites.
+    """Journal record that the operator began coordinating, without the ``excluded`` sites.
 
-    Journals of earlier versions lack ``starts_from_tariff``. Such days resume as they began, from
+    Journals of earlier versions lack ``starts_from_tariff``. Such runs resume as they began, from
     the forecasts and with fixed penalties.
     """
 
@@ -341,14 +346,14 @@ RECORDS = (
     | SolutionsReceived
     | SolutionMessage
 )
-"""The record types in the journals of a masked day."""
+"""The record types in the journals of the scheme."""
 
 
 # -- outcomes -------------------------------------------------------------------------------------
 
 
 class StepEnded(msgspec.Struct, frozen=True, tag=True):
-    """The operator's progress report on an approved step, for the dashboard."""
+    """The operator's report of an approved step and its ADMM residuals, for the dashboard."""
 
     step: int
     kind: str
@@ -371,6 +376,11 @@ class DayResult(msgspec.Struct, frozen=True, tag=True):
     payments
         By bus, micro-units.
     demand_p, demand_q : (bus, interval) doubles
+    is_ac_passed, vm_min_pu, vm_max_pu, loading_max
+        Whether an AC power flow of the plan respects the network limits, and its extreme voltage
+        magnitudes and branch loading.
+    dropped_workers
+        The workers that were taken off a task, each followed by the reason.
     """
 
     status: str

@@ -1,10 +1,13 @@
-"""The operator of a masked day, who opens, coordinates and settles it [masked 9.4].
+"""The operator of the scheme ``masked``, who coordinates and settles a day's plan [masked 9.4].
 
-In each *step* on the ledger, the operator sends ADMM prices and targets to the flexible sites. They
-determine the linear cost c' of each site's masked problem, its *task*, which a worker solves. A
-site's *declaration* holds its forecast and its *recovery rows*, with which the operator turns a
-masked solution into the site's net demand. Handlers do no I/O and return effects
-(:mod:`veilgrid.machine`).
+Each site hides its optimisation problem, its *bid*, by a secret random affine change of variables
+(masking), and commits to the bid on the ledger.
+
+In each *step* on the ledger, the operator sends ADMM prices and *targets* (its own copies of the
+net demands) to the flexible sites. They determine the linear cost c' of each site's masked problem,
+its *task*, which a worker solves. A site's *declaration* holds its forecast and its *recovery
+rows*, with which the operator turns a masked solution into the site's net demand. Handlers do no
+I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 from collections.abc import Sequence
@@ -103,7 +106,7 @@ class RegisteredForecasts:
 
 
 class Operator:
-    """The state machine that opens a day, coordinates its sites and settles their payments.
+    """The state machine that opens a day on the ledger, coordinates the sites and settles.
 
     Parameters
     ----------
@@ -508,7 +511,7 @@ class Operator:
         ]
 
     def _propose(self) -> list[Effect]:
-        """Propose the last step to the validators, and again after an exclusion."""
+        """Propose the latest step to the validators, and again after an exclusion."""
         session, view = self._require_session(), self.ledger.view
         report, step = session.report, view.iteration
         if report is None or report.step != step or view.proposal is not None:
@@ -613,7 +616,7 @@ class Operator:
         ]
 
     def exchange_cost(self, demand_p: Floats) -> float:
-        """Return the cost of the exchange at the substation, in currency units."""
+        """Return the cost of the power exchanged at the substation, in currency units."""
         public_parameters, exchange = self.public.public_parameters, demand_p.sum(axis=0)
         return float(
             np.maximum(public_parameters.buy * exchange, public_parameters.sell * exchange).sum()

@@ -1,4 +1,8 @@
-"""Scheme ``masked``: a day whose site problems are solved masked, by third parties [masked 3].
+"""The scheme ``masked``: plan a day by ADMM, with untrusted solvers for the sites [masked 3].
+
+Each site hides its subproblem by a *mask*, a secret random affine change of variables. Workers
+solve the masked problems, and validators verify the solutions and record each round (a *step*) on a
+ledger.
 
 The state machines of a deployment plan the day in this process. This module adds two things that
 need the data of all sites: collecting the set-points, and diagnosing an infeasible day.
@@ -47,7 +51,7 @@ MEMORY_MAX: Final = 32 * 2**30
 
 
 class MaskedOutcome(NamedTuple):
-    """The outcome of a masked day.
+    """The outcome of a run of the scheme.
 
     Attributes
     ----------
@@ -75,7 +79,7 @@ class IterationTrace(NamedTuple):
     problems, masked_solutions
         The masked problems and solutions that the validators hold.
     solutions
-        All variables as the edge devices recover them: the ground truth for attacks.
+        All variables as the sites recover them: the ground truth for attacks.
     """
 
     iteration: int
@@ -180,7 +184,7 @@ def _coordinate(
     progress: ProgressCallback | None,
     on_trace: Callable[[IterationTrace], None] | None,
 ) -> CoordinationRun:
-    """Run steps until the day has ended, has proved infeasible, or is interrupted."""
+    """Run steps until ADMM has ended, the day has proved infeasible, or the user interrupts."""
     status, violations, reported_count = None, tuple[tuple[int, int, float], ...](), 0
     try:
         for session in masked_day.run_steps():

@@ -1,9 +1,12 @@
-"""The coordination state of a masked day, derived from the solutions received so far.
+"""The operator's ADMM state in the scheme ``masked``, derived from the solutions so far.
 
 After a restart, the operator replays its journal and reaches the same state.
 
-In each *step* on the ledger, workers solve one masked subproblem for every flexible site. The
-prices and targets determine its linear cost c'.
+Each site *masks* its subproblem by a secret random affine change of variables, and discloses only
+the rows of that transformation that recover its net demand. In each *step* on the ledger, workers
+solve one masked subproblem for every flexible site. A step is an ADMM iteration or a check of the
+optimality gap, and it is discarded if a site is excluded meanwhile. The prices and the *targets*
+(the operator's copies of the net demands, ADMM's z) determine a subproblem's linear cost c'.
 """
 
 from dataclasses import dataclass, field, replace
@@ -60,9 +63,16 @@ class Session:
     Attributes
     ----------
     bids
-        The registered data of each flexible site.
+        The data that each flexible site has registered about its masked problem.
     forecast_p, forecast_q : (bus, interval), per-unit
         The net demands of inflexible sites and of sites that do not take part.
+    status
+        Empty while the run continues, then the loop's final status, or ``nobody`` if every flexible
+        site was excluded.
+    primal
+        The largest difference between a net demand and its target, per-unit.
+    report
+        The result of the latest step, which the validators approve.
     last_applied_step
         The last ledger step whose solutions were applied.
     solutions
@@ -120,6 +130,7 @@ class Session:
         """Start from the best responses to the tariff or, for old journals, from the forecasts.
 
         The final iterate of the previous day, if given, is applied after the first solutions.
+        Residual balancing of the ADMM penalties (``BalancingMode``) is off for old journals.
         """
         public_parameters, settings = self.public.public_parameters, self.public.settings
         buses = self.active_buses
@@ -220,7 +231,7 @@ class Session:
         )
 
     def _report_check(self, step: int) -> StepReport:
-        """Report a check of the plan; the last one includes the data for the settlement."""
+        """Report a check of the optimality gap; the last one includes the settlement's data."""
         if self.loop.status is not RunStatus.CONVERGED:
             return StepReport(step, BEST_RESPONSE, tuple(self.active_sites))
         target, demand = self.loop.network_result, self.loop.demand

@@ -1,9 +1,11 @@
-"""A site process, whose edge devices bid, announce problems and recover schedules [masked 9.4].
+"""A process that runs site controllers in the scheme ``masked`` [masked 9.4].
 
-An *edge device* is a site's controller, and its *bid* is the site's optimisation problem. In each
-*step* on the ledger, the operator's prices determine the linear cost c' of the masked problem, and
-the device announces the digest of that problem for a worker to solve. Handlers do no I/O and return
-effects (:mod:`veilgrid.machine`).
+An *edge device* is a site's controller, and its *bid* is the site's optimisation problem, which it
+hides by a *mask*, a secret random affine change of variables. Its *declaration* gives the operator
+its forecast and the rows of the mask that recover its net demand. In each *step* on the ledger, the
+operator's prices and *targets* (ADMM's copies of the net demand) determine the linear cost c' of
+the masked problem, and the device announces the digest of that problem for a worker to solve.
+Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 import hashlib
@@ -138,7 +140,7 @@ class EdgeDevices:
 
     Parameters
     ----------
-    sites, costs_alone
+    sites, standalone_costs
         Each site's bid and stand-alone cost, by bus name. Without the costs, the operator receives
         none at the end of the day.
     penalties
@@ -350,7 +352,7 @@ class EdgeDevices:
         return effects
 
     def _recover_setpoints(self, name: str) -> None:
-        """Recover the set-points of the newest accepted solution, ignoring optimality checks."""
+        """Recover the set-points of the newest accepted solution, ignoring gap checks."""
         device = self.devices[name]
         if device.edge is None or device.accepted in (None, device.recovered):
             return

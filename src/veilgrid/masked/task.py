@@ -1,9 +1,10 @@
 """Verify a masked solution without trusting the worker that produced it.
 
-A task is identified by the digest of its data, and a worker signs the digests of the task and its
-solution. Each validator checks the signature and the digests, recomputes the optimality certificate
-from the masked data, and votes. ``2f + 1`` of the ``3f + 1`` votes decide [masked 4]. The threat
-model is in [privacy 3].
+A *task* is one site's ADMM subproblem in one iteration, *masked* by a secret random affine change
+of variables. It is identified by the digest of its data, and the worker that solves it signs the
+digests of the task and its solution. Each validator checks the signature and the digests,
+recomputes the optimality certificate from the masked data, and votes. ``2f + 1`` of the ``3f + 1``
+votes decide [masked 4]. The threat model is in [privacy 3].
 
 A masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. A site registers two: the
 *proximal* ADMM subproblem, and the *best response* to prices, which has no penalty term.
@@ -191,7 +192,7 @@ def rejection_reason(
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorSet:
-    """``3f + 1`` validators that each recompute every optimality certificate.
+    """``3f + 1`` validators, each of which recomputes an optimality certificate to vote on it.
 
     Attributes
     ----------
@@ -214,7 +215,7 @@ class ValidatorSet:
     def collect_votes(
         self, task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
     ) -> list[Vote]:
-        """Collect independent votes until a quorum agrees."""
+        """Collect the independent votes of the first ``2f + 1`` validators."""
         collected: list[Vote] = []
         for name in self.names[: self.quorum]:
             reason = rejection_reason(task, problem, submission, verify_key)
@@ -259,7 +260,7 @@ def scale_penalty(
     """Return the proximal problem with its penalties scaled by ``BALANCE_FACTOR ** exponent``.
 
     The two registered H' differ by the penalties alone, so nothing is registered again [masked 5].
-    Entry by entry it is the same on every processor, and so is its digest.
+    The result is computed entry by entry, so it and its digest are the same on every processor.
     """
     key = proximal.digest, best_response.digest, exponent
     scaled = _SCALED_PROBLEMS.get(key)

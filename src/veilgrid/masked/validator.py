@@ -1,9 +1,13 @@
-"""The validator of a masked day: a ledger replica that also verifies results [masked 9.4].
+"""The validator of the scheme ``masked``: a ledger replica that verifies results [masked 9.4].
+
+Each site hides its optimisation problem, its *bid*, by a secret random affine change of variables
+(masking), and commits to the bid on the ledger.
 
 In each *step* on the ledger, every flexible site has one *task*: the masked problem
 ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``, which a worker solves. The operator then proposes a
-report. Floating-point checks cannot run in the replicated state machine, so each validator runs
-them here and submits a vote. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
+report with the net demands and their *targets*, which are its own ADMM copies of them.
+Floating-point checks cannot run in the replicated state machine, so each validator runs them here
+and submits a vote. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -111,7 +115,7 @@ class Validator(DayReplica):
     ----------
     public
         The network and the tariff, with which the last step is recomputed.
-    tells_all
+    reports_outcomes
         Whether the replica's outcomes are passed on as effects, for checkers and exports.
     """
 
@@ -365,7 +369,7 @@ class Validator(DayReplica):
         return effects
 
     def _matches_bid(self, step: int, site: str) -> bool:
-        """Return whether a task's H', G', h' are those that the site has bid."""
+        """Return whether a task's H', G', h' are those that the site has committed to."""
         task_message, digests = self.cache.tasks[step, site], self._bid_digests.get(site)
         if digests is None or digests.digest != self.view.bids.get(site):
             return False
@@ -461,7 +465,7 @@ class Validator(DayReplica):
         return []
 
     def _public_day_after_exclusions(self) -> PublicDay:
-        """Return the public day with excluded sites as inflexible sites."""
+        """Return the day's public data, in which excluded sites count as inflexible."""
         public_parameters = self.public.public_parameters
         for site in self.view.excluded:
             public_parameters = public_parameters.without_site(

@@ -1,8 +1,9 @@
-"""The worker of a masked day, which solves and signs its assigned tasks [masked 9.4].
+"""The worker of the scheme ``masked``, which solves and signs its assigned tasks [masked 9.4].
 
 A *task* is one site's masked problem ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'`` in one *step*
-on the ledger. The site sends H', G' and h' once, and the operator sends c' for each step. Handlers
-do no I/O and return effects (:mod:`veilgrid.machine`).
+(round) on the ledger. Masking is a secret random affine change of variables. The site sends H', G'
+and h' once, and the operator sends c' for each step. Handlers do no I/O and return effects
+(:mod:`veilgrid.machine`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -191,7 +192,7 @@ class Worker:
     Parameters
     ----------
     me, membership, signer
-        The worker's name, the day's membership and the worker's signing key.
+        The worker's name, the participants of the run and the worker's signing key.
     records
         The journal's records, which hold only its submissions. Its tasks come from the ledger.
     """

@@ -1,1 +1,1 @@
-"""The replicated application that records a planned day."""
+"""The replicated application that records how one day is planned and settled."""

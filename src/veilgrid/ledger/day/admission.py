@@ -2,7 +2,7 @@
 
 Each validator challenges a participant with its own nonce and verifies the evidence outside the
 replicated state machine [attestation 8]. This module only counts the votes. A vote may change from
-yes to no, because evidence can expire or be revoked, but never back within a day.
+yes to no, because evidence can expire or be revoked, but never back during the planning of one day.
 """
 
 from typing import Final

@@ -1,13 +1,13 @@
-"""The replicated state machine that records planned days [ledger 9].
+"""The replicated state machine that records the planning and settlement of days [ledger 9].
 
 ``apply`` is a pure function of the state, the context and an operation. It uses only integers, and
 it returns a rejection as a result. Validators run their numerical checks elsewhere and submit
 votes, which this module counts up to a quorum of 2f + 1.
 
-An operator opens a day, and sites commit to their bids. Validators generate a random beacon by
-commit and reveal. In each iteration, a site announces a *task* (the digest of its masked
-optimisation problem), the beacon assigns workers to solve it, and validators vote on the solutions.
-The day ends with a settlement of payments.
+An operator opens a day, and each site commits to its optimisation problem by a digest, its *bid*.
+Validators generate a random beacon by commit and reveal. In each iteration, a site announces a
+*task* (the digest of its randomly transformed subproblem), the beacon assigns workers to solve it,
+and validators vote on the solutions. The day ends with a settlement of payments.
 
 Rejection reasons are hashed into the records, so their wording cannot change. In them, a *seal* is
 a commitment to a beacon value, a *draw* is an assignment of workers, a site *without choice* has no
@@ -185,7 +185,7 @@ class DayApplication:
         return admission is not None and admission.verdict is True
 
     def _ineligible_workers(self, day: LedgerDay) -> set[str]:
-        """Return the workers that are banned or lack accepted evidence."""
+        """Return the workers that are banned or lack accepted attestation evidence."""
         if not self.roles.is_attested:
             return set(day.banned)
         workers = self.roles.workers

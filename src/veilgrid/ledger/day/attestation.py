@@ -102,7 +102,7 @@ class AttestingValidator(AttestingParticipant):
 
     Parameters
     ----------
-    assessor
+    verifier
         This validator's own verifier.
     """
 
@@ -120,7 +120,7 @@ class AttestingValidator(AttestingParticipant):
         self._has_challenged = False
 
     def handle(self, event: Event) -> list[Effect]:
-        """Send challenges when the day opens and on retransmission, and verify the responses."""
+        """Send challenges when the ledger opens the day and on retries; verify the responses."""
         match event:
             case Received(sender, EvidenceResponse() as response):
                 return self._on_response(sender, response)

@@ -1,4 +1,4 @@
-"""The participants of a day's ledger, and the client with which they write to and follow it.
+"""The participants of the ledger that records a day's planning, and their client for it.
 
 Validators run the replicas. The operator, the sites and the workers that solve the sites' problems
 are clients. They are also *followers*: they accept a record once f + 1 validators report it.
@@ -36,7 +36,7 @@ _OPERATIONS_MAX: Final = 200
 
 
 class Timeouts(msgspec.Struct, frozen=True):
-    """Timeouts of a day, in nanoseconds.
+    """The timeouts of a run, in nanoseconds.
 
     Attributes
     ----------
@@ -45,7 +45,8 @@ class Timeouts(msgspec.Struct, frozen=True):
     site_ns, worker_ns
         How long validators wait for a site to announce its problem and for a worker to solve it.
     bids_ns
-        How long the operator waits for bids, and for the sites' costs at the end.
+        How long the operator waits for the sites to commit to their problems (their bids), and for
+        the sites' costs at the end.
     client_ns, view_ns, status_ns
         The client's retransmission timeout, the view-change timeout, and the interval between the
         replicas' status messages.
@@ -64,10 +65,12 @@ class Timeouts(msgspec.Struct, frozen=True):
 
 
 class LedgerMembership(msgspec.Struct, frozen=True):
-    """The membership of a day, identical for all participants.
+    """The participants of a run and their keys, identical for all of them.
 
     Attributes
     ----------
+    day
+        The name of the day that is planned.
     buses
         All sites, in bus order.
     flexible
@@ -232,7 +235,7 @@ class Clients:
 
 
 class LedgerClient:
-    """Base of participants without a replica: it submits operations and follows the records."""
+    """Submit operations and follow the records, for a participant without a replica."""
 
     def __init__(
         self,

@@ -1,11 +1,11 @@
-"""Run the ledger of a day, with all replicas and clients, in one process [masked 4.1].
+"""Run the ledger of a day's planning, with all replicas and clients, in one process [masked 4.1].
 
 The replicas are the same as in a deployment, but messages are delivered immediately, no clock runs
 and nothing fails. The records, votes and proofs are the same too, so a third party can verify the
 export.
 
 A *step* is one iteration on the ledger. In each step, a flexible site has a *task*: an optimisation
-problem that a worker solves.
+problem that a worker solves. The *beacon* is the random value that assigns workers to tasks.
 """
 
 import hashlib
@@ -81,9 +81,9 @@ class InMemoryLedger:
     day
         The name of the day.
     bids
-        Digest of each site's registered bid, by site name.
-    rigid
-        Sites without flexibility, which bid and are paid but have no tasks.
+        The digest by which each site commits to its optimisation problem, by site name.
+    inflexible
+        Sites without flexibility, which submit a digest and are paid but have no tasks.
     workers
         The workers' keys by name. Without workers the day has no tasks.
     validators
@@ -190,7 +190,7 @@ class InMemoryLedger:
     def _order_operations(
         self, operations: Mapping[str, Sequence[bytes]]
     ) -> dict[str, list[bytes]]:
-        """Submit operations and deliver messages until the queue is empty."""
+        """Submit operations and deliver messages until none is left."""
         for name, batch in operations.items():
             for first in range(0, len(batch), OPERATION_COUNT_MAX):
                 part = tuple(batch[first : first + OPERATION_COUNT_MAX])

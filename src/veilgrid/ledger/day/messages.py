@@ -1,4 +1,4 @@
-"""Off-ledger messages for following a day's records and for attestation."""
+"""Off-ledger messages for following the ledger's records and for attestation."""
 
 import msgspec
 
@@ -35,7 +35,7 @@ class EvidenceResponse(msgspec.Struct, frozen=True, tag="Shown"):
 
 
 MESSAGES = LEDGER_MESSAGES | RecordAnnouncement | FetchRecords | Challenge | EvidenceResponse
-"""The message types that every day on a ledger uses."""
+"""The message types that every scheme with a ledger uses."""
 
 
 class ClientRecord(msgspec.Struct, frozen=True, tag="Seated"):

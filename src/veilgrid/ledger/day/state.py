@@ -1,4 +1,8 @@
-"""The immutable replicated state of days, and its transitions [ledger 9.2]."""
+"""The immutable replicated state of the days being planned, and its transitions [ledger 9.2].
+
+In each iteration, a flexible site has a *task*: an optimisation problem that a worker solves and
+whose solution the validators vote on.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -69,15 +73,28 @@ class LedgerDay(msgspec.Struct, frozen=True):
     ----------
     redundancy
         The number of workers that solve each task.
+    is_bidding, bids
+        Whether sites may still commit to their optimisation problems, and the digest by which each
+        site has done so.
+    excluded
+        The sites that no longer take part, each with the reason.
     beacon_commitments, beacon_values, beacon_skipped
         The validators' commitments to their parts of the random beacon, the revealed values, and
         the validators that were skipped because they did not reveal in time.
+    beacon
+        The random value that assigns workers to tasks, or empty until it is determined.
+    banned
+        The workers that submitted a wrong solution and get no further tasks on this day.
+    proposal, settlement
+        The operator's proposal that is being voted on, and the approved payments.
     final_iteration
         The approved final iteration, once there is one.
     votes
         The undecided votes, by topic and validator.
     inflexible
         The sites without flexibility, which have no tasks.
+    admissions
+        The validators' votes on each participant's attestation evidence.
     """
 
     sites: tuple[str, ...]
@@ -106,7 +123,17 @@ class LedgerDay(msgspec.Struct, frozen=True):
 
 
 class LedgerState(msgspec.Struct, frozen=True):
-    """The complete replicated state. ``closed`` holds each closed day's settlement digest."""
+    """The complete replicated state.
+
+    Attributes
+    ----------
+    days, closed
+        The open days, and the settlement digest of each closed day, by name.
+    performance
+        The reliability and speed of each worker.
+    disqualified
+        The validators whose votes no longer count, each with the reason.
+    """
 
     days: dict[str, LedgerDay] = {}
     closed: dict[str, bytes] = {}
@@ -115,7 +142,10 @@ class LedgerState(msgspec.Struct, frozen=True):
 
 
 class Roles(msgspec.Struct, frozen=True):
-    """The roles of the configuration's clients and replicas, which determine their permissions."""
+    """The roles of the configuration's clients and replicas, which determine their permissions.
+
+    With ``is_attested``, sites and workers need accepted attestation evidence to take part.
+    """
 
     operator: str
     validators: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""Follow a day's ledger: accept records that f + 1 validators report, and build a view of them.
+"""Follow the ledger of a day's planning: accept records that f + 1 validators report.
 
 A *step* is one iteration on the ledger. A *task* is a site's problem in one step, which a worker
 solves. The *beacon* is the day's random value, which validators generate by commit and reveal.
@@ -40,7 +40,7 @@ from veilgrid.ledger.day.operations import (
 from veilgrid.ledger.pbft.service import Record
 
 BUFFERED_RECORDS_MAX: Final = 20_000
-"""The limit of records that are buffered beyond the first one without agreement."""
+"""The limit of records that are buffered beyond the first one that is not yet accepted."""
 ANNOUNCEMENT_RECORDS_MAX: Final = 512
 """The limit of records in one announcement."""
 
@@ -116,6 +116,14 @@ class DayView:
 
     Attributes
     ----------
+    is_bidding, bids
+        Whether sites may still commit to their optimisation problems, and the digest by which each
+        site has done so.
+    excluded
+        The sites that no longer take part, each with the reason.
+    beacon_committed, beacon_revealed, beacon_skipped
+        The validators that have committed to a value, have revealed it, or did not reveal it in
+        time.
     iteration
         The current step, counted from 1.
     replaced_workers

@@ -67,9 +67,9 @@ class Client:
         The first configuration.
     records
         The records of the write-ahead log. Unanswered requests are sent again.
-    patience_ns
+    timeout_ns
         The timeout after which a request goes to all replicas. It doubles up to 64 times its value.
-    asks_all
+    broadcasts
         Whether to send to all replicas at once, for consensus engines whose next proposer is
         unknown.
     first_operations

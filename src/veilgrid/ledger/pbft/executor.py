@@ -50,7 +50,7 @@ class Executor:
     ----------
     records
         The records of the write-ahead log, oldest first.
-    again_ns
+    resend_ns
         The interval at which the last checkpoint is resent, for validators that were offline.
 
     Attributes

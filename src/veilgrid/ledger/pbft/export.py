@@ -72,7 +72,7 @@ class ProofFile(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class Archive:
-    """Collect the outcomes of one or more replicas into an export."""
+    """Collect the records and certificates that one or more replicas report into an export."""
 
     genesis: Configuration
     records: list[bytes] = field(default_factory=list)
@@ -151,6 +151,11 @@ class CheckedExport:
 
     Attributes
     ----------
+    ledger
+        The ledger's identifier.
+    sequence, record_count, root, signers
+        The certified checkpoint's sequence number, number of records and Merkle root, and the
+        replicas that signed it.
     problems
         The reasons why the export is invalid, or empty if it is valid.
     """

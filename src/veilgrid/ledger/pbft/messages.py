@@ -236,7 +236,11 @@ class Reply(msgspec.Struct, frozen=True, tag=True):
 
 
 class Status(msgspec.Struct, frozen=True, tag=True):
-    """A replica's progress. Peers respond with the messages that it is missing."""
+    """A replica's progress. Peers respond with the messages that it is missing.
+
+    ``is_changing`` is true during a view change. ``executed`` and ``stable`` are the sequence
+    numbers of its last executed batch and of its stable checkpoint.
+    """
 
     view: int
     is_changing: bool
@@ -476,5 +480,5 @@ def verify_lineage(
     if configuration.digest() != lineage.stable.summary.configuration_digest:
         return None
     if lineage.reconfigurations and lineage.reconfigurations[-1][0] == lineage.stable:
-        return configuration  # The boundary itself, which was verified above.
+        return configuration  # The last change's checkpoint, which was verified above.
     return configuration if verify_certificate(signing, configuration, lineage.stable) else None

@@ -130,6 +130,8 @@ class Service:
     boundary_distance
         A configuration change takes effect at the first multiple of ``checkpoint_interval`` that is
         at least this many sequence numbers ahead, so that no later batch can be in flight.
+    approvals
+        The next configuration that each replica has voted for.
     """
 
     application: Application
@@ -205,7 +207,10 @@ class Service:
         return result
 
     def _configure(self, client: str, operation: bytes) -> bytes:
-        """Count a replica's approval of a new configuration [ledger 8]."""
+        """Execute a system operation: a checkpoint request, or approval of a new configuration.
+
+        A configuration is scheduled once a quorum of replicas has approved it [ledger 8].
+        """
         if operation == CHECKPOINT_OPERATION:
             return DONE
         if not operation.startswith(_CONFIGURE_PREFIX):

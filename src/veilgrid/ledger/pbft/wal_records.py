@@ -29,7 +29,7 @@ class BatchPrepared(msgspec.Struct, frozen=True, tag="Locked"):
 
 
 class BatchCommitted(msgspec.Struct, frozen=True, tag="Committed"):
-    """Written before the replica reports a confirmed sequence number to its process.
+    """Written before the replica reports a committed batch to its host process.
 
     The batch is left out where an earlier record holds it.
     """

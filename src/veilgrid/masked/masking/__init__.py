@@ -1,1 +1,1 @@
-"""The masking transformation and its solver."""
+"""Hide a quadratic program by a random affine change of variables, and solve the result."""

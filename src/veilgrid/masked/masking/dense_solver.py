@@ -21,7 +21,7 @@ from veilgrid.qp.solve import solve
 PRIMAL_MAX = 1e-6
 DUAL_MAX = 1e-6
 GAP_MAX = 1e-6
-"""The validators' tolerances; the last two are relative to the size of the problem's costs."""
+"""The tolerances for accepting a solution; the last two are relative to the problem's costs."""
 
 ITERATION_COUNT_MAX = 60
 CORRECTION_COUNT_MAX = 12
@@ -40,12 +40,14 @@ WEIGHT_MAX = 1e20
 
 @dataclass(frozen=True, kw_only=True)
 class DenseSolution:
-    """A worker's primal and dual solution, in integer multiples of 1e-9.
+    """A primal and dual solution, in integer multiples of 1e-9.
 
     Attributes
     ----------
     y : (masked,), int64
     multipliers : (row,), int64
+    method
+        The name of the method that found the solution.
     """
 
     y: "np.ndarray[tuple[int], np.dtype[np.int64]]" = field(repr=False)
@@ -111,7 +113,7 @@ def certificate(problem: MaskedProblem, solution: DenseSolution) -> Certificate:
 
 
 def is_acceptable(residuals: Certificate) -> bool:
-    """Return whether validators accept a solution with this certificate."""
+    """Return whether a solution with these residuals is within the tolerances."""
     return residuals.is_accepted(PRIMAL_MAX, DUAL_MAX, GAP_MAX)
 
 

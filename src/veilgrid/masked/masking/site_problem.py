@@ -1,8 +1,10 @@
 """A site's subproblem of exchange ADMM in standard form, ready to be masked.
 
-The variables are the site's setpoints, followed by its active net demand and, if there are limits,
-its reactive net demand. The power balance links them. The net demands are the coupling variables,
-and the site discloses only the rows of its mask that recover them [masked 2].
+The variables are the site's setpoints, followed by its active net demand and, if there are network
+limits, its reactive net demand. The power balance links them. The net demands are the coupling
+variables, and the site discloses only the rows of its *mask* (a secret random affine change of
+variables) that recover them [masked 2]. The ADMM penalty pulls them towards the coordinator's
+copies, the *targets*.
 """
 
 from dataclasses import dataclass, field, replace
@@ -93,7 +95,8 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     site
         The site's data.
     penalty_p, penalty_q : >= 0, currency per per-unit squared and interval
-        Without limits ``penalty_q`` is zero and reactive demand is left out.
+        The ADMM penalties. Without network limits, ``penalty_q`` is zero and reactive demand is
+        left out.
     """
     setpoint_count, interval_count = len(site.linear), site.interval_count
     flow_count = 2 if penalty_q > 0.0 else 1

@@ -1,9 +1,10 @@
 """Masking of quadratic programs: ``x = N R y + x0`` [masked 1]. Masking is not encryption.
 
 ``N`` spans the null space of the equality rows, ``R`` is a random invertible matrix, ``x0`` a
-random solution of the equality rows. A worker gets ``H', c', G', h'`` and never ``N R`` or ``x0``.
-What it can still learn is measured by :mod:`veilgrid.study.leakage.unmasking`: for any choice
-of the three, ``h' - G'y = h - Gx``, so every constraint reveals its slack [privacy 4].
+random solution of the equality rows. The untrusted solver (a *worker*) gets the transformed data
+``H', c', G', h'`` and never ``N R`` or ``x0``. What it can still learn is measured by
+:mod:`veilgrid.study.leakage.unmasking`: for any choice of ``N``, ``R`` and ``x0``,
+``h' - G'y = h - Gx``, so every constraint reveals its slack [privacy 4].
 """
 
 import hashlib
@@ -37,8 +38,10 @@ class StandardForm:
     ----------
     quadratic : (variable, variable), symmetric, positive semidefinite
     linear : (variable,)
-    equality_matrix : (equality, variable); equal_to : (equality,)
-    matrix : (row, variable); bound : (row,), finite
+    equality_matrix : (equality, variable)
+    equality_rhs : (equality,)
+    matrix : (row, variable)
+    bound : (row,), finite
     """
 
     quadratic: sparse.csr_matrix = field(repr=False)
@@ -129,7 +132,7 @@ class MaskedProblem:
 
 
 def linear_digest(problem: bytes, linear: Floats) -> bytes:
-    """Return the digest of one iteration's task: the problem's digest and its c'."""
+    """Return the digest of one iteration's problem, from the digest of H', G', h' and its c'."""
     return hashlib.sha256(b"masked task 1 " + problem + encode_doubles(linear)).digest()
 
 
@@ -159,7 +162,7 @@ class RecoveryRows:
 
 
 class Mask:
-    """The secret key of one masked problem, which stays on the site's edge device.
+    """The secret key of one masked problem, which stays on the site's controller.
 
     Parameters
     ----------

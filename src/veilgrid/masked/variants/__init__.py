@@ -1,1 +1,1 @@
-"""Schemes for comparison: the masked consensus ADMM of [Sun 2024], and plaintext ledgers."""
+"""Schemes for comparison: the consensus ADMM of [Sun 2024], and ledgers with plaintext data."""

@@ -1,8 +1,12 @@
 """A site's subproblem of consensus ADMM [Sun 2024] in standard form, ready to be masked.
 
 The variables are the site's setpoints, its copies of the flow from its parent and of the parent's
-squared voltage, its own squared voltage, and the total flow to its children. The edge device splits
-that total among the children according to their targets [masked 3.2; coordination 11.2].
+squared voltage, its own squared voltage, and the total flow to its children. The site's controller
+splits that total among the children according to their *targets*, the values towards which the ADMM
+penalty pulls the copies [masked 3.2; coordination 11.2].
+
+Masking hides the problem by a secret random affine change of variables. A *junction* is a site's
+bus together with the branch from its parent.
 """
 
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""A model of the traffic that a deployment of the comparison schemes would cause."""
+"""Estimate the network traffic of ledger-based schemes that only run in one process."""
 
 from dataclasses import dataclass
 
@@ -24,6 +24,6 @@ class Traffic:
         self.count_message(size, self.validator_count)
 
     def count_batch(self) -> None:
-        """Count agreement on one batch: pre-prepare, prepare, commit between all validators."""
+        """Count pBFT consensus on one batch: the pre-prepare, prepare and commit messages."""
         n = self.validator_count
         self.count_message(ORDERING_MESSAGE_BYTES, (n - 1) + (n - 1) * (n - 1) + n * (n - 1))

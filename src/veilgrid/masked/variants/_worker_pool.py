@@ -1,9 +1,10 @@
 """Workers and validators for the consensus ADMM of [Sun 2024], called in sequence [masked 3.2].
 
-A *task* is one site's masked problem in one iteration, and the ledger records each iteration as one
-*step*. This variant has no operator that computes the linear costs or states prices, so the state
-machines of a masked day could not check its steps. Tasks are solved, verified and recorded by the
-same rules, one after another.
+A *task* is one site's problem in one iteration, *masked* by a secret random affine change of
+variables. A site's *bid* is the digest by which it commits to its problem. The ledger records
+each iteration as one *step*. This variant has no operator that computes the linear costs or states
+prices, so the state machines of the scheme ``masked`` could not check its steps. Tasks are solved,
+verified and recorded by the same rules, one after another.
 """
 
 import hashlib
@@ -87,8 +88,8 @@ class SolverPool:
         The source of the workers' keys.
     pool
         The pool in which workers run in parallel.
-    misconduct
-        Which workers cheat.
+    faults
+        The injected misbehaviour of workers.
     day
         The day whose sites own the tasks.
     """
@@ -124,7 +125,7 @@ class SolverPool:
         return 1 + len(self.validators.names)
 
     def open_day(self, bids: Mapping[int, bytes]) -> None:
-        """Open the day on its ledger, once. Sites without tasks bid the digest of their loads.
+        """Open the day on its ledger, once. Sites without tasks commit to their loads.
 
         Parameters
         ----------

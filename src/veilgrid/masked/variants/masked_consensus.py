@@ -1,7 +1,9 @@
-"""The masked scheme with the consensus ADMM of [Sun 2024] between neighbours [masked 3.2].
+"""The scheme ``masked`` with the consensus ADMM of [Sun 2024] between neighbours [masked 3.2].
 
-The two ends of each line average their copies of its variables. Each site's whole local problem is
-masked, including the copies, and the edge devices update the averages and multipliers.
+The two ends of each line average their copies of its variables. Each site's whole local problem,
+including the copies, is *masked* by a secret random affine change of variables and solved by an
+untrusted worker. The sites update the averages and multipliers, which give the *targets* towards
+which the ADMM penalty pulls the copies.
 """
 
 from collections.abc import Callable
@@ -35,7 +37,7 @@ from veilgrid.masked.variants._worker_pool import DecidedTask, InjectedFaults, S
 from veilgrid.secret import Randomness
 
 CONSENSUS_SETTINGS = ConsensusSettings(penalty_growth=1.15, memory=30)
-"""The paper's settings, with the changes of [coordination 11.2] that make it converge."""
+"""The settings of [Sun 2024], with the changes of [coordination 11.2] that make it converge."""
 
 NO_FAULTS = InjectedFaults()
 
@@ -81,7 +83,7 @@ class _RunState:
 
 
 class _MaskedLocalSolver:
-    """The masked local problems of the paper's variant.
+    """The masked local problems of consensus ADMM.
 
     The substation solves its own problem. An excluded site's parent solves that site's problem from
     its known forecast.

@@ -1,15 +1,14 @@
 """The plaintext schemes ``ledger`` and ``neighbour-ledger``, which record and verify all data.
 
-In ``ledger``, bids are recorded, and one worker solves the whole problem and signs its plan. Each
-of ``2f + 1`` validators recomputes the optimality certificate from the recorded bids, and a
-rejected plan is reassigned to the next worker. In ``neighbour-ledger``, neighbours plan as they
-would without a ledger, and every iterate is recorded [masked 6].
+In ``ledger``, each site's whole optimisation problem (its *bid*) is recorded, and one worker solves
+the whole problem and signs its plan. Each of ``2f + 1`` validators recomputes the optimality
+certificate from the recorded bids, and a rejected plan is reassigned to the next worker. In
+``neighbour-ledger``, neighbours plan as they would without a ledger, and every iterate is recorded
+[masked 6].
 
 The validators run one after another in this process. On request, bid digests, plans or iterates,
-and votes are written to a ledger [masked 4.1]. ``messages`` and ``bytes`` count what a deployment
-would send.
-
-A site's *bid* is its whole optimisation problem.
+and votes are written to a ledger [masked 4.1]. ``message_count`` and ``byte_count`` count what a
+deployment would send.
 """
 
 import hashlib
@@ -282,7 +281,7 @@ class RecordingSolver(LocalSubproblemSolver):
         return solutions
 
     def set_solutions(self, solutions: SiteSolutions) -> None:
-        """Remember the sites' latest solutions."""
+        """Record the previous iteration, and keep the latest solutions for the next record."""
         self.record_iteration(is_last=False)
         self._pending_solutions = solutions
 
@@ -291,7 +290,7 @@ class RecordingSolver(LocalSubproblemSolver):
         self._pending_progress = entry
 
     def record_iteration(self, *, is_last: bool) -> None:
-        """Record the current iteration.
+        """Record the pending iteration on the ledger, if there is one.
 
         Raises
         ------
@@ -375,7 +374,7 @@ def _plan_and_record(
         solver = RecordingSolver(day, penalties, pool, ledger)
 
         def on_iteration(entry: Progress) -> None:
-            """Record an iteration, then report it."""
+            """Store an iteration's progress for its record, then report it."""
             solver.set_progress(entry)
             if progress is not None:
                 progress(entry)
