@@ -122,12 +122,13 @@ class Anderson:
 class ResidualBalancing:
     """Residual balancing of the ADMM penalty, with one factor per interval.
 
-    See [Boyd 2011, section 3.4.1]. Intervals need different penalties: where storage can serve any
-    of several intervals, targets move far and prices little, and where it serves none, only the
-    price moves. A common penalty slows one of the two cases down. The test compares sums of squares
-    over all sites, weighted by the penalties and accumulated since the previous test. Each of its
-    two conditions is the sign of a weighted difference of these sums, so MPC parties need to reveal
-    only two signs per interval.
+    See [Boyd 2011, section 3.4.1]. The *targets* are the coordinator's copies of the sites' net
+    demands, and a *network step* is the ADMM update of targets and prices. Intervals need different
+    penalties: where storage can serve any of several intervals, targets move far and prices little,
+    and where it serves none, only the price moves. A common penalty slows one of the two cases
+    down. The test compares sums of squares over all sites, weighted by the penalties and
+    accumulated since the previous test. Each of its two conditions is the sign of a weighted
+    difference of these sums, so MPC parties need to reveal only two signs per interval.
 
     Attributes
     ----------
@@ -218,7 +219,7 @@ class SafeguardedAnderson:
     ----------
     memory : >= 1
         The number of past iterates to mix. A value of 1 gives the plain iteration.
-    interval : >= 1
+    mixing_interval : >= 1
         The number of steps between two mixings.
     """
 

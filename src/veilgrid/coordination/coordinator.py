@@ -1,8 +1,9 @@
 """The coordinator of exchange ADMM: its settings, penalties and iterates [model 4].
 
 The method is written as Douglas-Rachford splitting. The *state* of a flexible site in an interval
-is its net demand plus the price divided by the penalty. The network step projects states to targets
-and prices, the sites solve their proximal subproblems, and then
+is its net demand plus the price divided by the penalty. The *network step* projects the states onto
+the network limits, which gives the prices and the *targets* (the coordinator's copies of the net
+demands, ADMM's z). Next, the sites solve their proximal subproblems, and then
 ``state += relaxation (solution - target)``. Since prices come from the network step, they are
 always dual feasible, and the Lagrangian at these prices is a lower bound on the optimum
 (:mod:`veilgrid.coordination.optimality_gap`).
@@ -45,8 +46,8 @@ It applies when costs and revenues cancel.
 class BalancingMode(StrEnum):
     """The granularity of residual balancing.
 
-    The scheme ``masked`` uses one factor for the whole day, since a factor per interval would leak
-    more to the third parties that solve its subproblems.
+    The scheme ``masked``, in which third parties solve randomly transformed subproblems, uses one
+    factor for the whole day, since a factor per interval would leak more to them.
     """
 
     BY_INTERVAL = "interval"
@@ -79,7 +80,8 @@ class ExchangeSettings:
     mixing_interval : >= 1
         The number of plain iterations between two accelerated ones.
     tightening_share : in [0, 1)
-        The fraction of ``gap_max`` that may be spent on tightening network constraints.
+        The fraction of ``gap_max`` that may be spent on tightening network constraints, so that the
+        sites' solutions satisfy the true limits before they have fully converged.
     balance
         The granularity at which penalties adapt (:class:`ResidualBalancing`).
     shadow_price_max : > 0
@@ -109,7 +111,7 @@ class PricesAndTargets:
     target_p, target_q, price_p, price_q : (flexible site, interval)
     penalty_exponents : (interval,), None = all zero
         The exponents of :data:`BALANCE_FACTOR` that scale the penalties from now on. They are not
-        carried over to another day, whose imbalances differ too much.
+        carried over to another day, whose residuals differ too much.
     site_names
         The names of the sites. If empty, rows follow the order of the day being planned.
     """
@@ -138,13 +140,13 @@ class PricesAndTargets:
         )
 
     def adapt_to(self, initial: "PricesAndTargets") -> "PricesAndTargets | None":
-        """Adapt this state to another day, or return ``None`` if no site or horizon matches.
+        """Adapt these values to another day, or return ``None`` if no site or horizon matches.
 
         Parameters
         ----------
         initial
-            The other day's initial state, from its sites' responses to the tariff. Sites that were
-            not flexible before start from it.
+            The other day's initial targets and prices, from its sites' responses to the tariff.
+            Sites that were not flexible before start from them.
         """
         row_of = {name: row for row, name in enumerate(self.site_names)}
         matched_rows = [row for row, name in enumerate(initial.site_names) if name in row_of]
@@ -235,8 +237,8 @@ class CoordinatorView:
 def shadow_price_bound(settings: ExchangeSettings, day: "Day | CoordinatorView") -> float:
     """Return the upper bound of a constraint's shadow price, in currency.
 
-    If the buying price is zero, the selling price or else one sets the scale, since the bound has
-    to be positive.
+    The bound has to be positive. If the buying price is zero, the selling price sets its scale, and
+    if that is zero too, the scale is 1.
     """
     tariff_max = float(np.max(np.abs(day.buy))) or float(np.max(np.abs(day.sell))) or 1.0
     return settings.shadow_price_max * tariff_max

@@ -1,8 +1,12 @@
 """The ADMM loop that the schemes share: send prices, solve subproblems, update, stop [model 4].
 
-The subproblem solver is a parameter. It can be the sites themselves, workers that solve masked
-problems, or a wrapper that records the traffic. :class:`AdmmLoop` calls no solver and only exposes
-the next request, so a coordinator that receives solutions as messages can run the same loop.
+The sites' subproblems pull their net demands towards *targets*, the coordinator's copies of them
+(ADMM's z). The coordinator's *network step* computes the next targets and prices.
+
+The subproblem solver is a parameter. It can be the sites themselves, third parties that solve
+randomly transformed problems, or a wrapper that records the traffic. :class:`AdmmLoop` calls no
+solver and only exposes the next request, so a coordinator that receives solutions as messages can
+run the same loop.
 """
 
 from collections.abc import Sequence
@@ -72,10 +76,10 @@ class AdmmLoop:
         The coordinator that updates prices, and the stopping rule.
     demand_p, demand_q : (bus, interval), per-unit
         The net demands of inflexible sites. The rows of flexible sites are ignored.
-    opening
+    initial
         The initial targets and prices. If omitted, the sites first respond to the tariff.
-    last
-        The previous day's final state, used as a warm start after the first iteration.
+    previous_day
+        The previous day's final targets and prices, used as a warm start after the first iteration.
 
     Attributes
     ----------
@@ -323,7 +327,8 @@ class CoordinationRun(NamedTuple):
     gap_check_iterations
         The iterations in which the optimality gap was checked.
     working_set_sizes
-        For each network step, the number of constraints in the working set after each pass.
+        For each network step, the number of constraints in the working set after each pass of
+        constraint generation.
     excluded
         The indices of the sites that stopped responding.
     """

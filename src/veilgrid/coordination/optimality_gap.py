@@ -3,6 +3,10 @@
 At any dual feasible prices, the Lagrangian (the minimum cost of each site plus that of the network)
 is a lower bound on the optimum. The cost of the plan, with the substation balancing the sites' net
 demands, is an upper bound. Their difference is the gap, regardless of how the plan was computed.
+
+A *network step* is the coordinator's ADMM update, which projects onto the network limits. Its
+result, called ``target`` here, holds dual feasible prices and the congestion rent. A site's *best
+response* minimises its own cost plus its payments at given prices.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -121,7 +125,7 @@ def bound_from_prices(
     best_responses
         The best responses of the flexible sites to the prices of ``target``.
     target
-        Prices from :meth:`NetworkStep.project`.
+        The result of :meth:`NetworkStep.project`, whose prices and congestion rent give the bound.
     """
     bound = lagrangian(day, best_responses, target.price_p, target.price_q) - float(
         target.rent.sum()
@@ -184,7 +188,7 @@ def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteSolu
 
 
 class CertifiedPrices(NamedTuple):
-    """A certificate and the network prices that prove it."""
+    """A certificate, and the result of the network step whose prices prove it."""
 
     certificate: DayCertificate
     target: NetworkStepResult

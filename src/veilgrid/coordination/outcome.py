@@ -77,8 +77,8 @@ class CoordinationResult:
         The infeasible constraints as (row of :class:`Limits`, interval, amount). It is empty unless
         the day is infeasible.
     opened
-        The public outputs that a private scheme revealed about the day. Other schemes leave it
-        empty.
+        The values that a scheme with secure multi-party computation has revealed (opened). Other
+        schemes leave it empty.
     payments : by bus, currency
         The payment reported to each site, if the scheme includes settlement, or ``None`` if
         payments follow from set-points and prices.
@@ -86,7 +86,8 @@ class CoordinationResult:
         Earlier plans of the scheme that the AC power flow rejected, and the tightened limits of
         this plan. ``limits`` is ``None`` if the given limits were used.
     ledger
-        The ledger on which the day was recorded, still open; ``None`` for schemes without one.
+        The ledger on which the run was recorded, which still awaits the settlement, or ``None`` for
+        schemes without one.
     warm
         The final iterate, from which a later run of the same scheme can start.
     """

@@ -1,7 +1,8 @@
 """The site step of exchange ADMM: each site's proximal subproblem at a price and a target.
 
 ``min cost(x) + price . d(x) + penalty |d(x) - target|^2 / 2`` over the site's own constraints, and
-the same for reactive power. Sites are independent; several are stacked into one solve.
+the same for reactive power. Here ``d`` is the net demand, and the *target* is the coordinator's
+copy of it. Sites are independent; several are stacked into one solve.
 """
 
 from collections.abc import Sequence
@@ -128,7 +129,7 @@ class SiteSolver:
     """
 
     STORAGE_GROUP_SIZE = 64
-    """The number of sites in one call of the storage kernel."""
+    """The number of sites in one call of the dynamic program."""
 
     def __init__(
         self,

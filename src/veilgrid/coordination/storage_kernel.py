@@ -6,6 +6,9 @@ therefore a non-decreasing, piecewise linear function of that marginal value: th
 contributions of all intervals so far, clipped to the energy bounds. A forward pass builds these
 functions, and a backward pass recovers the marginal values and the solution. No iteration or
 convergence tolerance is involved.
+
+The subproblem is that of ADMM: the site's cost, plus the price times its net demand, plus a
+quadratic penalty on the distance of the net demand from a *target*.
 """
 
 from typing import NamedTuple

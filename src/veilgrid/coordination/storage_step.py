@@ -7,7 +7,8 @@ solver (:mod:`veilgrid.coordination.site_step`).
 
 The *kernel* is the dynamic program in :mod:`veilgrid.coordination.storage_kernel`. A site's
 variables come in *groups*, one per device quantity with one variable per interval, and a
-:class:`Span` gives the position of a group.
+:class:`Span` gives the position of a group. The ADMM penalty pulls the net demand towards a
+*target*, the coordinator's copy of it.
 """
 
 from collections.abc import Sequence
@@ -56,7 +57,8 @@ class StorageForm:
     parameters
         The kernel's parameters, (interval,) or (generator, interval).
     charge_start, discharge_start, energy_start, meter_start
-        The start index of each group of variables, or -1 if the site has no such group.
+        The start index of each group of variables, or -1 if the site has no such group. The meter's
+        variables are the site's import and export.
     generation_starts
         The start indices of the generators' groups.
     retention, inflow : (interval,)

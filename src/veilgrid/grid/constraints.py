@@ -21,9 +21,9 @@ combination of both loses at most 0.5 % of it.
 class Block:
     """Constraints ``row_lower <= matrix x <= row_upper``, ``lower <= x <= upper`` and costs.
 
-    Variables are arranged in consecutive ``groups`` with one variable per interval. The matrices
-    describe the convex relaxation, and ``min_when_on``, ``exclusive_pairs`` and ``min_runs``
-    describe the integer decisions.
+    Variables are arranged in consecutive ``groups``. Each is one quantity, such as a battery's
+    ``charge``, with one variable per interval. The matrices describe the convex relaxation, and
+    ``min_when_on``, ``exclusive_pairs`` and ``min_runs`` describe the integer decisions.
 
     Attributes
     ----------
@@ -34,11 +34,11 @@ class Block:
     row_lower, row_upper : (row,), per-unit
     rows : names of the row groups with their lengths
     inject_p, inject_q : (interval, variable)
-        Injection of active and reactive power per-unit of each variable.
+        Injection of active and reactive power per unit of each variable.
     min_when_on : (variable,), per-unit
         The minimum of a semi-continuous variable, which is either zero or at least this value.
     exclusive_pairs : pairs of groups
-        Exclusive pairs, of which at most one is positive in each interval.
+        At most one group of each pair is positive in an interval.
     min_runs : pairs of a group and a number of intervals
         Minimum run times: once the group is positive, it stays so for that many intervals.
     """

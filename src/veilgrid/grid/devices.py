@@ -9,7 +9,9 @@ A device that is off or runs at ``p_min_mw`` or more, and a battery that charges
 make integer decisions, which their blocks list (``min_when_on``, ``exclusive_pairs``,
 ``min_runs``). Rules that involve several devices of a site are in :mod:`veilgrid.grid.site_rules`.
 
-A window is the range of intervals in which a car is plugged in or an appliance may run.
+A window is the range of intervals in which a car is plugged in or an appliance may run. A device's
+``q_per_p`` is its fixed ratio of reactive to active power. Its ``inverter`` and ``charger`` name
+equipment that it shares with other devices, and ``charger_max_mw`` is the rating of that charger.
 """
 
 import math
@@ -100,7 +102,7 @@ class _BaseDevice:
 
 @dataclass(frozen=True, kw_only=True)
 class _WindowedDevice(_BaseDevice):
-    """A device that runs in ``[window_start, window_end)``, with ``window_daily`` on every day."""
+    """A device that runs in ``[window_start, window_end)``, and every day if ``window_daily``."""
 
     window_start: int
     window_end: int
@@ -236,6 +238,9 @@ class Battery(_BaseDevice):
 
     With a window, it models a bidirectional car. The car arrives with ``energy_initial_mwh``,
     leaves with at least ``energy_final_min_mwh``, and neither charges nor discharges while away.
+
+    Without ``charge_from_grid``, a battery may not charge while its site imports. Without
+    ``discharge_to_grid``, it may not discharge while its site exports.
     """
 
     kind: ClassVar[str] = "battery"

@@ -211,10 +211,10 @@ class Limits:
         return excess
 
     def near(self, state: Flows, distance: float, columns: Integers | None = None) -> Integers:
-        """Return the columns of a state in which a row may be within ``distance`` of its bound.
+        """Return the columns of ``state`` in which a row may be within ``distance`` of its bound.
 
-        In all other columns, :meth:`excess` is at most ``-distance``. ``columns`` has the same
-        meaning as there.
+        Each column is an interval. In all other columns, :meth:`excess` is at most ``-distance``.
+        ``columns`` has the same meaning as there.
         """
         low, high, rating = (
             (0.0, 0.0, 0.0)

@@ -4,6 +4,9 @@ For such a plan, both LinDistFlow and the AC power flow are known at every bus a
 interval. They differ by the losses, which grow with the square of the flow, so the difference is
 extrapolated to the limit by the square of the voltage drop. Limits that are tightened by exactly
 this amount meet the true limits where these bind, and cost nothing elsewhere.
+
+A branch's *rating polygon* is the linear approximation of its apparent power limit in the P-Q
+plane.
 """
 
 from dataclasses import replace

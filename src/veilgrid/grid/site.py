@@ -22,7 +22,11 @@ ALL_PHASES = "all"
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """The position of a device's group of variables: ``x[start:start + interval_count]``."""
+    """The position of a device's group of variables: ``x[start:start + interval_count]``.
+
+    A *group* is one quantity of a device, such as a battery's ``charge``, over all intervals.
+    ``device`` and ``kind`` are the device's name and type.
+    """
 
     device: str
     kind: str
@@ -62,7 +66,8 @@ class Site:
         The name of the bus.
     bus : index in the network's bus order
     quadratic, linear, lower, upper : (variable,)
-    matrix : (row, variable); row_lower, row_upper : (row,), per-unit
+    matrix : (row, variable)
+    row_lower, row_upper : (row,), per-unit
     row_names : names of the row groups, each (device, label, row count)
     inject_p, inject_q : (interval, variable)
     load_p, load_q : (interval,), per-unit

@@ -176,7 +176,8 @@ def _with_fuses(site: Site, import_max: float, export_max: float) -> Site:
 def _with_grid_restriction(site: Site, battery: str, group: str) -> Site:
     """Forbid charging while the site imports, or discharging while it exports.
 
-    The rule is a :class:`ConditionalBound`. The power is also bounded by the greatest surplus or
+    ``group`` is the restricted direction, ``charge`` or ``discharge``. The rule is an indicator
+    constraint (:class:`ConditionalBound`). The power is also bounded by the greatest surplus or
     deficit that the rest of the site can have, which on most days makes the convex problem exact.
     """
     sign = 1.0 if group == "charge" else -1.0

@@ -1,1 +1,1 @@
-"""Consensus ADMM between neighbouring sites."""
+"""Coordination between neighbouring sites: exchange ADMM along the tree, or consensus ADMM."""

@@ -3,8 +3,9 @@
 Each site stores its part of the past iterates. After an iteration, it adds the inner products of
 its newest residual with the stored ones to those of its children and sends the sums to its parent.
 The substation computes the mixing weights and broadcasts them, and every site applies them to its
-history [coordination 11.1]. Both ends of an edge mix the same averages with the same weights, so
-their values stay equal.
+history [coordination 11.1]. In consensus ADMM, the two ends of a network edge average their copies
+of its flows and voltage. Both ends mix the same averages with the same weights, so their values
+stay equal.
 """
 
 from collections import deque

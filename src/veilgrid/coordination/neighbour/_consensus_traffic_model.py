@@ -7,7 +7,7 @@ from veilgrid.coordination.public.float_bytes import encode_doubles
 
 
 class Weights(msgspec.Struct, frozen=True, tag=True):
-    """The mixing weights or the final status, sent down the tree in each iteration.
+    """The weights of Anderson acceleration or the final status, sent down in each iteration.
 
     An empty tuple of weights undoes the last step.
     """

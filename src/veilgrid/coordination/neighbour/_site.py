@@ -6,7 +6,9 @@ solution. Any other site solves a quadratic program with constant matrices, whic
 and warm-started. If the solution violates a limit, the full program with flows and voltage as
 variables is solved instead.
 
-In array shapes, the axis ``flow=2`` is active and reactive power.
+In array shapes, the axis ``flow=2`` is active and reactive power. A site holds *copies* of the
+flows and voltages that it shares with its neighbours, and the ADMM penalty pulls each towards a
+*target*. A *junction* holds the penalties, impedance and limits of the site's bus and branch.
 """
 
 from typing import NamedTuple

@@ -2,8 +2,9 @@
 
 In each iteration a site solves its local problem and sends each neighbour its copies of their
 shared edge. Both ends then compute ``average = (copy_p + copy_c) / 2`` and
-``multiplier += penalty (copy - average)``. Information travels one edge per iteration. Messages are
-not verified, and a caller may tamper with those of selected sites [model 4; coordination 11.1].
+``multiplier += penalty (copy - average)``. A copy's *target* is the value towards which the penalty
+and the multiplier pull it. Information travels one edge per iteration. Messages are not verified,
+and a caller may tamper with those of selected sites [model 4; coordination 11.1].
 """
 
 from collections.abc import Callable, Mapping
@@ -126,7 +127,7 @@ def natural_units_of(day: Day, edges: Edges) -> NaturalUnits:
 
 
 def _uniform_limits(limits: Limits) -> Limits:
-    """Take the tightest limits of all buses and intervals, as local problems need."""
+    """Apply the tightest limits everywhere, because local problems take only constant ones."""
     correction, low, high = limits.correction, limits.squared_min, limits.squared_max
     if correction is None:
         return limits

@@ -1,8 +1,9 @@
 """The local problems of consensus ADMM, with closed-form solutions vectorised over sites.
 
 Each site is a junction of its edges: the inflow from the parent equals its net demand plus the
-outflow to the children. The edge terms are quadratic and are eliminated analytically. This leaves a
-quadratic in the net demand, ``(d + outflow - target)' H (d + outflow - target) / 2``, with a
+outflow to the children. The site holds *copies* of its edges' variables, and the ADMM penalty pulls
+each towards a *target*. These edge terms are quadratic and are eliminated analytically. This leaves
+a quadratic in the net demand, ``(d + outflow - target)' H (d + outflow - target) / 2``, with a
 constant 2 x 2 matrix ``H`` per site [coordination 11.2].
 
 In array shapes, ``flow=2`` is active and reactive power, and ``variable`` is the coupling variables

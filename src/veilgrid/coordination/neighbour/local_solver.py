@@ -2,6 +2,10 @@
 
 A flexible site first solves a *reduced* problem that ignores the limits of its bus and branch. If
 the solution violates one, the site switches to the *constrained* problem, which includes them.
+
+A site holds *copies* of the flows and voltages that it shares with its neighbours, and the ADMM
+penalty pulls each towards a *target*. ``Junctions`` holds the penalties, impedances and limits of
+the sites' buses and branches. In array shapes, ``flow=2`` is active and reactive power.
 """
 
 from collections.abc import Callable

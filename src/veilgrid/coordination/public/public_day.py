@@ -1,4 +1,4 @@
-"""The public parameters of a day before bidding, and each site's stand-alone cost."""
+"""The public parameters of a day's dispatch problem, and each site's stand-alone cost."""
 
 import math
 from dataclasses import dataclass
@@ -26,12 +26,12 @@ class PublicDay:
     Attributes
     ----------
     public_parameters
-        The network, the tariff, and the penalties derived from the connections' rated ranges.
+        The network, the tariff, and the ADMM penalties derived from the connections' rated ranges.
     shapes
         The sparsity pattern of each site's problem, by bus.
     reference_cost_min : multiples of the price unit of the public parameters
-        The smallest denominator of relative gaps. It is rounded to a power of two because it
-        depends on the loads of all sites.
+        The smallest denominator of relative optimality gaps. It depends on the private loads of all
+        sites, so it is rounded down to a power of two.
     flexible
         The buses of the sites that have flexible devices.
     """

@@ -192,7 +192,7 @@ class PublicParameters:
 
     @cached_property
     def total_price_response(self) -> float:
-        """The total weighted movement of all sites when every price changes by one unit."""
+        """The sum of inverse active penalties over sites and intervals, times the price unit."""
         return (
             self.price_unit
             * float(ordered_sum(self.inverse_penalty_p))

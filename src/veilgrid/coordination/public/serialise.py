@@ -1,8 +1,8 @@
 """Serialisation of a day's public parameters and of one site's problem.
 
 The keys are part of the file format, so some differ from the names of the attributes that they
-hold. For example, ``give_p`` is the inverse penalty of active power, and ``turnover_min`` is the
-smallest denominator of relative optimality gaps.
+hold. For example, ``give_p`` is the inverse ADMM penalty of active power, and ``turnover_min`` is
+the smallest denominator of relative optimality gaps.
 """
 
 import io

@@ -23,7 +23,10 @@ COEFFICIENT_MAX: Final = 2**40
 """The bound of secret coefficients and quadratic costs, in units of ``2**-30``."""
 
 PRICE_MAX: Final = 2**45
-"""The fixed-point bound of secret linear costs and multipliers, equal to 8,192 price units."""
+"""The fixed-point bound of secret linear costs and multipliers, equal to 8,192 price units.
+
+A price unit is the highest tariff, rounded up to a power of two.
+"""
 
 WINDOWED_KINDS: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
 """The kinds of devices that consume energy within a time window."""
@@ -51,7 +54,7 @@ class ProblemShape:
     reactive_rows, reactive_columns : (entry,)
         The positions at which variables inject reactive power.
     curved : (entry,)
-        Variables with a quadratic cost.
+        The indices of the variables that have a quadratic cost.
     """
 
     name: str
@@ -120,7 +123,8 @@ class ProblemShape:
     def bid_parts(self) -> dict[str, int]:
         """Return the parts of a bid in order, with their lengths.
 
-        ``fallback_*`` describe the site if it is excluded, and ``alone`` is its stand-alone plan.
+        ``fallback_*`` are the net demand and the cost that apply if the site is excluded, and
+        ``alone`` is its stand-alone plan.
         """
         n, m = self.variable_count, self.row_count
         return {
