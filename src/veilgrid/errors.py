@@ -16,7 +16,7 @@
     |  |  `- RunMismatch
     |  `- FrameTooLarge
     |- JournalCorrupt            4
-    |- SolverFailed              1   a solver failed
+    |- SolverFailed              1   no solution and no conclusive status
     `- RunAborted                5   a protocol ended without result
 """
 
@@ -94,7 +94,7 @@ class HandshakeFailed(TransportError):
 
 
 class RunMismatch(HandshakeFailed):
-    """An authenticated peer takes part in another day or run, or has different files for it."""
+    """An authenticated peer takes part in another run, or has different configuration files."""
 
 
 class FrameTooLarge(TransportError):

@@ -3,7 +3,8 @@
 A machine is a deterministic, synchronous state machine without I/O, clock or randomness of its own.
 ``veilgrid.runtime`` runs it as a process (sockets, disk, real time), in memory, or in the seeded
 simulator. Effects are executed in order, and a :class:`Persist` is durable before any later effect
-of the same step. A broadcast is a list of :class:`Send` effects.
+of the same step, that is the same call of ``handle``. A broadcast is a list of :class:`Send`
+effects.
 """
 
 from collections.abc import Callable, Hashable
@@ -15,12 +16,12 @@ NodeId = NewType("NodeId", str)
 
 
 START = "start"
-"""Name of the timer that a driver fires once when a machine begins, and again after a restart."""
+"""Name of the timer that the runtime fires when a machine begins, and again after a restart."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message arrived. Its sender is authenticated by the driver, its content is not trusted."""
+    """A message arrived. Its sender is authenticated by the runtime; its content is untrusted."""
 
     sender: NodeId
     message: Any

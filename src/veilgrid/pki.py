@@ -1,8 +1,8 @@
 """TLS certificates that name a process and its role, and the authority that signs them.
 
 A deployment has one certificate authority. Every process holds an ECDSA P-256 key and a
-certificate whose only subject alternative name is ``veilgrid://<role>/<node>`` [runtime 3]. A
-process that is given an ed25519 key for signatures has its public half in a second name,
+certificate whose subject alternative name is ``veilgrid://<role>/<node>`` [runtime 3]. If the
+process also has an Ed25519 signing key, its public key is in a further name,
 ``veilgrid-key:<hex>``, so that the authority certifies it as well.
 """
 

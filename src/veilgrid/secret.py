@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Secret(Generic[T]):
-    """A wrapper for a share, a mask, a key or a raw bid.
+    """A wrapper for a share, a mask, a key or a site's private data.
 
     Its ``repr`` shows only the type, and it cannot be pickled or encoded. The value is accessible
     only through :meth:`reveal_to`, which is easy to search for.
@@ -53,7 +53,7 @@ def _to_bytes(value: Any) -> bytes:
 
 
 class Randomness(Protocol):
-    """A source of random bytes. It is passed to each machine and is never global."""
+    """A source of random bytes. It is passed to each state machine and is never global."""
 
     is_deterministic: bool
 

@@ -21,11 +21,11 @@ KEY_LENGTH: Final = 32
 
 _CACHE_SIZE: Final = 1 << 13
 _verified: set[bytes] = set()
-"""Cache of key and signed bytes for the signatures that this process made or verified."""
+"""The signatures that this process made or verified, each with its key and signed bytes."""
 
 
 class SupportsSigning(Protocol):
-    """The capability to sign, handed to machines like :class:`~veilgrid.secret.Randomness`."""
+    """The capability to sign, which is passed to a protocol's state machine as an argument."""
 
     verify_key: bytes
 

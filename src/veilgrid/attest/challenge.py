@@ -1,7 +1,8 @@
-"""Challenge processes for evidence with single-use nonces [attestation 8].
+"""Remote attestation of peers by challenge and response, with single-use nonces.
 
-Each verifier has its own :class:`AdmissionControl`, which does no I/O: the caller sends the
-challenges and passes in the responses. The threat model is in [attestation 7].
+A process whose evidence a verifier accepts is *admitted* for a limited time [attestation 8]. Each
+verifier has its own :class:`AdmissionControl`, which does no I/O: the caller sends the challenges
+and passes in the responses. The threat model is in [attestation 7].
 """
 
 from dataclasses import dataclass
@@ -44,9 +45,9 @@ class AdmissionControl:
         The requirements on evidence; :meth:`replace_policy` changes them.
     randomness
         The source of nonces.
-    answer_max_s
+    response_timeout_s
         The timeout of a challenge.
-    valid_s
+    lifetime_s
         The lifetime of an admission.
     """
 

@@ -40,7 +40,7 @@ class Evidence(msgspec.Struct, frozen=True, tag=True, kw_only=True):
 
 
 class Provider(Protocol):
-    """A source of evidence: the host's hardware, or a software root for development."""
+    """A source of evidence: the host's hardware, or a key in a file for development."""
 
     hardware: bool
 
@@ -85,9 +85,11 @@ class QuoteContents:
     Attributes
     ----------
     report_data
-        The report data that the process chose: its binding, padded to the vendor's format.
+        The report data that the process chose: the result of :func:`binding`, padded to the
+        vendor's format.
     certificates, chips, roots
-        Identifiers that a policy can revoke, in hex: fingerprints, chip ids and development roots.
+        Identifiers that a policy can revoke, in hex: certificate fingerprints, chip ids, and the
+        public keys that sign software evidence.
     issued_s : seconds since 1970
         The creation time, if the evidence states one.
     registers

@@ -1,4 +1,9 @@
-"""Quotes of SGX and TDX, checked by dcap-qvl against Intel's root [attestation 2]."""
+"""Quotes of SGX and TDX, checked by dcap-qvl against Intel's root [attestation 2].
+
+Intel's terms differ from those of the error messages. The certificate of "the platform" is its PCK
+certificate, "the platforms' issuer" is the PCK CA, and the "revocation list of the platforms" is
+the PCK CRL. "Authority 1 above" a certificate is its issuer, and authority 2 is the issuer of that.
+"""
 
 import hashlib
 import json
@@ -22,6 +27,7 @@ if TYPE_CHECKING:
 
 ROOTS: Final = frozenset({"44a0196b2b99f889b8e149e95b807a350e7424964399e885a7cbb8ccfab674d3"})
 """SHA-256 of Intel's root certificate, Intel SGX Root CA."""
+# Each chain's key in the collateral (empty for the quote's own), its name and its length.
 _CERTIFICATE_CHAINS: Final = (
     ("", "the platform", 3),
     ("pck_crl_issuer_chain", "the platforms' issuer", 2),

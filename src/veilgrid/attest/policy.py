@@ -52,7 +52,21 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Revoked(msgspec.Struct, frozen=True, kw_only=True):
-    """Identifiers, in hex, that are rejected regardless of the rest of the policy."""
+    """Identifiers, in hex, that are rejected regardless of the rest of the policy.
+
+    Attributes
+    ----------
+    measurements
+        The measurements of programs.
+    certificates
+        The SHA-256 fingerprints of certificates.
+    chips
+        The ids of chips or Nitro modules.
+    roots
+        Public keys that sign software evidence.
+    advisories
+        Intel's security advisories, by name and not in hex.
+    """
 
     measurements: tuple[str, ...] = ()
     certificates: tuple[str, ...] = ()
@@ -77,7 +91,23 @@ class MinimumFirmware(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """The requirements on evidence. The defaults suit production and accept no program."""
+    """The requirements on evidence. The defaults suit production and accept no program.
+
+    Attributes
+    ----------
+    accept_software, software_roots
+        Whether evidence that is signed by a key in a file instead of hardware is accepted, and the
+        public keys in hex that may sign it (the *development roots*).
+    accept_debug
+        Whether a program may run in debug mode, in which its host can read its memory.
+    age_max_s, clock_error_s
+        The maximum age of dated evidence, and how far its date may be ahead of the verifier's
+        clock.
+    program
+        The accepted programs, one for each ``[[program]]`` table.
+    minimum
+        The minimum firmware versions for SEV-SNP.
+    """
 
     format: int = FORMAT
     accept_software: bool = False

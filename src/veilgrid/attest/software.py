@@ -2,7 +2,8 @@
 
 A development root is a secret key in a file. It signs whatever a process states about itself, so
 anybody who holds the root can claim anything. Such evidence exercises the protocol but proves
-nothing about a machine [privacy 4].
+nothing about the host [privacy 4]. The root also stands in for an enclave's *sealing* key, which
+encrypts secrets at rest.
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""Verify the authenticity, binding and policy compliance of evidence [attestation 2]."""
+"""Verify attestation evidence: its authenticity, its challenge and the policy [attestation 2]."""
 
 import hmac
 import logging

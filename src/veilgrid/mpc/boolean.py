@@ -1,12 +1,12 @@
 """Boolean circuits on bit-sliced shares, and conversion between bits and numbers [mpc 5].
 
 One masked opening splits a number into summands, each of which is known to one *set* of ``n -
-degree`` parties with a common key (:mod:`veilgrid.mpc.prss`), so that their bits can be shared
-without communication. Adding the summands in a Boolean circuit gives the bits of the number.
-Comparison, equality and truncation are built on this.
+degree`` parties that share a key for pseudo-random secret sharing (:mod:`veilgrid.mpc.prss`), so
+that their bits can be shared without communication. Adding the summands in a Boolean circuit gives
+the bits of the number. Comparison, equality and truncation are built on this.
 
-Bit planes have shape (plane, word, 3): a word holds 64 numbers, and a share in GF(8) has three
-bits.
+A *bit plane* holds the same bit of all numbers. Shared planes have shape (plane, word, 3): a 64-bit
+word holds that bit of 64 numbers, and a share in GF(8) has three bits.
 
 A mask is either uniform in the field or *short*, that is small enough never to wrap around the
 prime. With a uniform mask, numbers are shifted left by a few *guard bits*, which absorb the
@@ -152,7 +152,7 @@ def _all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
 def _share_summand_bits(
     engine: Arithmetic, split: _Split, count: int, padding: int = 0, first: int = 0
 ) -> list[UInt64Array]:
-    """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
+    """Share ``count`` bits of each summand from bit ``first`` on: (plane, word, 3) per set."""
     width = (split.count + 63) // 64
     terms = []
     for members in _all_sets(engine):
@@ -503,7 +503,7 @@ class DaBits:
     ----------
     gf8_shares : (plane, word, 3)
         Uniform elements; their first bit is the random bit.
-    sign : (plane count, 2)
+    sign : (plane * count, 2)
         Prime-field shares of 1 for a random bit 0 and of -1 for a bit 1, plane by plane.
     """
 

@@ -75,7 +75,7 @@ class CleartextEngine:
         *,
         is_concurrent: bool = False,  # noqa: ARG002
     ) -> MpcCoroutine[list[None]]:
-        """Do nothing: cleartext comparisons need no masks."""
+        """Do nothing: cleartext comparisons need no precomputed random masks."""
         yield from ()
         magnitude_bits(template)
         return [None] * len(sizes)

@@ -26,7 +26,10 @@ Indices = npt.NDArray[np.int64]
 
 SHUFFLE_SORT_LENGTH_MIN: Final = 64
 _PARTITION_COST: Final = 36_000
-"""The cost of one more partition step, in comparisons times the number of PRSS keys."""
+"""The cost of one more partition step, in comparisons times the number of shared keys.
+
+The keys are those of pseudo-random secret sharing, one for each set of ``n - degree`` parties.
+"""
 
 
 def less(mpc: Mpc, a: Shares, b: Shares) -> MpcCoroutine[Shares]:
@@ -61,7 +64,7 @@ def minimum_maximum(
 ) -> MpcCoroutine[tuple[Shares, Shares]]:
     """Return the smallest and the largest element; see :func:`maxima` for ``masks``.
 
-    The masks must have been prepared for two groups.
+    The masks must have been prepared for two groups, because both extremes are found at once.
     """
     extremes = yield from maxima(mpc, concatenate([-x, x]), 2, masks)
     return -extremes[:1], extremes[1:]
@@ -72,8 +75,8 @@ def maxima(
 ) -> MpcCoroutine[Shares]:
     """Return the maximum of each of several groups of equal length, using a tournament.
 
-    ``masks``, if given, come from ``mpc.prepare_masks`` with the sizes of
-    :func:`tournament_stage_sizes`.
+    ``masks``, if given, are precomputed random masks for the comparisons. They come from
+    ``mpc.prepare_masks`` with the sizes of :func:`tournament_stage_sizes`.
     """
     for mask in masks or [None] * len(tournament_stage_sizes(len(x) // groups)):
         indices = np.arange(len(x)).reshape(groups, -1)

@@ -7,6 +7,8 @@ mask, for which each group of three bits needs only public factors.
 
 A mask is a sum with one summand for each set of parties that holds a common key. Numbers are
 shifted left by a few *guard bits*, which absorb its wrap-arounds (:mod:`veilgrid.mpc.boolean`).
+
+Shared bits are elements of GF(8) and are bit-sliced: an array (word, 3) holds 64 in each row.
 """
 
 from collections.abc import Sequence
@@ -38,7 +40,7 @@ class Masks:
     ----------
     bits
         Maximum bit length of the numbers that may be compared.
-    field_shares : (64 word, 2)
+    field_shares : (64 * word, 2)
         Shares of the masks in the prime field.
     top_bit : (word, 3)
         The mask bit above the number and its guard bits.

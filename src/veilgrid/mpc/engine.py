@@ -34,7 +34,7 @@ from veilgrid.mpc.shamir import open_shares
 from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
 KING_WORDS: Final = 1 << 13
-"""Minimum words of a vector that is opened through kings: fewer bytes, but one more round."""
+"""Vectors of at least this many words are opened through kings: fewer bytes, one more round."""
 
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
 """The number of unverified multiplications of one kind that forces a check (10 MB of gates)."""
@@ -96,7 +96,7 @@ class Engine:
         return Shares(encode(numbers), bound)
 
     def wrap(self, data: UInt64Array, bound: int) -> Shares:
-        """Wrap this party's raw shares; the caller guarantees a magnitude of at most ``bound``."""
+        """Wrap raw shares; the caller guarantees that no secret's magnitude exceeds ``bound``."""
         return Shares(data, bound)
 
     def uniform(self, count: int) -> UInt64Array:
@@ -297,7 +297,7 @@ class Engine:
         return (yield from boolean.is_negative(self, x, dropped_bits))
 
     def preprocess(self, count: int, batch_count: int) -> MpcCoroutine[None]:
-        """Preprocess ``batch_count`` batches of ``count`` comparisons, unless one batch is left.
+        """Preprocess ``batch_count`` batches of ``count`` comparisons, unless one is still unused.
 
         The next small batches of comparisons consume them. This must not run concurrently with
         other operations.
@@ -387,7 +387,7 @@ class Engine:
         return (yield from boolean.open_signs(self, vectors))
 
     def is_any_negative(self, *parts: tuple[Shares, int]) -> MpcCoroutine[bool]:
-        """Reveal whether any element is negative; each part is a vector and its dropped bits."""
+        """Reveal whether any element is negative; a part is a vector and its ``dropped_bits``."""
         used = [(x, dropped_bits) for x, dropped_bits in parts if len(x)]
         bits = yield from run_concurrently(*(boolean.negative_bits(self, *part) for part in used))
         no_flags = [np.zeros(len(x), bool) for x, _ in used]
@@ -528,7 +528,7 @@ class Engine:
         return decode((yield from self.open_words(data)))
 
     def open_words(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
-        """Open field elements and return them as words."""
+        """Open field elements and return each as two 64-bit words."""
         yield from self.verify_and_agree()
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="output")

@@ -1,16 +1,17 @@
-"""Compiled kernels for the first two folds of the check of AND gates [mpc 6.3].
+"""Compiled kernels for the batch verification of secret-shared AND gates [mpc 6.3].
+
+The check turns all gates into one claim about an inner product, and shortens it in *folds*, of
+which this module computes the first two. A fold cuts the two vectors of the claim into blocks and
+replaces each vector by a random linear combination of its blocks
+(:mod:`veilgrid.mpc.multiplication_check`). The gates' inputs ``x`` and ``y`` and outputs ``z`` are
+bit-sliced shares over GF(8), of shape (word, 3). The random factors of words, bytes and blocks are
+``alpha``, ``beta`` and ``delta``, and ``basis`` embeds GF(8) into GF(2**63).
 
 Gate number ``64 i + 8 s + l`` is bit ``8 s + l`` of word ``i`` and belongs to block ``l``. Its
 weight is the product of three factors, for its word, its byte and its block. The eight bits of a
 byte are thus combined with eight public factors, which takes one look-up in a table of 256 sums for
-each of the three planes. The blocks of the second fold are the bytes, so its factors are built into
-the tables as well.
-
-A *fold* cuts the two vectors of an inner-product claim into blocks and replaces each vector by a
-random linear combination of its blocks (:mod:`veilgrid.mpc.multiplication_check`). The gates'
-inputs ``x`` and ``y`` and outputs ``z`` are bit-sliced shares over GF(8), of shape (word, 3). The
-random factors of words, bytes and blocks are ``alpha``, ``beta`` and ``delta``, and ``basis``
-embeds GF(8) into GF(2**63).
+each of the three bit planes of GF(8). The blocks of the second fold are the bytes, so its factors
+are built into the tables as well.
 """
 
 from typing import Any

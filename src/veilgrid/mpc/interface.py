@@ -34,7 +34,7 @@ def canonical(field: Field, vector: UInt64Array) -> UInt64Array:
 
 
 def read_elements(field: Field, parts: Sequence[UInt64Array]) -> UInt64Array:
-    """Read one vector from each party, in order, as blocks of field elements.
+    """Decode one vector from each party into an array of field elements, one row per party.
 
     Raises
     ------
@@ -114,7 +114,10 @@ class Arithmetic(Protocol):
 def multiply_pairwise(
     engine: Arithmetic, factors: list[UInt64Array], count: int
 ) -> MpcCoroutine[list[UInt64Array]]:
-    """Multiply vectors of the prime field in pairs, level by level, until ``count`` are left."""
+    """Multiply vectors of the prime field in pairs, level by level, until ``count`` are left.
+
+    Each level multiplies element by element and takes one multiplication on shares.
+    """
     while len(factors) > count:
         pairs = len(factors) // 2
         left, right = np.concatenate(factors[:pairs]), np.concatenate(factors[pairs : 2 * pairs])

@@ -1,4 +1,4 @@
-"""Messages between the parties and clients of a computation, and what is signed [mpc 7.1]."""
+"""Messages between the parties and clients of an MPC computation [mpc 7.1]."""
 
 import hashlib
 from typing import Any, Final
@@ -17,7 +17,7 @@ class RoundMessage(msgspec.Struct, frozen=True, tag="Said"):
     Attributes
     ----------
     shared
-        The broadcast payload, as little-endian 64-bit words.
+        The broadcast payload, which is the same for all receivers, as little-endian 64-bit words.
     private
         The payload for this receiver alone.
     signature
@@ -162,7 +162,7 @@ class Aborted(msgspec.Struct, frozen=True, tag=True):
     kind
         ``cheated``, ``silent``, or ``refused`` if the program rejected its input.
     suspects
-        If there is no proof against anybody: the parties of which at least one deviated.
+        The parties of which at least one deviated, if there is no proof against any single one.
     """
 
     reason: str

@@ -1,4 +1,4 @@
-"""Batch verification of all multiplications of a phase [mpc 6].
+"""Batch verification of all multiplications on shares since the last check [mpc 6].
 
 Operands x, y and results z are claimed to satisfy x y = z. A random linear combination turns all
 claims into one claim about an inner product, which is folded recursively until its vectors are
@@ -30,7 +30,7 @@ ProductClaim = tuple[UInt64Array | Callable[[UInt64Array], UInt64Array], UInt64A
 _ShortClaim = tuple[Field, Claim]
 
 _BYTE_FOLD_MIN: Final = (1 << 13) + 1
-"""From this number of 64-gate words on, the blocks of the second fold are the bytes of a word."""
+"""With at least this many words of 64 gates, the second fold takes a word's bytes as blocks."""
 _CHUNK_WORDS: Final = 1 << 10
 """Number of words that are processed at a time, so that they fit in the processor's cache."""
 

@@ -71,7 +71,7 @@ def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> MpcCoroutine[Shares
 
 
 def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> MpcCoroutine[Shares]:
-    """Return ``x * factor`` divided by ``2**shift`` and rounded down.
+    """Rescale to a coarser resolution: ``x * factor`` divided by ``2**shift``, rounded down.
 
     Two values that differ by at most ``d`` then differ by at most ``factor * d / 2**shift``,
     rounded up. Noise is added to the coarsened value, so no finer digit can leak.

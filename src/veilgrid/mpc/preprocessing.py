@@ -6,6 +6,9 @@ offline phase. The online phase opens numbers and wires under these masks and is
 
 Each party keeps its shares of this material in memory for later sessions of the same parties with
 the same keys. No part of it is used twice.
+
+A comparison opens a number plus a random mask, and finds the borrow of their difference with a
+carry-lookahead tree. Each level of the tree combines *groups* of three adjacent wires.
 """
 
 from dataclasses import dataclass, replace
@@ -48,7 +51,7 @@ class PreprocessedBatch:
 
     Attributes
     ----------
-    masks : (64 word, 2)
+    masks : (64 * word, 2)
         Shares of masks that are uniform in the prime field.
     top_bit, products
         The bits of the masks, as in :class:`veilgrid.mpc.comparison_masks.Masks`.

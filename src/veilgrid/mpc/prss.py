@@ -72,7 +72,7 @@ class Stream:
 
 
 def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> UInt64Array:
-    """Expand a client's seed for one set into words.
+    """Expand the seed that an input client gave to one set of parties into 64-bit words.
 
     They equal the first words of a :class:`Stream` labelled with ``client``, the members and the
     purpose, but nothing is buffered, because each of many clients is read once. ``purpose`` is a
@@ -104,7 +104,9 @@ class Keyring:
     Parameters
     ----------
     set_keys, pair_keys
-        Key of each set and of each pair that contains ``me``.
+        The key of each set and of each pair that contains ``me``, by the numbers of its members.
+    session
+        The identifier of the computation. The keys expand to other numbers in every session.
     """
 
     def __init__(
@@ -137,7 +139,7 @@ class Keyring:
         return Keyring(self.me, self.n, self.degree, self._set_keys, self._pair_keys, session)
 
     def share_known(self, field: Field, members: Members, vector: UInt64Array) -> UInt64Array:
-        """Return this party's share of a vector that ``members`` know; non-members ignore it."""
+        """Return this party's share of a vector that ``members`` know; the others' share is 0."""
         if self.me not in members:
             return field.zeros(vector.shape[0])
         factor = constants(field, (prss_coefficient(field, self.n, members, self.me),))

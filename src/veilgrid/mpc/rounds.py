@@ -1,4 +1,4 @@
-"""The messages of one communication round, and concurrent composition of programs [mpc 4.2]."""
+"""The messages of one MPC round, and the concurrent composition of programs [mpc 4.2]."""
 
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
@@ -36,7 +36,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class EncodedMessage(Protocol):
-    """One party's message in a round, as bytes."""
+    """One party's broadcast (``shared``) and private payload in a round, as bytes."""
 
     @property
     def shared(self) -> bytes: ...
@@ -58,7 +58,7 @@ def wrong_length_senders(
 
 
 class Incoming(msgspec.Struct, frozen=True):
-    """One party's message in a round, as arrays of 64-bit words."""
+    """One party's broadcast (``shared``) and private payload in a round, as 64-bit words."""
 
     shared: UInt64Array
     private: UInt64Array

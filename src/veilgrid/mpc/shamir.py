@@ -26,12 +26,12 @@ class Reconstruction:
     Attributes
     ----------
     values
-        The secrets, or None where the shares contradict each other beyond correction.
+        The secrets, or None if the shares contradict each other beyond correction.
     cheaters
         Parties (1-based) whose shares are provably wrong, provided that no more than the
         correctable number of parties are malicious.
     is_consistent
-        Whether all shares lie on polynomials of the degree.
+        Whether all shares lie on polynomials of the sharing's degree.
     """
 
     values: UInt64Array | None
@@ -131,7 +131,7 @@ def _correct(
 def _are_consistent(
     field: Field, columns: Sequence[Sequence[int]], parties: Sequence[int], degree: int
 ) -> bool:
-    """Return whether the shares of ``parties`` lie on polynomials of the degree."""
+    """Return whether the shares of ``parties`` lie on polynomials of the given degree."""
     first, rest = parties[: degree + 1], parties[degree + 1 :]
     points = [evaluation_point(field, i) for i in first]
     for party in rest:

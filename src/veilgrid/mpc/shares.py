@@ -31,7 +31,7 @@ class Shares:
     Attributes
     ----------
     data : (element, 2)
-        The shares, or the numbers themselves in a cleartext run.
+        The shares, each as two 64-bit words, or the numbers themselves in a cleartext run.
     bound
         Public bound on the magnitude of every element. An operation that could overflow the field
         is rejected before it is computed.

@@ -19,11 +19,12 @@ Flags = NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True)
 class BoundPattern:
-    """The pattern of finite and equal bounds. A prepared form is valid while it is unchanged.
+    """The pattern of finite and equal bounds, for which a :class:`PiqpForm` is prepared.
 
     Attributes
     ----------
     equal, has_lower, has_upper : (row,)
+        Whether a row's two bounds are equal, and whether its lower and its upper bound are finite.
     """
 
     equal: Flags

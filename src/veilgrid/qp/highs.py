@@ -1,7 +1,7 @@
 """Solve mixed-integer linear programs with HiGHS.
 
 SciPy contains the same solver, but importing ``scipy.optimize`` takes a third of a second and
-25 MB, which is more than a small day needs for all of its programs.
+25 MB, which is more than all programs of a small scheduling problem need together.
 """
 
 from typing import Final, NamedTuple

@@ -1,8 +1,8 @@
 """Explain an infeasible problem: which limits cannot be met together, and by how much.
 
-The elastic problem gives every soft row a slack variable and minimises the sum of the slacks. The
-rows with a nonzero slack at the optimum explain the infeasibility
-[Chinneck, Feasibility and Infeasibility in Optimization].
+The elastic problem gives every soft constraint (a row that may be violated) a slack variable and
+minimises the sum of the slacks. The rows with a nonzero slack at the optimum explain the
+infeasibility [Chinneck, Feasibility and Infeasibility in Optimization].
 """
 
 from dataclasses import dataclass

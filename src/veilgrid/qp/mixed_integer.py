@@ -1,9 +1,11 @@
-"""Mixed-integer quadratic programs: exclusive pairs, minimum powers and runs, conditional rows.
+"""Mixed-integer quadratic programs for the on/off decisions of devices.
 
-They are solved as mixed-integer linear programs with HiGHS. Quadratic costs are approximated from
-below by tangents, and an integer decision gets a binary variable only once a solution violates it.
-Tangents and binaries are added until none is missing. Every pass solves a relaxation and therefore
-gives a lower bound on the optimum.
+The integer decisions are exclusive pairs of variables (such as charging and discharging), minimum
+powers, minimum run times and conditional constraints. The programs are solved as mixed-integer
+linear programs with HiGHS. Quadratic costs are approximated from below by tangents, and an integer
+decision gets a binary variable only once a solution violates it. Tangents and binaries are added
+until none is missing. Every pass solves a relaxation and therefore gives a lower bound on the
+optimum.
 """
 
 from collections.abc import Iterator, Mapping
@@ -49,7 +51,9 @@ class ConditionalConstraints(NamedTuple):
     Attributes
     ----------
     variables : (condition,)
+        The index of the variable that activates each condition.
     rows : (condition, variable)
+        The coefficients of each condition's row.
     tight_bound, loose_bound : (condition,)
         The bound while the variable is above zero, and a finite one that always holds.
     """
@@ -126,7 +130,8 @@ class MixedIntegerSolution(NamedTuple):
 
     Attributes
     ----------
-    x : (variable,); empty where there is none
+    x : (variable,)
+        The solution, which is empty if none was found.
     bound
         The lower bound, which is infinite if there is no solution.
     pairs, semi_continuous

@@ -1,4 +1,4 @@
-"""A convex quadratic program, its solution, and the certificate that checks one against the other.
+"""A convex quadratic program, its solution, and the solution's optimality certificate.
 
 ``min x'Hx/2 + c.x`` subject to ``lower <= A x <= upper``; a row with equal bounds is an equality.
 """
@@ -34,9 +34,11 @@ class QuadraticProgram:
     quadratic : (variable, variable)
         H, symmetric and positive semidefinite, both triangles stored.
     linear : (variable,)
+        The linear cost c.
     matrix : (row, variable)
+        The constraint matrix A.
     lower, upper : (row,)
-        May be infinite.
+        The bounds of the rows, which may be infinite.
     """
 
     quadratic: sparse.csc_matrix
@@ -88,8 +90,10 @@ class Solution:
     Attributes
     ----------
     x : (variable,)
+        The primal solution.
     multipliers : (row,)
-        y with ``Hx + c + A'y = 0``; positive at the upper bound, negative at the lower.
+        The dual solution y, with ``Hx + c + A'y = 0``; it is positive at the upper bound and
+        negative at the lower.
     """
 
     status: SolveStatus

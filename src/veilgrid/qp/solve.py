@@ -52,7 +52,7 @@ class SolveSettings:
     Attributes
     ----------
     tolerance : > 0
-        Absolute and relative, on residuals and gap.
+        The absolute and relative tolerance on the residuals and the duality gap.
     iteration_count_max : > 0
         The solver's iteration limit, or ``None`` for its default.
     """
@@ -161,7 +161,7 @@ class _ClarabelForm:
 
 
 def _classify_stalled(solution: Solution, problem: QuadraticProgram) -> Solution:
-    """Set the status of a stalled solve according to its certificate."""
+    """Set the status of a stalled solve according to its residuals and duality gap."""
     size = 1.0 + float(np.max(np.abs(problem.linear), initial=0.0))
     is_accepted = solution.certificate(problem).is_accepted(1e-7, 1e-6 * size, 1e-6)
     status = SolveStatus.OPTIMAL if is_accepted else SolveStatus.ITERATION_LIMIT
@@ -190,7 +190,7 @@ BACKENDS: dict[str, Callable[[QuadraticProgram, SolveSettings], Solution]] = {
 class RepeatedSolver:
     """A solver for one problem whose linear cost and bounds change, with prepared matrices.
 
-    PIQP starts cold from a prepared form and is the fastest if storage couples the intervals. OSQP
+    PIQP cannot warm-start, but it is the fastest if a battery couples the time intervals. OSQP
     factors once and warm-starts from the last solution. If either misses the tolerance, Clarabel
     solves the problem instead, so the result is always accurate.
     """

@@ -27,7 +27,15 @@ class Payload(msgspec.Struct, frozen=True, tag="Part", array_like=True):
 
 
 class TransferTask(msgspec.Struct, frozen=True):
-    """The number of rounds, and the bytes sent to each peer per round."""
+    """The parameters of one transport benchmark.
+
+    Attributes
+    ----------
+    rounds, length
+        The number of rounds, and the bytes sent to each peer per round.
+    is_answered
+        Whether every payload is echoed; otherwise only the last one is acknowledged.
+    """
 
     rounds: int
     length: int

@@ -21,7 +21,7 @@ def fresh_signer() -> Signer:
 
 
 def load_signer(path: Path) -> Signer:
-    """Return the signer whose seed is in the file ``path``."""
+    """Return the signer whose private Ed25519 key (its seed) is in the file ``path``."""
     try:
         return Signer(Secret(path.read_bytes()))
     except OSError as error:
@@ -29,7 +29,7 @@ def load_signer(path: Path) -> Signer:
 
 
 def save_signer(signer: Signer, path: Path) -> None:
-    """Write a signer's seed to ``path``, readable by its owner only."""
+    """Write a signer's private key to ``path``, readable by its owner only."""
     from veilgrid.pki import write_private
 
     write_private(path, signer.seed.reveal_to(path))

@@ -1,8 +1,9 @@
 """Run one state machine with real I/O, executing its effects in order [runtime 1].
 
-The driver steps the machine as events arrive and queues the effects. It executes them when the
-burst of events is over, so that one journal sync covers all of them and small messages to the same
-peer share a TLS record.
+The driver passes each event to the machine, which is one *step*, and queues the *effects* that the
+machine returns: sending a message, persisting a record, setting a timer and so on. It executes them
+when the burst of events is over, so that one sync of the journal (the write-ahead log) covers all
+of them and small messages to the same peer share a TLS record.
 """
 
 import asyncio
@@ -101,8 +102,8 @@ class Driver:
     journal
         The journal for ``Persist`` effects. Without one, the first such effect raises an error.
     compute_threads
-        The number of threads for ``Compute``; 0 runs kernels inline, which is faster when each
-        takes less than about 0.1 ms.
+        The number of threads for ``Compute``; 0 runs the functions inline, which is faster when
+        each takes less than about 0.1 ms.
     """
 
     def __init__(
@@ -291,7 +292,7 @@ class Driver:
             self._ended.set_result(None)
 
     async def run(self) -> None:
-        """Run until :meth:`stop`, re-raising errors of the machine, a kernel or the disk."""
+        """Run until :meth:`stop`, re-raising errors of the machine, a computation or the disk."""
         try:
             await self._ended
         finally:

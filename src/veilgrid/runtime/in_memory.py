@@ -36,8 +36,8 @@ class InMemoryRunner:
     machines
         All participants. A message to any other name is dropped.
     codecs
-        A codec for each machine. If given, messages are encoded, decoded and counted with their
-        headers, as between processes. Otherwise the receiver gets the sender's object.
+        A message codec for each machine. If given, messages are encoded, decoded and counted with
+        their headers, as between processes. Otherwise the receiver gets the sender's object.
     after_step
         Called after each event.
     on_persist
@@ -123,7 +123,7 @@ class InMemoryRunner:
         raise RunAborted(f"the run did not finish within {step_max} steps")
 
     def keep_only(self, nodes: Collection[NodeId]) -> None:
-        """Continue with only these machines, and without a pool."""
+        """Continue with only these machines, and run their computations inline from now on."""
         self._machines = {node: self._machines[node] for node in nodes}
         self._queue = deque(entry for entry in self._queue if entry[0] in nodes)
         self._active_timers = {

@@ -3,6 +3,9 @@
 A :class:`Link` is an endpoint's session with one peer and outlives individual connections. A
 :class:`Connection` is one authenticated TLS connection. Each process chooses a random *instance id*
 when it starts, by which its peers notice a restart.
+
+The *hello* is the first frame on a connection. It names the sender's *run*, that is one execution
+of a protocol, such as the planning of one day.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class RunIdentity(msgspec.Struct, frozen=True, array_like=True):
     name
         A readable name. An empty name is not compared.
     files
-        A digest of the files that must be identical for all participants.
+        A digest of the configuration that must be identical for all participants.
     """
 
     name: str = ""
@@ -128,12 +131,12 @@ class Link:
         self._first = 1  # The sequence number of unacknowledged[0].
         self._position = 0  # The index in unacknowledged of the next frame to write.
         self.queued_bytes = 0
-        self.delivered = 0  # The last sequence number that was passed to the driver.
+        self.delivered = 0  # The last sequence number that was passed to the state machine.
         self.consumed = 0  # The last one that was fully processed; this is what is acknowledged.
         self.last_acknowledged = 0  # Last acknowledgement that was written.
         self.has_timer = False  # A delayed acknowledgement is scheduled.
         self.failure: TransportError | None = None
-        self.clock_ahead_s = 0.0  # Relative to our clock, at the peer's last hello.
+        self.clock_ahead_s = 0.0  # How far the peer's clock was ahead at its last hello.
 
     @property
     def has_unsent(self) -> bool:
@@ -198,8 +201,13 @@ class LinkLimits:
     handshakes_max
         The maximum number of concurrent handshakes.
     guests_max
-        The maximum number of guests: peers that are admitted by role without being in the
-        membership directory.
+        The maximum number of guests: peers that are admitted by role without being in the list of
+        expected peers.
+    heartbeat_s, silence_max_s
+        The interval between heartbeats, and the time without any data after which a connection is
+        closed.
+    backoff_min_s, backoff_max_s
+        The range of the exponential backoff between attempts to reconnect.
     """
 
     frame_length_max: int = wire.FRAME_LENGTH_MAX
@@ -222,7 +230,22 @@ class LinkLimits:
 class Metrics:
     """The counters of one endpoint. They never include message content.
 
-    The field names are exported as metric labels. The ``octets_`` fields count bytes.
+    The field names are exported as metric labels.
+
+    Attributes
+    ----------
+    octets_sent, octets_received
+        The bytes of all frames.
+    refused
+        Incoming connections that were closed before the handshake, because of a limit.
+    repeats_dropped
+        Received frames that were duplicates.
+    messages_dropped
+        Outgoing messages whose peer was unknown or whose queue was full.
+    malformed, too_large
+        Connections that were closed because of such a frame.
+    throttled
+        Pauses in reading from a peer that exceeded a rate limit.
     """
 
     octets_sent: int = 0

@@ -51,7 +51,7 @@ class NodeProcess:
     me
         Its name, as in its certificate.
     codec
-        The messages of its protocol.
+        Encodes and decodes the messages of its protocol.
     credentials
         Its key and certificate.
     build
@@ -59,11 +59,12 @@ class NodeProcess:
     on_decide
         Called with each outcome.
     journal
-        The open journal, which :meth:`close` closes.
+        The open journal (write-ahead log), which :meth:`close` closes.
     audit
         Its audit log; closed by :meth:`close`. If a line cannot be written the process ends.
     limits, guest_roles, run, signer
-        See :class:`~veilgrid.runtime.transport.Endpoint`.
+        The resource limits, the roles that may connect without being listed as peers, the identity
+        of the protocol run, and the signing key; see :class:`~veilgrid.runtime.transport.Endpoint`.
     compute_threads
         See :class:`~veilgrid.runtime.driver.Driver`.
     """
@@ -134,7 +135,7 @@ class NodeProcess:
 
     @property
     def peer_count(self) -> int:
-        """The number of peers in the membership directory."""
+        """The number of expected peers."""
         return self._endpoint.peer_count
 
     @property
@@ -153,7 +154,7 @@ class NodeProcess:
         return self._record_count
 
     def build(self) -> None:
-        """Build the machine. This may compile kernels, so it is separate from the start."""
+        """Build the machine. This may involve JIT compilation, so it is separate from the start."""
         invariant(self._driver is None, "a machine is built once")
         records = self._journal.records if self._journal is not None else ()
         self._driver = Driver(

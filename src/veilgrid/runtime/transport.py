@@ -4,8 +4,9 @@ An :class:`Endpoint` holds one :class:`Link` for each peer. A link outlives its 
 are numbered, kept until the peer has acknowledged them and sent again after a reconnect, so that
 within one session (until either process restarts) each frame is delivered exactly once and in
 order. The process with the smaller NodeId dials, unless the other one has no address. The
-*directory* is the list of expected peers, and *guests* are peers that are admitted by their role
-alone.
+*directory* is the list of expected peers, and *guests* are peers that are admitted by the role in
+their certificate alone. The *hello* is the first frame on a connection. It names the sender's
+*run*, that is one execution of a protocol, such as the planning of one day.
 
 Sockets are driven directly from the event loop's readiness callbacks: asyncio's own TLS transport
 takes 50% more processor time per byte [runtime 9].
@@ -120,7 +121,8 @@ class Endpoint:
     run
         The run that this process takes part in. Peers in another run are rejected.
     signer
-        This process's signing key. Peers whose directory lists a key for it require this.
+        This process's signing key. It is required if the peers' directories list a key for this
+        process.
     """
 
     def __init__(
@@ -322,7 +324,7 @@ class Endpoint:
         self._dirty.add(link)
 
     def acknowledge(self, peer: NodeId, receipt: Receipt) -> None:
-        """Acknowledge that the step caused by the frame of ``receipt`` is complete."""
+        """Acknowledge that the message of ``receipt`` has been fully processed."""
         link = self._links.get(peer)
         if link is None or link.peer_instance_id != receipt[0]:
             return  # The peer has restarted or left in the meantime.
@@ -360,7 +362,7 @@ class Endpoint:
         return True
 
     def pause(self) -> None:
-        """Stop reading until :meth:`resume`, because the driver cannot keep up."""
+        """Stop reading until :meth:`resume`, because the state machine's driver cannot keep up."""
         for connection in self._connections:
             connection.pause("driver")
 
@@ -593,7 +595,7 @@ class Endpoint:
     def _heartbeat(self) -> None:
         """Send heartbeats and disconnect silent peers.
 
-        After a long step of this process nothing has been read, so no peer counts as silent.
+        If this process was too busy to read for a while, no peer counts as silent.
         """
         now, limits = self.now(), self.limits
         was_busy = now - self._last_heartbeat_s > 2 * limits.heartbeat_s

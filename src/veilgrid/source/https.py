@@ -1,6 +1,7 @@
 """A persistent JSON-over-HTTPS connection to a committee's coordinator.
 
-The committee is the MPC service to which a data source, such as a meter, sends its readings.
+The committee is the MPC service to which a data source, such as a meter, sends its readings. Its
+coordinator is the server that relays them to the MPC parties.
 """
 
 import http.client
@@ -19,8 +20,8 @@ T = TypeVar("T")
 
 _Selector = getattr(
     selectors, "PollSelector", selectors.SelectSelector
-)  # These need no descriptor.
-_context_for = cache(anonymous_client_context)  # All sources of a gateway share one TLS context.
+)  # Unlike epoll, these use no file descriptor of their own.
+_context_for = cache(anonymous_client_context)  # All sources of a process share one TLS context.
 
 
 class CoordinatorConnection:

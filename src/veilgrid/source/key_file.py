@@ -1,7 +1,8 @@
 """A source's key file, which holds its private keys and the rounds that it has used.
 
 A *source* is a meter or another device that sends secret-shared readings to an MPC committee, at
-most one for each round of a query. It registers keys once for each *scope*, which identifies the
+most one for each round of a query; a round is one computation of the query's result. It registers
+its keys (PRG seeds for the shares, and MAC keys) once for each *scope*, which identifies the
 parties and the input encoding.
 """
 
@@ -30,7 +31,7 @@ class SigningSeed(msgspec.Struct, frozen=True, tag="Own"):
 
 
 class RegisteredKeys(msgspec.Struct, frozen=True, tag="Registered"):
-    """Journal record of the seeds and MAC keys registered with one set of parties."""
+    """Journal record of the master seeds and MAC keys registered with one set of parties."""
 
     scope: bytes
     master_seeds: tuple[tuple[tuple[int, ...], bytes], ...] = msgspec.field(name="masters")
@@ -88,7 +89,7 @@ class KeyFile:
         self._journal.close()
 
     def last_round(self, query: str) -> int:
-        """Return the last round of a query in which something may have been sent."""
+        """Return the last round of a query in which a reading may have been sent."""
         return self._last_rounds.get(query, 0)
 
     def key_generator(self, scope: bytes) -> Callable[[int], bytes]:

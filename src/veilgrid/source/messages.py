@@ -2,7 +2,9 @@
 
 A *source* is a meter or another device that sends secret-shared readings. The *committee* is the
 MPC service that computes one result from them in each *round* of a query, and its coordinator
-relays all messages. A source first registers keys for a *scope* (:func:`scope_of`).
+relays all messages. A source first registers keys for a *scope*, which identifies the parties and
+the input encoding (:func:`scope_of`). It proves its right to do so with its *invitation*, a
+credential file.
 
 Messages are JSON over HTTPS, with byte strings in base64. Statements are msgpack arrays, signed
 with Ed25519 in the encoding of :func:`veilgrid.signature.canonical`.
@@ -38,11 +40,11 @@ class ReadingEncoding(msgspec.Struct, frozen=True):
     lower
         The lower bound, in fixed-point units.
     weights
-        The bit weights of the distance from the lower bound.
+        The weights of the bits in which the distance from the lower bound is encoded.
     edges
         Histogram bin edges in fixed-point units; empty without a histogram.
     offsets
-        The bit weights of the distance from a bin's lower edge.
+        The weights of the bits in which the distance from a bin's lower edge is encoded.
     """
 
     scale: float
@@ -116,7 +118,7 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
     hold_s
         How long a reading stays valid unless it is replaced; 0 means one round.
     poll_interval_s
-        The interval at which a source may poll whether its reading is still held.
+        The interval at which a source may ask whether the parties still reuse its reading.
     """
 
     announcement: RoundAnnouncement = msgspec.field(name="opening")
@@ -146,7 +148,20 @@ class SourceRegistration(msgspec.Struct, frozen=True, tag="Registration"):
 
 
 class SourceSubmission(msgspec.Struct, frozen=True, tag="Submission"):
-    """A source's message of one round: :class:`veilgrid.mpc.messages.Submission`."""
+    """A source's secret-shared input for one round, as in :mod:`veilgrid.mpc.messages`.
+
+    Attributes
+    ----------
+    form
+        A label for the input's kind and length.
+    correction
+        The input minus the pseudo-random numbers that the source's seeds expand to. There is one
+        seed for each set of ``n - degree`` parties.
+    commitments
+        The digest of each seed.
+    party_payloads
+        One MAC for each party.
+    """
 
     session: bytes
     client: str
@@ -174,12 +189,15 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 class SignedRequest(msgspec.Struct, frozen=True):
-    """A member's request for a result or for the list of sources, or a source's request to leave.
+    """A signed request to the coordinator.
+
+    A process of the committee may request a result or the list of sources, and a source may request
+    to leave.
 
     Attributes
     ----------
     node
-        The name of the member's process, or of the source.
+        The name of the requesting process, or of the source.
     time_s : Unix time
         The time of the request. A request for a result is valid once and for one minute.
     """
@@ -203,7 +221,7 @@ class CoordinatorResponse(msgspec.Struct, frozen=True):
     signed_result
         An encoded :class:`SignedResult`, or empty.
     receipts
-        With ``registered``: each member's signed acknowledgement of the keys, in order.
+        If the reason is ``registered``, each party's signed acknowledgement of the keys, in order.
     summary, pages
         These replace a long ``signed_result``; see :mod:`veilgrid.source.result_page`.
     """
@@ -293,9 +311,10 @@ def registration_fields(
 def is_acknowledged(
     committee: str, request: JoinRequest, receipts: tuple[bytes, ...], keys: tuple[bytes, ...]
 ) -> bool:
-    """Return whether every member has acknowledged exactly these keys.
+    """Return whether every participating party has acknowledged exactly these keys.
 
-    A member with different keys could not read its seeds and would have them disclosed [mpc 7.5].
+    A party with different keys could not derive the seeds of its shares, and the other parties
+    would have to send them to it [mpc 7.5].
     """
     encoded = statement(committee, *registration_fields(request.enrolment, request.registration))
     return len(receipts) == len(request.members) and all(

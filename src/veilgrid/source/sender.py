@@ -3,6 +3,10 @@
 A *source* is a meter or another device. It sends secret-shared readings to a *committee* of MPC
 parties, which computes one result in each round of a query. A committee may *hold* a reading, that
 is reuse it in later rounds until it expires or is replaced.
+
+The committee's coordinator is the server that relays all messages. It announces each round with an
+*offer*, which gives the deadline and the input encoding. A source's *invitation* is the credential
+file with which it joins.
 """
 
 import contextlib
@@ -462,7 +466,7 @@ class Sender:
 def _decode_signed(
     line: str, domain: str, parties: tuple[wire.PartyKey, ...]
 ) -> tuple[Mapping[str, Any], list[str]]:
-    """Decode a result or summary and list its valid signers; cached for a gateway's sources."""
+    """Decode a result or summary and list its valid signers; all sources here share the cache."""
     try:
         signed = msgspec.json.decode(line, type=wire.SignedResult)
     except msgspec.DecodeError:

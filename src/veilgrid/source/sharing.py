@@ -1,7 +1,9 @@
 """Encode and secret-share a source's reading, in pure Python.
 
-A *source* is a meter or another device that sends readings to an MPC committee. It has one master
-seed for each set of ``n - degree`` parties, and sends its input minus the expanded seeds.
+A *source* is a meter or another device that sends readings to an MPC committee. It registers one
+master seed with each set of ``n - degree`` parties. For each computation (*session*), the seeds are
+expanded into pseudo-random numbers, and the source sends its input minus their sum, the
+*correction*. In a market, a source's *award* is the quantity that it traded.
 
 This module produces the same bytes as the array-based :mod:`veilgrid.mpc.inputs.registered_keys`. A
 test compares the two, and tests/vectors/source.json pins both.
@@ -65,8 +67,8 @@ def encode_reading(encoding: ReadingEncoding, reading: float) -> list[int]:
 def encode_order(encoding: OrderEncoding, quantity: float, price: float) -> list[int]:
     """Encode an order as field elements; a negative quantity sells.
 
-    A limit outside the price range is clamped to it, or makes the order empty if it could never
-    trade.
+    A limit price outside the price range is clamped to it, or makes the order empty if it could
+    never trade.
     """
     is_buy, tick_max = quantity > 0, sum(encoding.price)
     quantity_units = round(min(abs(quantity) * encoding.scale, _FIXED_POINT_MAX))

@@ -214,7 +214,7 @@ def gf8_combine(factors: UInt64Array, blocks: UInt64Array) -> UInt64Array:
 
 @compiled
 def lift(a: UInt64Array, basis: UInt64Array) -> UInt64Array:
-    """Embed bit-sliced GF(8) elements into the large field: (word, 3) gives (64 word,).
+    """Embed bit-sliced GF(8) elements into the large field: (word, 3) gives (64 * word,).
 
     ``basis`` holds the elements of the large field that correspond to 1, w and w**2.
     """

@@ -69,7 +69,7 @@ class Field:
         return np.zeros((count, 2) if self.words == 2 else count, np.uint64)
 
     def vector(self, values: Iterable[int]) -> UInt64Array:
-        """Return a vector of the given canonical numbers."""
+        """Return a vector of the given numbers, which must already be reduced field elements."""
         numbers = list(values)
         if self.words == 1:
             return np.array(numbers, np.uint64)
@@ -77,7 +77,7 @@ class Field:
         return words_of(data).reshape(-1, 2)
 
     def numbers(self, vector: UInt64Array) -> list[int]:
-        """Return the canonical numbers in ``vector``."""
+        """Return the elements of ``vector`` as fully reduced, non-negative integers."""
         if self.words == 1:
             return [int(value) for value in vector]
         return [low | (high << 64) for low, high in prime.normalise(vector).tolist()]

@@ -47,7 +47,7 @@ def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
 
 @cache
 def constants(field: Field, numbers: tuple[int, ...]) -> UInt64Array:
-    """Return frequently used numbers as a shared vector, which must not be modified."""
+    """Return frequently used numbers as a cached vector, which must not be modified."""
     return field.vector(numbers)
 
 

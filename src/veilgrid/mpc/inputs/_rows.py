@@ -1,7 +1,9 @@
 """Columnar storage of many clients' submissions, with one array row per client [analytics 1].
 
 A submission has one seed for each set of ``n - degree`` parties, and a public *correction*; the
-input is their sum once the seeds are expanded (:mod:`veilgrid.mpc.inputs.client`).
+input is their sum once the seeds are expanded (:mod:`veilgrid.mpc.inputs.client`). The seeds also
+expand to a *pad*, a one-time pad that masks the client's private output. A *mailbox* is one party's
+store of submissions, and its *roster* is the list of them that it sends to the other parties.
 """
 
 import weakref
@@ -129,10 +131,10 @@ class SubmissionTable:
         self._digests[row] = 0
 
     def copy_rows_from(self, other: "SubmissionTable", is_copied: npt.NDArray[np.bool_]) -> None:
-        """Copy some rows of another mailbox of the same party, clients and layout."""
+        """Copy some rows of another table with the same party, clients and input size."""
         for name, array in vars(self).items():
             if isinstance(array, np.ndarray):
-                unchanged = array[~is_copied]  # Few rows if most readings are held.
+                unchanged = array[~is_copied]  # Usually most rows are copied.
                 array[:] = getattr(other, name)
                 array[~is_copied] = unchanged
         self.validity_before[is_copied] = other.validity_after[is_copied]
@@ -155,5 +157,5 @@ class SubmissionTable:
 
 
 def with_pad(correction: UInt64Array) -> UInt64Array:
-    """Return a correction as a flat array of words, and zero for the pad."""
+    """Return a correction as a flat array of words, with a zero element appended for the pad."""
     return np.concatenate([correction.reshape(-1), np.zeros(2, np.uint64)])

@@ -1,8 +1,10 @@
 """Agreement on the set of client submissions, which are forwarded where missing [mpc 7.5].
 
 Each party broadcasts a *roster* with one entry per client: the digest of the submission that it
-holds, and a bit mask of the seeds in it that it could not read. A submission has one seed for each
-set of ``n - degree`` parties (:mod:`veilgrid.mpc.inputs.client`).
+holds, and a bit mask of the seeds in it that it could not read. A submission is a client's
+secret-shared input. It has one encrypted seed for each set of ``n - degree`` parties, from which
+they expand their shares (:mod:`veilgrid.mpc.inputs.client`). Each party stores the submissions in
+its mailbox.
 """
 
 from collections.abc import Sequence
@@ -26,7 +28,7 @@ _ENTRY_WORDS: Final = 5  # Four words hold the digest, and one the bit mask of u
 def agree_on_submissions(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], flags: dict[str, str]
 ) -> MpcCoroutine[dict[str, bytes]]:
-    """Return the digests of the submissions that count and that every party can read.
+    """Return the digests of the submissions that a quorum holds and every party can read.
 
     The reason for excluding any other client is added to ``flags``.
     """

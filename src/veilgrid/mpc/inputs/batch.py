@@ -13,11 +13,13 @@ In short, for a computation over 100,000 clients::
 
 A client calls ``submit(session, name, layout.encode({...})[0], ...)`` of
 :mod:`veilgrid.mpc.inputs.client`. One opened number validates all inputs. Only if it is not zero is
-one number per client opened; invalid inputs are then flagged and either excluded or replaced by
-their fallback. :func:`cleartext_batch` builds the same batch in cleartext.
+one number per client opened; invalid inputs are then flagged and either excluded or replaced by a
+public fallback value. :func:`cleartext_batch` builds the same batch in cleartext.
 
-The kinds of parts are defined in :mod:`veilgrid.mpc.inputs.layout`; a *spike* is a vector with at
-most one non-zero element. A *pad* is a one-time pad that masks a client's private output.
+A *layout* lists the named parts of every client's input, and a *mailbox* is one party's store of
+the submissions. The kinds of parts are defined in :mod:`veilgrid.mpc.inputs.layout`; a *spike* is a
+vector with at most one non-zero element. A *pad* is a one-time pad that masks a client's private
+output.
 """
 
 import hashlib
@@ -265,7 +267,7 @@ class BulkBatch:
         return [self.names[row] for row in np.flatnonzero(self.is_counted)]
 
     def number(self, name: str) -> Shares:
-        """Return the number ``name`` of each client, which is zero for excluded clients."""
+        """Return each client's value of the part ``name``, which is zero for excluded clients."""
         part = self.layout.part(name)
         if not isinstance(part, Number):
             return self.rows(name)
@@ -539,7 +541,7 @@ class _Factors:
         self._at += 1
 
     def put_bits(self, coefficients: UInt64Array, bits: UInt64Array) -> None:
-        """Add the product of each bit and the same bit times its public factor."""
+        """Append one product per bit: the bit times its public coefficient, times the bit."""
         end = self._at + bits.shape[1]
         self.right[:, self._at : end] = bits
         for first in range(0, len(bits), _CHUNK_CLIENTS):

@@ -5,6 +5,8 @@ expanded seeds plus a public correction, so even a malicious client cannot produ
 wrong degree. The same seeds also expand to *pads*: one-time pads that mask the client's private
 outputs [mpc 7.9].
 A ``purpose`` is a domain separator that selects independent pads.
+
+Each party stores the submissions of one computation, called a *session*, in its mailbox.
 """
 
 import hashlib
@@ -172,7 +174,7 @@ class Seeds:
 def words_of_each(
     seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b""
 ) -> UInt64Array:
-    """Return the concatenated :meth:`Seeds.words` of several clients of one committee."""
+    """Return the concatenated :meth:`Seeds.words` of several clients of the same parties."""
     sets, by_client = (
         key_sets(seeds[0].n, seeds[0].degree),
         [client_seeds._by_set() for client_seeds in seeds],

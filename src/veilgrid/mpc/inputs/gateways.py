@@ -1,10 +1,13 @@
 """Input through gateways, each of which submits for thousands of clients in one message.
 
-A gateway that holds many clients' readings, such as the reader of a file, shares them with one set
-of seeds, one signature and one encryption per party. The parties treat it as a client with a long
-input: they agree on its message and forward it like any other [mpc 7]. Each client still has its
-own row, so bounds are validated individually and an invalid input is attributed to its client
-[analytics 1].
+A *gateway* is a process that holds many clients' readings, such as the reader of a file. It
+secret-shares them among the MPC parties with one set of PRG seeds, one signature and one encryption
+per party. The parties treat it as a client with a long input: they agree on its message and forward
+it like any other [mpc 7]. Each client still has its own row, so bounds are validated individually
+and an invalid input is attributed to its client [analytics 1].
+
+A party stores the messages in its *mailbox*. A client's *pad* is the one-time pad that masks its
+private output.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -51,7 +54,7 @@ def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, 
     Parameters
     ----------
     count
-        Number of clients in the round.
+        Number of clients in the computation.
     size
         Number of elements in an input.
     silent

@@ -28,7 +28,8 @@ class Number:
     lower, upper : int or (client,)
         The bounds, either common to all clients or one pair per client.
     bits
-        Minimum number of bits to send, for clients that are a subset of a larger round.
+        The minimum number of bits to send, so that a subset of the clients keeps the input size of
+        the whole set.
     """
 
     name: str

@@ -1,9 +1,10 @@
 """Private outputs: reveal a number to one client without public-key encryption [mpc 7.9].
 
-A client's seeds also expand to one-time pads, which the client knows and the parties hold in
-shares. The parties publicly open the value plus its pad, and only the client can remove the pad.
-Any ``degree`` parties lack one of its seeds, so the pad is uniform to them. The opened value is
-verified like any other output. A ``purpose`` is a domain separator that selects independent pads.
+The PRG seeds with which a client secret-shares its input also expand to one-time pads, which the
+client knows and the parties hold in shares. The parties publicly open the value plus its pad, and
+only the client can remove the pad. Any ``degree`` parties lack one of its seeds, so the pad is
+uniform to them. The opened value is verified like any other output. A ``purpose`` is a domain
+separator that selects independent pads.
 """
 
 from collections.abc import Sequence
@@ -36,8 +37,9 @@ def open_padded(
 
     Returns
     -------
-    public, add_pads
-        The public numbers, and 16 bytes per client; see :func:`read_padded`.
+    public, padded
+        The public numbers, and each client's output plus its pad in 16 bytes; see
+        :func:`read_padded`.
     """
     invariant(len(private) == len(batch.names), "there is one output for each client")
     data = private.data
@@ -68,9 +70,9 @@ def add_pads(
 ) -> UInt64Array:
     """Return shares of all clients' outputs plus their own pads, of shape (number, word).
 
-    ``outputs`` holds shares (number, word) of each client's output. The client's submission is in
-    ``mailbox``, which may belong to an earlier computation. The pads of one ``purpose`` must be
-    used only once.
+    ``outputs`` holds shares (number, word) of each client's output. The client's seeds are in
+    ``mailbox``, this party's store of submissions, which may belong to an earlier computation. The
+    pads of one ``purpose`` must be used only once.
     """
     if not clients:
         return PRIME_FIELD.zeros(0)

@@ -32,7 +32,10 @@ SUBSET_COUNT: Final = 40
 """Number of random subsets; an element out of range passes with probability at most 2**-40."""
 
 GROUP_MAX: Final = 1 << 10
-"""Maximum size of a group; an accepted element exceeds its bound at most by twice this factor."""
+"""The maximum size of a *group*, the elements with the same bound whose subsets are summed.
+
+An accepted element exceeds its bound at most by twice this factor.
+"""
 
 _DROPPED_BITS_MULTIPLE: Final = 8
 """Comparisons ignore a multiple of this many low bits, so that similar groups share a circuit."""
@@ -84,7 +87,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> MpcCoroutin
     mpc
         The engine. The parties must already have agreed on all vectors.
     parts
-        Each client's vectors and bounds. In a vector that passes, no element exceeds its bound
+        Each client's vector with its bounds. In a vector that passes, no element exceeds its bound
         times twice :data:`GROUP_MAX`. Honest vectors always pass.
 
     Notes

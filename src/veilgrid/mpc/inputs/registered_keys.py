@@ -1,4 +1,4 @@
-"""Submissions under registered keys, which need no public-key operations [analytics 1.3].
+"""Secret-shared inputs under registered keys, without public-key operations [analytics 1.3].
 
 A client registers once, for example each morning: it encrypts a master seed for each set of ``n -
 degree`` parties and a MAC key for each party, and signs them. A submission then consists of the
@@ -47,7 +47,7 @@ class Registration(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     scope
-        The committee and period for which it is valid; any other scope is rejected.
+        The parties and the period for which it is valid; any other scope is rejected.
     ciphertexts
         For each party, the encrypted master seeds of its sets and its MAC key.
     """
@@ -99,7 +99,7 @@ def register(
     Parameters
     ----------
     scope
-        The committee and period for which the registration is valid.
+        The parties and the period for which the registration is valid.
     client
         The client's name.
     degree
@@ -138,7 +138,7 @@ def admit(
     """Return a party's keys for a client; None if forged, unreadable or of another scope.
 
     A client that gives different master seeds to the members of a set is detected in its first
-    round, because its commitments do not match.
+    submission, because its commitments do not match.
 
     Parameters
     ----------

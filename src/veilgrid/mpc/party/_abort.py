@@ -1,4 +1,4 @@
-"""Abort a computation without revealing anything [mpc 8].
+"""Abort an MPC computation without revealing anything [mpc 8].
 
 A party that aborts sends one abort notice, an :class:`~veilgrid.mpc.messages.Alarm`, and nothing
 else from then on. The alarm carries *receipts*, which are the signatures on the broadcasts that the
@@ -54,7 +54,7 @@ def abort_after(party: PartyInterface, previous: PartyInterface) -> list[Effect]
 
 
 def conclude(party: PartyInterface, *, is_timeout: bool = False) -> list[Effect]:
-    """Decide as soon as there is proof against a party, or no further evidence can arrive."""
+    """Report the abort once there is proof against a party, or no more evidence can arrive."""
     state = party.state
     if not state.is_aborted or state.is_over:
         return []

@@ -1,6 +1,7 @@
 """Key agreement for pseudo-random secret sharing [mpc 3.2].
 
-Every member of a group broadcasts a commitment to its contribution and sends the contribution to
+Each set of ``n - degree`` parties and each pair is a *group* with a common key. Every member of a
+group broadcasts a commitment to its random contribution to the key, and sends the contribution to
 the other members. The group's key is the hash of all contributions. A second round compares the
 public parameters and, like every round, the transcript, before any key is used.
 """
@@ -62,6 +63,7 @@ def key_of(members: Members, contributions: Sequence[bytes]) -> bytes:
 def _contribute(
     me: int, n: int, groups: Sequence[Members], contributions: dict[int, bytes]
 ) -> Round:
+    """Return the first round: broadcast commitments, and send contributions (key shares)."""
     private = [
         words_of(b"".join(value for k, value in contributions.items() if party in groups[k]))
         if party != me
@@ -77,7 +79,10 @@ def _contribute(
 def _verify_contributions(
     me: int, sender: int, groups: Sequence[Members], message: Incoming
 ) -> dict[int, bytes]:
-    """Return the sender's contribution to each group that this party shares with it."""
+    """Return the sender's contribution to each group to which this party also belongs.
+
+    ``message.shared`` is the sender's broadcast, which holds its commitments.
+    """
     sender_groups = [k for k, members in enumerate(groups) if sender in members]
     commitments = dict(zip(sender_groups, _split(message.shared), strict=True))
     common = [k for k in sender_groups if me in groups[k]]

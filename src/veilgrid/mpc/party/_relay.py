@@ -1,4 +1,4 @@
-"""Retransmission of missing messages through the other parties [mpc 7.2].
+"""Retransmission of missing MPC messages through the other parties [mpc 7.2].
 
 Any party that received a broadcast can forward it. A private payload cannot be forwarded, so the
 party that lacks it signs a fresh encryption key, and the others carry its request to the sender and

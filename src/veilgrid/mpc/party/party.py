@@ -1,4 +1,4 @@
-"""The state machine of one party in one computation [mpc 7].
+"""The state machine of one party in one MPC computation [mpc 7].
 
 Every broadcast is signed together with the hash of all earlier ones. A party advances its program
 when it has all messages of a round, asks the others for missing ones, and blames a party that stays
@@ -76,7 +76,8 @@ class Party:
     signer, verify_keys
         This party's signing key, and every party's verification key.
     mailbox, intake_ns
-        The mailbox for clients' inputs, and how long to wait for the last of them.
+        The store for clients' secret-shared inputs, and the duration of the input phase (*intake*),
+        after which the program starts without the missing ones.
     session
         A unique name of the computation; messages of other sessions are ignored.
     public
@@ -125,7 +126,7 @@ class Party:
     # -- events ---------------------------------------------------------------------------------
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. All branching on event kind happens here."""
+        """Handle one event and return its effects."""
         match event:
             case Received(sender, RoundMessage() as message) if sender in self._numbers:
                 return self.on_round_message(self._numbers[sender], message)

@@ -1,4 +1,4 @@
-"""The mutable state of a party, and the interface that its helper modules use."""
+"""The mutable state of an MPC party, and the interface that its helper modules use."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class RoundRecord:
     messages
         Each party's message, this party's included, by party number.
     fingerprints
-        The fingerprint of each of these broadcasts.
+        The transcript hash and payload digest of each of these broadcasts.
     sent
         This party's own message to each other party.
     label, is_private
@@ -61,7 +61,7 @@ class RoundRecord:
     timeouts_waited
         The number of timeouts for which this party waited for each party.
     requesters
-        By sender: the parties that asked for its message before it arrived here.
+        For each sender, the parties that asked for its message before it arrived here.
     """
 
     messages: dict[int, RoundMessage] = field(default_factory=dict)
@@ -97,9 +97,11 @@ class PartyState:
     is_aborted
         Whether this party has sent its alarm (its abort notice), after which it sends nothing.
     failure, culprits
-        The check of this party that failed, and the parties that it proved faulty.
+        The description of the check that failed at this party, and the parties that it proved
+        faulty.
     alarms, contradictions
-        The other parties' alarms, and receipts that contradict a message in ``rounds``.
+        The other parties' alarms, and signatures on broadcasts (receipts) that contradict a message
+        in ``rounds``.
     """
 
     coroutine: MpcCoroutine[Any] | None = None

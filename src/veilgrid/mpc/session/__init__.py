@@ -1,1 +1,1 @@
-"""The parties and the coordinator of a committee that runs many computations."""
+"""A committee of MPC parties that runs many computations, and its coordinator."""

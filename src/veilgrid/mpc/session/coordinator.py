@@ -1,12 +1,14 @@
-"""The coordinator that starts a committee's rounds, and gateways for client inputs [mpc 11].
+"""The coordinator of a committee of MPC parties, and gateways for client inputs [mpc 11].
 
 A *round* here is one whole MPC computation, which the coordinator starts with a signed *call*. The
-coordinator is trusted only for liveness: it sees no input and no result, and a member takes part
-only if every exclusion in the call is proved. A gateway submits on behalf of clients, and sends
-exactly what each client would send itself.
+coordinator is trusted only for liveness: it sees no input and no result, and a party (*member*)
+takes part only if the call proves every excluded party faulty. A *gateway* submits inputs on behalf
+of clients, and sends exactly what each client would send itself. A *task* is one result to compute,
+which may take several rounds.
 
 Each member ends a round with a signed *verdict*, which gives the digest of its result or accuses
-other parties. Four parties compute in triples, while the fourth is on standby [mpc 12].
+other parties. In a committee of four, three parties (a *triple*) compute while the fourth is on
+standby [mpc 12].
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -79,13 +81,17 @@ class RoundReport(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     kind
-        ``finished``, ``cheated``, ``silent``, ``refused`` or ``unclear``.
+        ``finished``; ``cheated`` or ``silent`` if a party was proved to have deviated or timed out;
+        ``refused`` if the program rejected its input; or ``unclear`` if the round failed without
+        proof against any party.
     digest
         The digest of the result, against which the members' outputs are checked.
     culprits
         The parties that were proved faulty.
     exclusion
         The verdicts that prove it.
+    members, degree
+        The names of the parties that took part, and the degree of their sharings.
     """
 
     number: int
@@ -221,7 +227,7 @@ class RoundCoordinator:
                 self._apply_report(record.report)
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. All branching on event kind happens here."""
+        """Handle one event and return its effects."""
         match event:
             case TimerFired(name) if name == START:
                 return self._start_next_round()

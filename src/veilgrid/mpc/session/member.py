@@ -1,10 +1,11 @@
-"""A committee member, which takes part in one MPC computation after another [mpc 11].
+"""A committee member: an MPC party that takes part in one computation after another [mpc 11].
 
-A coordinator starts each computation, called a *round*, with a numbered call. The journal ensures
-that a member enters a round number at most once, even across restarts. It enters only if signed
-verdicts of earlier rounds prove every excluded party faulty. A *verdict* is a member's statement of
-how a round ended. Shares cannot be reused, so clients submit their inputs again in each round; the
-*intake* is the phase in which they arrive.
+A coordinator starts each computation, called a *round*, with a numbered request, the *call*. The
+journal (write-ahead log) ensures that a member enters a round number at most once, even across
+restarts. It enters only if signed verdicts of earlier rounds prove every excluded party faulty. A
+*verdict* is a member's statement of how a round ended. Shares cannot be reused, so clients submit
+their inputs again in each round; the *intake* is the phase in which they arrive, and a member
+stores them in its *mailbox*.
 """
 
 import hashlib
@@ -71,7 +72,8 @@ class CommitteeMember:
     decryption_key
         This member's decryption key for clients' submissions.
     gateways
-        The nodes that may declare a client missing; by default the coordinator's.
+        The nodes that submit inputs on behalf of clients and are trusted to declare a client
+        missing. By default this is only the coordinator.
     records
         The journal records, oldest first.
     intake_ns, timeout_ns, retry_count
@@ -123,7 +125,7 @@ class CommitteeMember:
         self._missing: dict[bytes, set[str]] = {}
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. All branching on event kind happens here."""
+        """Handle one event and return its effects."""
         match event:
             # Nearly all events are of this kind, so it is tested first.
             case Received(_, RoundMessage() as message):

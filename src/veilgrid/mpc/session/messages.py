@@ -1,8 +1,8 @@
 """Messages and journal records of a committee's rounds, and the validation of calls [mpc 11].
 
-A *round* is one whole MPC computation. The coordinator starts it with a signed *call*, and each
-member ends it with a signed *verdict*. This module also holds the rule by which verdicts prove a
-party faulty.
+A *committee* is a fixed group of MPC parties, its members, and a *round* is one whole computation
+by them. The coordinator starts it with a signed *call*, and each member ends it with a signed
+*verdict*. This module also holds the rule by which verdicts prove a party faulty.
 """
 
 import hashlib
@@ -87,7 +87,13 @@ class RoundCall(msgspec.Struct, frozen=True, tag="Call"):
 
 
 class InputsSent(msgspec.Struct, frozen=True, tag="Sent"):
-    """A gateway's notice that it has sent all inputs of a round; ``missing`` have none."""
+    """The notice of a node that submits for clients that it has sent all inputs of a round.
+
+    Attributes
+    ----------
+    missing
+        The clients that have no input.
+    """
 
     session: bytes
     missing: list[str]
@@ -288,7 +294,7 @@ def is_authentic(exclusion: Exclusion, terms: CommitteeTerms, keys: Mapping[Node
 def validate_call(
     call: RoundCall, terms: CommitteeTerms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
 ) -> tuple[str, set[int]]:
-    """Return the reason for rejecting a call (empty if it is valid), and the proved cheaters."""
+    """Return the reason for rejecting a call (empty if it is valid), and the proven cheaters."""
     everyone = set(range(1, len(terms.parties) + 1))
     members = set(call.members)
     if not verify(coordinator_key, CALL_DOMAIN, _unsigned(call), call.signature):

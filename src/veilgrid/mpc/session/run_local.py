@@ -1,6 +1,10 @@
 """Run one MPC computation with all its parties and clients, in memory or as processes.
 
 A *round* here is one attempt at the whole computation, which a coordinator starts [mpc 11].
+
+Clients secret-share their inputs by means of PRG seeds. The coordinator's process sends the
+submissions for them, as their *gateway*, and each party (*member*) stores the submissions in its
+*mailbox*.
 """
 
 import hashlib
@@ -129,7 +133,8 @@ class SecureResult:
     party_results
         The result as each party reports it.
     seeds, client_seconds
-        The seeds and time of :class:`SimulatedClients`, if the clients ran in this process.
+        The seeds of each client's submission and the time spent on creating all submissions, if the
+        clients ran in this process.
     """
 
     result: dict[str, Any]
@@ -328,6 +333,8 @@ class SimulatedClients:
     ----------
     seeds
         The seeds of each client's last submission, which unmask its private outputs.
+    master
+        The secret from which all clients' signing keys are derived.
     seconds
         The time spent on creating submissions.
     """
@@ -425,7 +432,15 @@ def _build_machines(
 
 
 class MemberArguments(msgspec.Struct, frozen=True):
-    """The startup arguments of a party's process."""
+    """The startup arguments of a party's process.
+
+    Attributes
+    ----------
+    task, mailbox
+        The ``function`` and ``mailbox_of`` of a :class:`NamedProgram`, as ``module:name``.
+    clients
+        Each client's public signature key.
+    """
 
     terms: CommitteeTerms
     task: str
@@ -437,7 +452,15 @@ class MemberArguments(msgspec.Struct, frozen=True):
 
 
 class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
-    """The startup arguments of the process that runs the coordinator and all clients."""
+    """The startup arguments of the process that runs the coordinator and all clients.
+
+    Attributes
+    ----------
+    master
+        The secret from which all clients' signing keys are derived.
+    inputs
+        Each client's input as packed 64-bit integers, or None if it submits nothing.
+    """
 
     terms: CommitteeTerms
     master: bytes

@@ -1,4 +1,7 @@
-"""Run one MPC computation over the rows of a table, which are submitted through gateways."""
+"""Run one MPC computation in this process over a table that has one input row per client.
+
+The rows are submitted by *gateways*, each of which secret-shares thousands of them in one message.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -31,7 +34,7 @@ class BulkResult:
     flags
         The reason for each client that was excluded.
     seconds, bytes_sent
-        The committee's time from its start to the last output, and the bytes that all parties sent.
+        The parties' time from their start to the last output, and the bytes that they all sent.
     intake_seconds
         The time spent on creating all clients' submissions in this process.
     party_results
@@ -70,7 +73,9 @@ def bulk_round(
     """Secret-share and validate the clients' inputs, and run one program on them.
 
     ``inputs`` is an array (client, element), or a function that returns the rows of some clients,
-    so that a large input need not be in memory at once.
+    so that a large input need not be in memory at once. ``layout`` describes the structure and the
+    bounds of a row, and ``purpose`` is the prefix of the session identifier. Nothing is computed
+    with fewer than ``count_min`` valid inputs.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""The sharing degrees that each function allows, checked before any input is taken [mpc 7.6]."""
+"""The degrees of Shamir sharing with which each aggregate function can be computed [mpc 7.6]."""
 
 from collections.abc import Callable
 from typing import Final
@@ -13,7 +13,7 @@ COMPARISON_FUNCTIONS: Final = frozenset({"median", "quantile", "sort", "clip"})
 
 
 def linear_degree(n: int) -> int:
-    """Return the default for linear functions, at which two thirds of the parties reconstruct."""
+    """Return the default degree for linear functions: reconstruction takes 2/3 of the parties."""
     return max(-(-2 * n // 3) - 1, 1)
 
 

@@ -1,4 +1,4 @@
-"""Benchmark computations of known size, which processes run and time [mpc 9]."""
+"""MPC benchmark computations of known size, which separate processes run and time [mpc 9]."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -45,7 +45,7 @@ class Workload(msgspec.Struct, frozen=True):
         The degree of the sharing.
     is_continued
         Whether the computation reuses the keys of a preceding session, as the consecutive
-        computations of the ``sealed`` scheme do. That session only agrees on keys, and has its own
+        iterations of planning under MPC do. That session only agrees on keys, and has its own
         outcome.
     """
 
@@ -185,7 +185,10 @@ def warm_up() -> None:
 
 
 def lockstep(coroutines: list[MpcCoroutine[object]]) -> list[object]:
-    """Run all parties' programs in lockstep in this process, without messages or signatures."""
+    """Run all parties' programs in lockstep in this process, without messages or signatures.
+
+    Each party receives every party's broadcast (``shared``) and its own private payloads.
+    """
     results: list[object] = [None] * len(coroutines)
     rounds: list[Round] = [next(program) for program in coroutines]
     while True:
@@ -239,7 +242,8 @@ class ContinuedParty:
             isinstance(effect, Decide) and isinstance(effect.outcome, Finished)
             for effect in effects
         ):
-            # Use a timer, so that the first step follows this outcome, from which it is timed.
+            # The benchmark is timed from this outcome. A timer delays the second session's first
+            # step until the outcome has been reported.
             effects.append(SetTimer(_NEXT_SESSION_TIMER, 0))
         return effects
 

@@ -1,8 +1,8 @@
 """Byzantine behaviours that can wrap any state machine [runtime 8.3; privacy 3].
 
-Each adversary is itself a machine, so it runs under every driver. It alters only messages; the
-timers, records and outcomes of the wrapped machine pass through. All randomness comes from the
-generator that it is given.
+Each adversary is itself a machine, so it runs in the simulator and as a process. It alters only
+messages; the timers, records and outcomes of the wrapped machine pass through. All randomness comes
+from the generator that it is given.
 """
 
 import random
@@ -256,6 +256,7 @@ def tampered(rng: random.Random, message: Any) -> Any:
 
 
 def _is_mutable(value: Any) -> bool:
+    """Return whether :func:`tampered` can make a changed copy of a value."""
     if isinstance(value, list | tuple | dict):
         return bool(value)
     if isinstance(value, msgspec.Struct):

@@ -74,7 +74,7 @@ class SameOutcomes(Checker):
 
 
 class Durability(Checker):
-    """Check that what a node has reported survives its crash.
+    """Check that an outcome which a node has reported is still in its journal after a crash.
 
     Parameters
     ----------

@@ -26,6 +26,18 @@ class Configure(msgspec.Struct, frozen=True, tag="Begin"):
 
     Most fields are those of :class:`~veilgrid.runtime.supervisor.spec.ProcessSpec`. ``folder``
     holds the keys; if it ``is_temporary``, an orphaned child removes its own files from it.
+
+    Attributes
+    ----------
+    factory, messages, records
+        ``package.module:name`` of the function that builds the state machine, and of the types of
+        its messages and journal records.
+    arguments
+        The factory's arguments, encoded with msgpack.
+    journal, audit
+        The paths of the journal (write-ahead log) and the audit log; empty if there is none.
+    journal_key
+        The key that encrypts the journal; empty for none.
     """
 
     node: str

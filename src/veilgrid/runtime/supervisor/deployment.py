@@ -147,9 +147,10 @@ class Deployment:
             member.send(StartMachine())
 
     def keep_running(self, on_exit: Callable[[ProcessExit], None]) -> None:
-        """Apply the restart rule from now on, and report each unrequested exit to ``on_exit``.
+        """Restart failed processes from now on, and report each unrequested exit to ``on_exit``.
 
-        A restarted process resumes from its journal, and its earlier outcomes are kept.
+        A process is restarted after a signal or a transient fault. It resumes from its journal, and
+        its earlier outcomes are kept.
         """
         self._supervisor.restarts_max, self._supervisor.on_exit = RESTARTS_MAX, on_exit
 

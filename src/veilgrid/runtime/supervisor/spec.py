@@ -27,10 +27,10 @@ class ProcessSpec:
     arguments
         The factory's ``arguments``: any value that msgspec can encode.
     records
-        ``package.module:name`` of the union of records; needed by a machine that persists.
+        ``package.module:name`` of the union of journal records, for a machine that persists any.
     journal
-        The journal file. None creates a temporary one, encrypted with a key that exists only in the
-        supervisor's memory.
+        The file of the journal (write-ahead log). None creates a temporary one, encrypted with a
+        key that exists only in the supervisor's memory.
     journal_key : 32 bytes
         The key that encrypts the journal at rest. Without it, a named journal is readable on disk.
     outcome_count
