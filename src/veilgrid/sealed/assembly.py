@@ -32,7 +32,15 @@ from veilgrid.signature import Signer, SupportsSigning
 
 
 class PackedAgreement(msgspec.Struct, frozen=True):
-    """The day's agreement in the serialisable form that is passed to processes."""
+    """The day's agreement in the serialisable form that is passed to processes.
+
+    Attributes
+    ----------
+    day
+        The unique name of this day's protocol run.
+    groups
+        The name of the process that runs the site of each bus.
+    """
 
     day: bytes
     parties: list[str]
@@ -79,7 +87,8 @@ class PartyArguments(msgspec.Struct, frozen=True):
     public
         The serialised public parameters of the day.
     decryption_key
-        The party's long-term private key, with which it decrypts the sites' seeds.
+        The party's long-term private key, with which it decrypts the seeds from which it expands
+        its shares of the sites' inputs.
     """
 
     agreement: PackedAgreement = msgspec.field(name="agreed")
@@ -95,6 +104,8 @@ class SiteArguments(msgspec.Struct, frozen=True):
     ----------
     standalone_plans
         Each site's stand-alone plan, as float64 bytes.
+    signing_seeds
+        The seed of each site's signing key.
     start
         The sites' final ADMM states of the previous day; ``None`` for a cold start.
     salt_keys

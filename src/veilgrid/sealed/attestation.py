@@ -50,9 +50,9 @@ class AdmissionGate:
         The public signature keys of the attested processes by name, including this one.
     quote
         Produces this process's evidence.
-    assessor
+    verifier
         Verifies the evidence of the others.
-    patience_ns
+    timeout_ns
         How long to wait for evidence.
     """
 

@@ -1,7 +1,8 @@
 """Find branch ratings that would disclose the demand of a few sites when they bind [privacy 5].
 
-The sealed scheme reveals which limits bind. If a rating binds, the total demand of the sites behind
-its branch equals that rating. If there is only one such site, its demand is disclosed.
+The `sealed` scheme plans under MPC, but reveals which network limits bind. If a rating binds, the
+total demand of the sites behind its branch equals that rating. If there is only one such site, its
+demand is disclosed.
 """
 
 from typing import Final, NamedTuple
@@ -48,7 +49,11 @@ class SmallGroup(NamedTuple):
 
 
 def find_small_groups(day: Day, size_min: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
-    """Return the ratings that could bind and that cover fewer than ``size_min`` sites."""
+    """Return the ratings that could bind and that cover fewer than ``size_min`` sites.
+
+    A rating is modelled by an inscribed polygon, so it can bind from the loading ``INNER_RADIUS``
+    on.
+    """
     tree, groups = day.network.tree, []
     has_demand = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
     for branch in np.flatnonzero(np.isfinite(tree.rating_pu)).tolist():

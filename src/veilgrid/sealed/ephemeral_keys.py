@@ -1,10 +1,11 @@
 """The parties' ephemeral encryption keys, which give each day forward secrecy [sealed 4.2].
 
-Sites encrypt the seeds of their messages for the parties. With long-term keys, anyone who recorded
-a day's messages and later stole the keys could read every bid. Each party therefore generates a key
-at the start of a day and broadcasts it. The other parties forward it, so that a party cannot give
-its key to only some sites. The key is erased, also from the journal, when the day is over. If a
-party announces no key, its long-term key is used instead, but for at most ``degree`` parties.
+Sites send each party, encrypted, the seeds from which it expands its shares of their inputs. With
+long-term keys, anyone who recorded a day's messages and later stole the keys could read every bid.
+Each party therefore generates a key at the start of a day and broadcasts it. The other parties
+forward it, so that a party cannot give its key to only some sites. The key is erased, also from the
+journal, when the day is over. If a party announces no key, its long-term key is used instead, but
+for at most ``degree`` parties.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at

@@ -5,7 +5,8 @@ ADMM under MPC. A *task* is one of the consecutive MPC computations that make up
 *bid* is its secret-shared optimisation problem, to which it commits at gate closure. An *attempt*
 is one run of the day's protocol; a timeout or a restart can begin another. The *settlement agent*
 collects and pays out the sites' payments. The *certificate* is the final check that the plan is
-feasible and optimal.
+feasible and optimal. Up to ``degree`` parties may be corrupt. The field ``day`` of a message is the
+unique name of the day's protocol run.
 """
 
 import hashlib
@@ -158,7 +159,8 @@ class AttemptRecord(msgspec.Struct, frozen=True, tag="Began"):
     bids
         At sites: the digest of each committed bid, by bus.
     seeds
-        At sites: the seeds of each committed bid, by bus. Secret.
+        At sites: by bus, the seeds from which a site's shares and one-time pads are expanded. They
+        are secret.
     repeats_bidding
         At a party: whether gate closure is repeated, so that earlier commitments are void.
     nonces
@@ -216,12 +218,14 @@ class CommittedBidsRecord(msgspec.Struct, frozen=True, tag="Committed"):
     Attributes
     ----------
     session
-        The session of the task in which the sites committed.
+        The session identifier of the task in which the sites committed.
+    submissions
+        The signed, secret-shared inputs to that task.
     result
         The public output of that task.
     forwarded_seeds
-        The client, the set of parties that hold the seed, and the seed, wherever this party could
-        not decrypt a seed and another party sent it privately.
+        The seeds of shares that this party could not decrypt and another party sent it privately.
+        Each entry has the submitter's name, the parties that hold the seed, and the seed.
     """
 
     session: bytes
@@ -233,14 +237,16 @@ class CommittedBidsRecord(msgspec.Struct, frozen=True, tag="Committed"):
 
 
 class AdmmStates(msgspec.Struct, frozen=True, tag="Wished"):
-    """The sites' journal record of their ADMM states, which warm-starts a later attempt.
+    """The sites' journal record of their ADMM iterates, which warm-starts a later attempt.
 
     Attributes
     ----------
     buses
         The buses of the sites.
-    values : (active state, reactive state, active price, reactive price; site, interval)
-        Float64 bytes, in per-unit and currency per per-unit. As secret as the sites' data.
+    values : (4, site, interval)
+        Float64 bytes: the active and reactive demands towards which the ADMM penalty pulls each
+        site, in per-unit, then its active and reactive prices, in currency per per-unit. They are
+        as secret as the sites' data.
     """
 
     buses: list[int] = msgspec.field(name="own")

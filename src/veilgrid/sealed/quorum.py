@@ -1,7 +1,7 @@
 """The quorum rule: accept a value once ``degree + 1`` parties report it.
 
-Up to ``degree`` computing parties may be corrupt, so one of any ``degree + 1`` is honest. The
-*agreement* lists the day's parties and ``degree``.
+Up to ``degree`` computing parties may be corrupt, so one of any ``degree + 1`` is honest. A *day*
+is the MPC run that plans one day, and its *agreement* lists the parties and ``degree``.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,8 @@
 """The signed request by which a restarted site process begins a new attempt [sealed 4.6].
 
-Parties pass the request on as evidence. Because it is signed and carries a nonce, a corrupt party
-can neither invent nor replay one to use up an honest site's restarts.
+The computing parties of the MPC protocol pass the request on as evidence. Because it is signed and
+carries a nonce, a corrupt party can neither invent nor replay one to use up an honest site's
+restarts.
 
 An *attempt* is one run of the day's protocol; a timeout or a restart can begin another. A *group*
 is a process that runs one or more sites. The *agreement* lists the day's participants and their

@@ -1,6 +1,7 @@
-"""The public schedule of a sealed day, which derives each task from public outputs [sealed 4].
+"""The public sequence of MPC tasks that plan a day, derived from their outputs [sealed 4].
 
-Parties and sites each keep a copy. The copies agree because they depend only on revealed results.
+The computing parties and the sites each keep a copy of this schedule. The copies agree because they
+depend only on revealed results.
 
 A *task* is one MPC computation of the parties; :mod:`veilgrid.sealed.task_kinds` describes the
 kinds. In a ``state`` task the sites share their ADMM iterates, and the parties compute the *network
@@ -12,10 +13,11 @@ An iteration maps its *start state* to an *updated state* by one ADMM update wit
 their difference is the *residual*. A *mixing* is a step of Anderson acceleration, which combines
 past updated states. A site's *bid* is its secret-shared optimisation problem, to which it commits
 at gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is
-excluded. A *site gap* is a site's part of the optimality gap: what its best response to the prices
-would save it. In a *spot check*, every site proves that its inputs to some past iterations follow
-from its bid. The *certificate* is the final check that the plan is feasible and optimal. A *price
-unit* is the highest tariff, rounded up to a power of two.
+excluded. The *settlement agent* collects and pays out the payments. A *site gap* is a site's part
+of the optimality gap: what its best response to the prices would save it. In a *spot check*, every
+site proves that its inputs to some past iterations follow from its bid. The *certificate* is the
+final check that the plan is feasible and optimal. A *price unit* is the highest tariff, rounded up
+to a power of two.
 
 The keys of the tasks' outputs and the reasons for exclusions are compared between parties and
 hashed, so their spelling is fixed. The less obvious keys are:
@@ -25,6 +27,8 @@ hashed, so their spelling is fixed. The less obvious keys are:
   and those of the differences of consecutive updated states.
 * ``stiffer``, ``softer``: the intervals whose penalties should rise, and fall.
 * ``fits``, ``is_close``: whether the solutions, or the proved plans, meet the limits and the gap.
+* ``exceeded``, ``failed``: the violated network constraints, and each site's failed checks.
+* ``coin``: a public random number, from which the iterations of a spot check are chosen.
 * ``missing``, ``strange``, ``unproved``, ``unlike``: the sites that sent no valid input, failed a
   spot check, failed the proof of infeasibility, or reported other values than they proved.
 * ``is_unmet``, ``unmet``: whether the day is infeasible, and the limits that cannot be met.
@@ -94,7 +98,7 @@ STABLE_CHECK_FACTOR: Final = 4
 """After this many steps without a new constraint, such checks become this many times rarer."""
 
 SAFETY_MARGIN_PU: Final = 5e-6
-"""Safety margin to the limits while solutions still differ from ADMM targets, per-unit.
+"""Safety margin to the limits, per-unit, for solutions that have not fully converged.
 
 It starts at the same value every day, because adapting it would reveal the shadow prices.
 """
@@ -109,7 +113,7 @@ SLOW_GAP_COUNT: Final = 12
 """The margin also shrinks from this iteration on, once the gap was too wide for so many."""
 
 BALANCING_WINDOW: Final = 5
-"""Number of recent iterations whose changes of prices and targets balance the penalties."""
+"""Number of recent iterations whose primal and dual changes balance the penalties."""
 
 CERTIFICATES_MAX: Final = 3
 """Certificates that may find a plan too far from the optimum before the day is given up."""
@@ -144,8 +148,14 @@ class TaskSchedule:
     ----------
     public_parameters
         The public parameters, with the current safety margin to the limits.
+    flexible
+        The buses whose sites have flexible devices.
     excluded
         Buses that take their fallback, with the reason.
+    status, certificate
+        How the day ended, and the public output of its certificate; both are empty until then.
+    bid_task
+        The number of the task in which the sites committed to their bids.
     absent
         The excluded buses without a valid bid, and the settlement agent if it sent nothing.
     rejected_plans
@@ -163,7 +173,7 @@ class TaskSchedule:
     spot_check
         The proofs that the current or the last spot check requires.
     turnover_min : price units
-        The lowest cost to which the optimality gap is relative.
+        The floor of the cost by which the optimality gap is divided to make it relative.
     extended_active_set
         The last active set with newly found violated constraints added, if there are any.
     infeasible_limits
@@ -307,7 +317,10 @@ class TaskSchedule:
         )
 
     def input_lengths(self, shapes: Sequence[ProblemShape]) -> dict[int, int]:
-        """Return how many numbers each bus's site sends for the present task."""
+        """Return how many numbers each bus's site sends for the present task.
+
+        ``shapes`` holds the public dimensions of each site's problem.
+        """
         interval_count = self.public_parameters.interval_count
         match self.task.kind:
             case "bids":

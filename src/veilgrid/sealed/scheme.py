@@ -7,9 +7,11 @@ A site's *bid* is its secret-shared optimisation problem, to which it commits at
 site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit*
 is the highest tariff, rounded up to a power of two.
 
-Among the public outputs of a day, ``refused`` lists the plans that the AC power flow rejected, each
-with the revealed model errors (``shown``) at its undervoltages, overvoltages and overloads
-(``low``, ``high``, ``over``), and ``unmet`` lists the limits that no plan can meet.
+Among the public outputs of a day, which a result holds as ``opened``, ``certificate`` is the
+outcome of the final check of feasibility and optimality, ``refused`` lists the plans that the AC
+power flow rejected, each with the revealed model errors (``shown``) at its undervoltages,
+overvoltages and overloads (``low``, ``high``, ``over``), and ``unmet`` lists the limits that no
+plan can meet.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -79,7 +81,13 @@ class RunState:
 
 @dataclass(frozen=True)
 class DayMachines:
-    """The state machines of one day, and the thread pool that solves the sites' problems."""
+    """The state machines of one day, and the thread pool that solves the sites' problems.
+
+    Attributes
+    ----------
+    group
+        The state machine that runs all sites.
+    """
 
     machines: dict[NodeId, Machine]
     group: SiteGroup
@@ -97,7 +105,7 @@ def build_machines(
     start: AdmmStates | None = None,
     run_state: RunState | None = None,
 ) -> DayMachines:
-    """Create all parties, one group with all sites, and the settlement agent.
+    """Create the parties, one state machine for all sites, and the settlement agent.
 
     The keys are fresh unless ``run_state`` provides them.
     """
@@ -175,7 +183,7 @@ def run_in_memory(
     """Run state machines in this process until none has anything left to do.
 
     Timers fire only if ``until`` names a machine that must finish. ``on_step`` is called after each
-    step, and ``persist`` with each journal record.
+    event, and ``persist`` with each journal record.
     """
     driver = InMemoryRunner(machines, after_step=on_step, on_persist=persist)
     driver.run(lambda: until is not None and not driver.outcomes[until])
@@ -342,7 +350,8 @@ def assemble_result(
 ) -> CoordinationResult:
     """Assemble the result of a run from each site's private outputs.
 
-    ``limits`` are the day's initial limits; ``None`` means those of its network.
+    ``group`` names the process of the sites, and ``unit`` is the price unit. ``limits`` are the
+    day's initial limits; ``None`` means those of its network.
     """
     outcomes = run.outcomes.get(group, [])
     # Prefer the sites' outcome: they name only those whom a quorum of parties accuses.

@@ -3,9 +3,9 @@
 A malicious site could keep ADMM from converging by sending false iterates. In a *spot check*, every
 site proves that its inputs to some past iterations follow from the problem that it committed to. A
 *review* is the periodic test of whether the residual falls fast enough to skip that check. A
-*mixing* is a step of Anderson acceleration, which combines past updated states. In a *solution
-task*, which precedes each mixing, sites share the solutions of their subproblems. A *site gap* is a
-site's part of the optimality gap: what its best response to the prices would save it.
+*mixing* is a step of Anderson acceleration, which combines past iterates. In a *solution task*,
+which precedes each mixing, sites share the solutions of their subproblems. A *site gap* is a site's
+part of the optimality gap: what its best response to the prices would save it.
 """
 
 import math
@@ -31,7 +31,7 @@ Honest days with many intervals have long plateaus, and their proofs are expensi
 """
 
 CONVERGED_RESIDUAL: Final = 2.0**-15
-"""A residual so small that the day should have ended; growth below it is rounding."""
+"""A residual so small that ADMM should have stopped; growth below it is rounding."""
 
 SAMPLED_COUNT: Final = 3
 """Consecutive iterations, ending with a solution task, that a review samples: one mixing cycle."""
@@ -50,7 +50,8 @@ class SpotCheck:
     Attributes
     ----------
     iterations
-        In each of them, the site proves its start state, its ADMM update and its reports.
+        In each of them, the site proves the iterate from which it started, its ADMM update, and the
+        demands and cost that it reported.
     site_gap_iteration
         One of these iterations, whose reported site gap is proved as well.
     """
@@ -69,7 +70,7 @@ class StallDetector:
 
     Without acceleration the ADMM residual never grows, and a mixing that doubles it is undone. A
     jump therefore points at the iterations in which a site deviated. A deviation that causes no
-    jump must recur to stall the day, so iterations drawn at random reveal it.
+    jump must recur to stall ADMM, so iterations drawn at random reveal it.
     """
 
     def __init__(self, interval_count: int) -> None:
@@ -97,7 +98,7 @@ class StallDetector:
         self._residual *= PENALTY_CHANGE_FACTOR
 
     def record_site_gap(self, iteration: int) -> None:
-        """Remember that the reported site gaps alone kept the day from ending."""
+        """Remember that the reported site gaps alone kept ADMM from stopping."""
         if iteration >= FIRST_PROVABLE_ITERATION:
             self._site_gap_at = iteration
 

@@ -21,7 +21,7 @@ class WarmStart:
     interval_count, base_mva
         The horizon and the base power to which the states refer.
     last_states
-        The ADMM targets and prices, in the form in which sites journal them.
+        The sites' primal iterates and prices, in the form in which the sites persist them.
     """
 
     names: tuple[str, ...]

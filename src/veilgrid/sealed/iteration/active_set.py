@@ -4,8 +4,8 @@ Everything here is public: for each interval, the status of the substation's pri
 network constraint. A constraint is called a *row*, after its row in the constraint matrix. The
 *working set* holds the rows that have been found violated so far.
 
-The *network step* is the ADMM update that projects the sites' states onto the network's limits and
-yields the prices.
+The *network step* is the ADMM update that projects the sites' iterates onto the network's limits
+and yields the prices.
 """
 
 from collections.abc import Iterable

@@ -10,9 +10,10 @@ below ``2 n`` upper ones, and the rest polygon sides. The *working set* holds th
 been found violated so far. A site's *target* is the demand towards which the ADMM penalty pulls it.
 A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
 
-The kinds of checks are ``low`` and ``high`` (the price against the tariffs), ``free`` (the
-direction of the flow), ``weak`` and ``strong`` (a shadow price against zero and its ceiling),
-``row`` (a constraint) and ``screen`` (a flow against a box inside its rating).
+A *step* is the ADMM update that yields the prices, and its *entries* are its dual variables. The
+kinds of checks are ``low`` and ``high`` (the price against the tariffs), ``free`` (the direction of
+the flow), ``weak`` and ``strong`` (a shadow price against zero and its ceiling), ``row`` (a
+constraint) and ``screen`` (a flow against a box inside its rating).
 """
 
 from bisect import bisect_right

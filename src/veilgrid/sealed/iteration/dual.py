@@ -99,14 +99,17 @@ class EncodedDual(NamedTuple):
     Attributes
     ----------
     coefficients : (free entry, active then reactive bus, word)
-        The shape is (1, word) if the working set has no rows.
-    offset : (free entry, word), scale 2**62 price units, with half a step of truncation
+        The matrix of the affine map. Its shape is (1, word) if the working set has no rows.
+    offset : (free entry, word), scale 2**62 price units
+        The constant of the affine map, plus half a unit so that truncation rounds to nearest.
     fixed : (entry, word), scale 2**32 price units
+        The value of each dual variable when it is at its bound.
     low : (free entry, word), scale 2**32 price units
         The free entries' lower bounds.
     import_sensitivity : (entry, word), scale 2**30
         The amount by which each dual variable lowers the import at the substation.
     bounds : (free entry, low then high), price units
+        The bounds of the free entries, as floating-point numbers.
     """
 
     dual: DualProblem
@@ -423,7 +426,7 @@ class DualProblems:
         return StepResult(self.public_parameters, active, duals, row_ids, pass_count)
 
     def zero_price_step(self, active: ActiveSet) -> StepResult:
-        """Return a step in which every price is zero, so that each target equals its state."""
+        """Return a step in which every price is zero, so that the projection changes no state."""
         self.prepare(active)
         duals = [PRIME_FIELD.zeros(1) for _ in self.encoded]
         return StepResult(self.public_parameters, active, duals, [() for _ in duals], 0)

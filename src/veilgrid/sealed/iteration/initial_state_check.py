@@ -39,8 +39,9 @@ class InitialStates:
     mpc, params
         The engine and the public parameters.
     shapes : by bus
+        The shape of each site's problem.
     bids
-        The committed messages.
+        The sites' bids, as this party received them at gate closure.
     states : by bus
         The states that the sites shared, whose magnitudes are not yet known to be bounded.
     """

@@ -5,6 +5,10 @@ the sites' submissions to one task. A site's *bid* is its secret-shared optimisa
 which it commits at gate closure. A site's *fallback* is its uncoordinated schedule, which it
 follows if it is excluded. The *settlement agent* collects and pays out the sites' payments. In
 array shapes, the axis *word* holds the two 64-bit words of a field element.
+
+A *client* is the name under which a site submits to one task. A submitted vector is the sum of a
+public *correction* and pseudorandom numbers, which the parties expand from *seeds* that the site
+gave them. A site's *shape* is the public structure of its problem.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -23,7 +27,7 @@ from veilgrid.mpc.inputs.private_output import add_pads
 from veilgrid.mpc.inputs.range_proofs import BoundedVector, out_of_range
 
 BID_LABEL: Final = "bid"
-"""The task label of a site's committed message."""
+"""The task label under which a site submits its bid."""
 
 
 @dataclass(frozen=True)
@@ -198,7 +202,7 @@ class OneTimePads:
     Attributes
     ----------
     bids
-        The committed messages.
+        The sites' bids, as this party received them at gate closure.
     absent
         Buses without a valid bid, which receive no output.
     session

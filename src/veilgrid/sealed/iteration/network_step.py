@@ -126,7 +126,7 @@ def network_step(
     pending = list(range(params.interval_count))
     for pass_count in range(1, PASSES_MAX + 1):
         if pass_count > 1:
-            # The coefficients of the first active set were compared when the task began.
+            # The coefficients of the first active set were compared before this step.
             yield from mpc.check_same_public(coefficients_digest(params, current))
         untruncated = duals.free_variables(current)
         # Preprocessing pays off, because a day that needs a second step needs many.
@@ -167,7 +167,7 @@ def network_step(
             params, current, moves, rows, tried, is_one_at_a_time=is_one_at_a_time
         )
         _remember_feasible(feasible_sets, result.active, pending, violations)
-    # These prices are dual feasible, so their bounds are valid; the targets violate some rows.
+    # These prices are dual feasible, so their bounds are valid; the projection violates some rows.
     for interval in pending:
         current.price[interval], current.rows[interval] = feasible_sets.get(interval, (AT_HIGH, {}))
     yield from mpc.check_same_public(coefficients_digest(params, current))
@@ -293,7 +293,7 @@ def reveal_violation_amounts(
 ) -> MpcCoroutine[list[list[float]]]:
     """Reveal which of some rows (row, interval) the net demands violate, and by how much.
 
-    The amounts are per-unit and rounded up to multiples of ``2**-UNMET_BITS``, because an exact
+    The amounts are per-unit and rounded up to multiples of ``2**-VIOLATION_BITS``, because an exact
     amount would reveal a linear equation in the demands.
     """
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, 0.0)

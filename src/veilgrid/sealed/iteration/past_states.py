@@ -75,6 +75,10 @@ class Submissions:
 
     Attributes
     ----------
+    buses
+        The buses of these sites.
+    states, solutions, site_gaps
+        By iteration, the inputs of that kind that this party received.
     iterations_with_start_state
         The iterations in which sites shared their start states as well.
     """

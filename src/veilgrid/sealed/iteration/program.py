@@ -1,8 +1,8 @@
-"""The MPC programs that the parties run in the tasks of a sealed day [sealed 4].
+"""The MPC programs with which the computing parties plan a day by ADMM [sealed 4].
 
-Every task is a separate computation. Between tasks the parties keep only the sites' messages and
-the prices, which are masked by secret one-time pads. [sealed 4.3] lists what each task reveals, and
-to whom.
+Every *task* is a separate computation, and its *mailbox* holds the sites' inputs to it. Between
+tasks the parties keep only the sites' messages and the prices, which are masked by secret one-time
+pads. [sealed 4.3] lists what each task reveals, and to whom.
 
 A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
 site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *network
@@ -18,8 +18,9 @@ tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-poi
 element.
 
 The keys of the results are part of the protocol. ``missing`` lists the sites without a valid input,
-``binding`` is the active set, ``kept`` the masked prices, and ``fits`` says whether the solutions
-meet all limits and the allowed gap.
+``binding`` is the active set, ``kept`` the masked prices, ``exceeded`` the violated rows, and
+``products`` the inner products of the ADMM residuals. ``fits`` says whether the solutions meet all
+limits and the allowed gap.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -195,7 +196,7 @@ def bids_program(
     inputs = yield from accept_inputs(mpc, mailbox, POWER_MAX)
     inputs.vectors.pop(
         SETTLEMENT_AGENT_BUS, None
-    )  # The agent's vector is never used; only its seeds are needed.
+    )  # The settlement agent submits only to set up the one-time pads of its outputs.
     segments = {bus: shape.bid_bounds for bus, shape in enumerate(shapes)}
     inputs = yield from check_ranges(mpc, inputs, segments)
     yield from mpc.verify_and_agree()
@@ -228,7 +229,9 @@ def state_program(
 ) -> MpcCoroutine[dict[str, Any]]:
     """Run the network step on the sites' states, and output its prices privately to each site.
 
-    If ``shapes`` is given, these are the day's first states, which are checked against the bids.
+    ``fixed_sites`` holds the demands of the sites that follow their fallback. ``shapes``, the
+    public dimensions of the sites' problems, is given only with the day's first states, which are
+    then checked against the bids.
     """
     inputs = yield from accept_inputs(mpc, mailbox, STATE_MAX)
     if inputs.rejection_reasons:
@@ -302,7 +305,7 @@ class StoredNetworkStep:
     masked_prices
         Its prices, masked with one-time pads that no party knows.
     session
-        The session of its task.
+        The session identifier of its task.
     """
 
     public_parameters: PublicParameters
@@ -430,7 +433,10 @@ def _cost_and_gap(
     device_cost: Shares,
     exchange: UInt64Array,
 ) -> MpcCoroutine[tuple[float, float]]:
-    """Reveal the total cost, and exchange cost plus rent minus all payments, in price units."""
+    """Reveal the total cost, and exchange cost plus congestion rent minus all payments.
+
+    Both are in price units.
+    """
     price = mpc.wrap(_bus_prices(step, list(demands)).reshape(-1, 2), PRICE_BOUND)
     width = len(price) // len(demands)
     demand = concatenate([vector[:width] for vector in demands.values()]).with_bound(POWER_MAX)
@@ -488,7 +494,10 @@ def ray_program(
     participating_buses: Sequence[int],
     pads: OneTimePads,
 ) -> MpcCoroutine[dict[str, Any]]:
-    """Output to each site the part of its prices that comes from network rows."""
+    """Output to each site the part of its prices that comes from network rows.
+
+    This part is the *ray*: a candidate for a Farkas certificate of infeasibility.
+    """
     buses = sorted(participating_buses)
     rays = _bus_prices(stored_step.recover(mpc), buses, is_ray=True)
     _, outputs = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))

@@ -10,6 +10,10 @@ The *certificate* is the final check that the plan is feasible and optimal. The 
 collects and pays out the sites' payments. The *operator* proposes the ledger's entries, and the
 *validators* are its pBFT replicas. A *price unit* is the highest tariff, rounded up to a power of
 two.
+
+Up to ``degree`` parties may be corrupt. The ``agreement`` is the ledger's membership, in which each
+site is a *client*, and a ``view`` is the ledger's state of one day. The record has two *steps*,
+which the ledger calls iterations: one for the public outputs and one for the commitments.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,7 +49,7 @@ class ResultReport(msgspec.Struct, frozen=True, tag="Word"):
     Attributes
     ----------
     bids
-        Digest of each committed message, by bus name.
+        The digest of each site's bid, by bus name.
     excluded
         Buses that took their fallback after they had bid.
     outputs_digest

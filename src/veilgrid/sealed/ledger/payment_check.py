@@ -1,7 +1,8 @@
 """The operator as settlement agent, which checks the payments against the sites' commitments.
 
-Validators record commitments to payments that they cannot open [sealed 6.5]. The settlement agent
-receives the payments from the parties and the salts from the sites, so it can open each commitment.
+The ledger's validators record commitments to payments that they cannot open [sealed 6.5]. The
+settlement agent receives the payments from the MPC parties and the salts from the sites, so it can
+open each commitment.
 
 The *operator* proposes the ledger's entries, and the *settlement agent* collects and pays out the
 sites' payments; here one process plays both roles. A state machine performs no I/O: ``handle``

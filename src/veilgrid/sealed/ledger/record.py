@@ -11,9 +11,10 @@ gate closure. A site's *fallback* is its uncoordinated schedule, which it follow
 The *certificate* is the final check that the plan is feasible and optimal. A *price unit* is the
 highest tariff, rounded up to a power of two.
 
-Among the public outputs, ``is_close`` says whether the plan is within the allowed gap, and
-``electrical`` is the result of the AC power flow. That lists undervoltages (``low``), overvoltages
-(``high``) and overloads (``over``), and counts the voltages that did not converge (``moving``).
+Among the public outputs, ``is_close`` says whether the plan is within the allowed gap, ``failed``
+counts each site's failed checks, and ``electrical`` is the result of the AC power flow. That lists
+undervoltages (``low``), overvoltages (``high``) and overloads (``over``), and counts the voltages
+that did not converge (``moving``).
 """
 
 import hashlib
@@ -108,7 +109,7 @@ def record_day(
     day
         The day's name.
     bids
-        Digest of each committed message, by site.
+        The digest of each site's bid, by the site's name.
     salts
         The salt of each site's commitment to its payment.
     excluded

@@ -8,10 +8,11 @@ parties' report, and mark sites whose entries do not match as missing.
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
 gate closure. The *operator* is the ledger client that proposes entries, and the *validators* are
-the pBFT replicas. The record has two steps: step 1 holds the digest of the public outputs, and step
-2 that of the commitments. Up to ``degree`` parties may be corrupt. A state machine performs no I/O:
-``handle`` takes an event and returns effects, which send a message, write to the journal, set a
-timer or output the outcome.
+the pBFT replicas. The ``agreement`` is the ledger's membership and settings, and a ``view`` is its
+state of this day. The record has two steps, which the ledger calls iterations: step 1 holds the
+digest of the public outputs, and step 2 that of the commitments. Up to ``degree`` parties may be
+corrupt. A state machine performs no I/O: ``handle`` takes an event and returns effects, which send
+a message, write to the journal, set a timer or output the outcome.
 """
 
 from abc import ABC, abstractmethod
@@ -151,7 +152,8 @@ class RecordingSites(Recorder):
     """A site process that also writes to the ledger and commits to its payments.
 
     The sites do not depend on the ledger: their schedules and payments are output as soon as they
-    are known, and recorded afterwards.
+    are known, and recorded afterwards. ``group`` is the state machine that runs the process's
+    sites.
     """
 
     def __init__(

@@ -3,7 +3,8 @@
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
 lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
-With four parties, each attempt runs on three; the fourth is the *standby*.
+Its ``groups`` name the process of each site. With four parties, the protocol runs on three; the
+fourth is the *standby*.
 """
 
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ from veilgrid.sealed.party.attempts import client_processes
 
 
 def outputs_for(agreement: Agreement, name: NodeId, outputs: dict[int, bytes]) -> dict[int, bytes]:
-    """Return the masked outputs that are meant for one process; parties receive all of them."""
+    """Return one process's private outputs, under one-time pads; parties receive all of them."""
     processes = {**agreement.groups, SETTLEMENT_AGENT_BUS: agreement.agent}
     is_party = name in agreement.parties
     return {bus: data for bus, data in outputs.items() if is_party or processes[bus] == name}

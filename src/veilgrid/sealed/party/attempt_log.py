@@ -227,7 +227,7 @@ class AttemptLog:
         return (self._client if isinstance(message, pbft.Reply) else self._replica).handle(event)
 
     def _route(self, effects: list[Effect]) -> list[Effect]:
-        """Wrap effects for the driver, and route messages between the local client and replica."""
+        """Wrap effects for the runtime, and route messages between the local client and replica."""
         pending, wrapped = deque(effects), list[Effect]()
         while pending:
             match pending.popleft():

@@ -1,4 +1,4 @@
-"""The limit on attempts of a sealed day, and the abort notices between them [sealed 4.6].
+"""The limit on attempts to plan a day, and the abort notices between them [sealed 4.6].
 
 An *attempt* is one run of the day's MPC protocol; a timeout or a restart can begin another. A
 *task* is one of the consecutive MPC computations that make up a day. Task 0 is gate closure, at
@@ -16,7 +16,7 @@ from veilgrid.sealed.messages import AbortNotice, Agreement, AttemptRecord
 from veilgrid.sealed.restart import RESTARTS_MAX
 
 ATTEMPTS_MAX: Final = 3
-"""The maximum number of attempts; a party that fails more often ends the day."""
+"""The number of attempts before a day is given up; each restart of a site process adds one."""
 
 
 @dataclass

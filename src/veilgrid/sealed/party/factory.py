@@ -12,6 +12,9 @@ from veilgrid.sealed.party.task_runner import TaskRunner
 
 
 def party_class(agreement: Agreement) -> type[TaskRunner]:
-    """Return the class with guaranteed output for four parties, else security with abort."""
+    """Return the class with guaranteed output for four parties, else security with abort.
+
+    Four parties achieve guaranteed output by player elimination.
+    """
     uses_elimination = elimination.is_used(len(agreement.parties), agreement.degree)
     return EliminationParty if uses_elimination else SealedParty

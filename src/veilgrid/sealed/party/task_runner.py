@@ -10,10 +10,11 @@ another. A site's *bid* is its secret-shared optimisation problem, to which it c
 closure. A *mailbox* holds the sites' submissions to one task, and the *schedule* derives the next
 task from the public outputs. A site's *shape* is the public structure of its problem: its
 dimensions and sparsity pattern. A *group* is a process that runs one or more sites. The *settlement
-agent* collects and pays out the sites' payments. The *agreement* lists the day's participants,
-their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
-I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
-a timer or output the outcome.
+agent* collects and pays out the sites' payments; it and the sites are the parties' *clients*. The
+*members* are the parties that run the present attempt. The *agreement* lists the day's
+participants, their keys and ``degree``, the number of parties that may be corrupt. A state machine
+performs no I/O: ``handle`` takes an event and returns effects, which send a message, write to the
+journal, set a timer or output the outcome.
 """
 
 import copy
@@ -98,11 +99,11 @@ class TaskRunner(ABC):
         The schedule at the start of the day; a copy for this party alone.
     shapes
         The shape of every site's problem, by bus.
-    limits
+    tolerances
         The tolerances at which the iteration may stop.
-    box_key
+    decryption_key
         The long-term decryption key, for sites that do not receive this party's ephemeral key.
-    patience_ns
+    timeout_ns
         The timeout. Other parties get half of it before a message is requested again, and sites
         get five quarters of it for their inputs to a task.
     records

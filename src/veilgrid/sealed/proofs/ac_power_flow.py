@@ -60,7 +60,7 @@ VOLTAGE_DEVIATION_MAX_PU: Final = 0.5
 """No power flow is run if a squared LinDistFlow voltage is further than this from one."""
 
 LOSS_MAX_PU: Final = 0.25
-"""The largest drop of a squared voltage that losses may cause in the first sweep.
+"""The largest drop of a squared voltage that losses may cause in the first sweep with losses.
 
 Within it, losses grow by less than half in each further sweep, and all numbers can be compared.
 """
@@ -110,7 +110,7 @@ class _PowerFlow:
         """Truncate shared numbers to fewer fractional bits.
 
         While they are known to be in range, a short mask hides them, and accepting an error of two
-        units of ``2**-32`` avoids all gates.
+        units of ``2**-32`` avoids a Boolean circuit.
         """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
         untruncated = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
@@ -290,7 +290,7 @@ def check_power_flow(
     Parameters
     ----------
     mpc, params
-        The engine and the public parameters, whose planning margin is not used.
+        The engine and the public parameters, whose safety margin to the limits is not used.
     demand_p, demand_q : (bus * interval,), scale 2**32 per-unit
         The net demands by bus, which must have passed :func:`find_out_of_range`.
     reveals_model_errors
@@ -358,7 +358,7 @@ def _run_sweeps(power_flow: _PowerFlow) -> MpcCoroutine[tuple[UInt64Array, list[
             power_flow.is_in_range = True
         yield from power_flow.update_squares()
         yield from power_flow.update_currents()
-        # The effect of the first sweep's losses is not known yet.
+        # The losses that were computed first have not been checked for their size yet.
         power_flow.is_in_range = sweep > 0
         yield from power_flow.update_flows()
         yield from power_flow.update_voltages()

@@ -34,7 +34,7 @@ def fallback_of(site: Site) -> tuple[Floats, Floats]:
 
 
 def bid_of(site: Site, unit: float, standalone_plan: Floats) -> Integers:
-    """Return a site's bid as one vector of integers, in the order of :attr:`Shape.bid_parts`.
+    """Return a site's bid as one vector of integers, ordered as ``ProblemShape.bid_parts``.
 
     Parameters
     ----------
@@ -92,7 +92,7 @@ def proof_of(
     price_q: Floats,
     unit: float,
 ) -> Integers:
-    """Return a site's proof as one vector of integers, in the order of :attr:`Shape.proof_parts`.
+    """Return a site's proof as one vector of integers, ordered as ``ProblemShape.proof_parts``.
 
     Parameters
     ----------

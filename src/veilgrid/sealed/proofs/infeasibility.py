@@ -51,7 +51,7 @@ The gaps that the proofs are allowed are added to it.
 """
 
 HONEST_VALUE_MAX: Final = 2**77
-"""Bound of honest surpluses and proof gaps at scale 2**65: 4,096 price units."""
+"""Bound of the honest values that are compared, at scale 2**65: 4,096 price units."""
 
 
 @dataclass(frozen=True)

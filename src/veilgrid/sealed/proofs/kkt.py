@@ -9,10 +9,11 @@ of a site's own linear constraints, and the *owner* of a value is the index of i
 highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point integer
 with ``k`` fractional bits.
 
-Bids and proofs are split into named parts. In a proof, ``x`` is the plan and ``point`` is where its
-cost is linearised. ``above`` and ``below`` are the multipliers of the variables' lower and upper
-bounds, and ``row_above`` and ``row_below`` those of the rows. ``curved`` selects the variables with
-a quadratic cost.
+The ``stack`` holds the bids and proofs of all sites, split into named parts, and its ``shapes`` are
+the public dimensions and sparsity patterns of their problems. In a proof, ``x`` is the plan and
+``point`` is where its cost is linearised. ``above`` and ``below`` are the multipliers of the
+variables' lower and upper bounds, and ``row_above`` and ``row_below`` those of the rows. ``curved``
+selects the variables with a quadratic cost.
 """
 
 from collections.abc import Sequence

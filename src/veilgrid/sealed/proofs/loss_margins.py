@@ -1,11 +1,11 @@
 """Tighten limits after the AC power flow rejects a plan, without revealing demands [sealed 6.1].
 
 The locations at which the plan violates its limits are public in any case. For each of them, the
-parties also open the difference between the AC and the linear model, rounded to ``2**-13``. This is
-the effect of the losses on a voltage or a branch flow, and the limit is tightened by it. Other
-limits are unchanged; if the next plan violates one of them, the day is planned again. The voltages
-themselves are never opened, because those of a bus and its neighbours would reveal that site's
-demand.
+MPC parties also open the difference between the AC and the linear model, rounded to ``2**-13``.
+This is the effect of the losses on a voltage or a branch flow, and the limit is tightened by it.
+Other limits are unchanged; if the next plan violates one of them, the day is planned again. The
+voltages themselves are never opened, because those of a bus and its neighbours would reveal that
+site's demand.
 
 The revealed differences are keyed by the kind of violation: ``low`` (undervoltage), ``high``
 (overvoltage) and ``over`` (overload).

@@ -6,9 +6,9 @@ of the others. Amounts are multiples of ``2**-28`` price units, which is finer t
 a currency unit in which payments are made. Ratios are computed by long division, testing all
 candidates for a digit at once.
 
-Comparisons are correct only for numbers in range, and a site can bid so that its gain is arbitrary.
-A site that would gain or lose more than 2,048 price units is therefore settled at marginal prices
-only.
+Comparisons are correct only for numbers in range, and a site can choose its cost data so that its
+gain is arbitrary. A site that would gain or lose more than 2,048 price units is therefore settled
+at marginal prices only.
 
 A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff. A
 *price unit* is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a
@@ -29,7 +29,7 @@ AMOUNT_BITS: Final = 28
 """Fractional bits of payments, in price units."""
 
 SHIFT: Final = COST_BITS + 1 - AMOUNT_BITS
-"""Bits between the scale of the certificate's amounts and that of payments."""
+"""The bits that are dropped from amounts at scale 2**65 to bring them to that of payments."""
 
 AMOUNT_MAX: Final = 2**40
 """Bound of a site's gain in fixed-point units: 4,096 price units."""
@@ -72,7 +72,7 @@ def compute_payments(
     standalone_costs: Shares,
     exchange_cost: Shares,
 ) -> MpcCoroutine[Payments]:
-    """Return each site's payment, correctly for arbitrary bids; all inputs have scale 2**65.
+    """Return each site's payment, correctly for arbitrary inputs, which have scale 2**65.
 
     Parameters
     ----------

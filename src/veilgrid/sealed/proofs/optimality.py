@@ -44,7 +44,7 @@ from veilgrid.sealed.proofs.standalone_cost import check_standalone
 NETWORK_VIOLATION_MAX: Final = 2.0**-20
 """The largest accepted violation of a network constraint: 9.5e-7 per-unit.
 
-It is slightly above ``ExchangeSettings.excess_max``, so that a converged plan is not rejected.
+It is slightly above ``ExchangeSettings.violation_max``, so that a converged plan is not rejected.
 """
 
 SUM_MAX: Final = BOUND_MAX
@@ -63,11 +63,17 @@ class SealedCertificate:
         The violated network constraints, as (row of the constraint matrix, interval).
     cost, gap : price units
         The cost of the plan, and its distance from the lower bound that its prices prove.
+    rent, exchange_cost : price units
+        The congestion rent, and the revealed cost of the exchange.
     payments, device_costs, standalone_costs, gaps : (site,), on shares, scale 2**65
         Each site's payment at marginal prices, device cost, stand-alone cost and gap. A site's gap
         is what its optimal response would save it.
     shared_exchange_cost : one element, on shares, scale 2**65
         The cost of the exchange with the upstream grid.
+    demand_p, demand_q : (bus * interval,), on shares, scale 2**32
+        The net demands of the plan.
+    assumed_ranges
+        The range assumptions that must be verified before these results are valid.
     """
 
     failure_counts: tuple[int, ...]

@@ -1,4 +1,4 @@
-"""The last task of a sealed day: the optimality certificate and the payments [sealed 6].
+"""The last MPC task of a sealed day: the optimality certificate and the payments [sealed 6].
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
@@ -10,10 +10,10 @@ a site's part of the optimality gap: what its best response to the prices would 
 rounded up to a power of two.
 
 The keys of the result are part of the protocol. ``failed`` counts each site's failed checks,
-``unlike`` lists the sites whose reports differ from their proofs, and ``is_close`` says whether the
-plan meets the limits and the allowed gap. ``electrical`` is the result of the AC power flow; it
-holds the model errors under ``shown`` if the day will be planned again. ``worse_off`` counts the
-sites that pay more than they would alone.
+``unlike`` lists the sites whose reports differ from their proofs, ``exceeded`` lists the violated
+network constraints, and ``is_close`` says whether the plan meets the limits and the allowed gap.
+``electrical`` is the result of the AC power flow; it holds the model errors under ``shown`` if the
+day will be planned again. ``worse_off`` counts the sites that pay more than they would alone.
 """
 
 from collections.abc import Collection, Sequence
@@ -60,9 +60,13 @@ class LastReports:
 
     Attributes
     ----------
+    solutions, site_gaps
+        The sites' subproblem solutions and site gaps of the last iteration, if they sent any.
     allowed_gap : price units
         The gap at which ADMM stops. It is derived from the reported costs, which the proofs
         confirm, and not from the certified cost, which includes the unverified cost of fallbacks.
+    may_replan
+        Whether the day is planned again if the AC power flow rejects this plan.
     """
 
     solutions: Mailbox | None

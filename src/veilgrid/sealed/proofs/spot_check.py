@@ -1,9 +1,9 @@
 """Check on shares that past iterations of every site follow from its committed bid [sealed 6.4].
 
 In an iteration a site minimises ``cost + price d + penalty (d - target)^2 / 2``. The minimiser is
-its cheapest plan at the *marginal price* ``price + penalty (d - target)``, so the KKT check of the
-certificate proves it. Everything else that the site shared is linear in this plan and in its
-history. Here ``d`` is its demand, and ``target`` the demand towards which ADMM pulls it.
+its cheapest plan at the *marginal price* ``price + penalty (d - target)``, so a KKT check at that
+price proves it. Everything else that the site shared is linear in this plan and in its history.
+Here ``d`` is its demand, and ``target`` the demand towards which ADMM pulls it.
 
 A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
 site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A site's
@@ -108,6 +108,12 @@ class SpotCheckInputs:
 
     Attributes
     ----------
+    check, iterations
+        The proofs that are due, and the public facts of their iterations by number.
+    submissions
+        The sites' earlier inputs, against which the proofs are checked.
+    relaxation
+        The over-relaxation factor of ADMM.
     allowed_gap : price units
         The gap at which ADMM stops.
     """
@@ -126,7 +132,10 @@ class SpotCheckInputs:
 
 
 class _Relation(NamedTuple):
-    """A vector (part, site, interval) that sites shared, and its error at scale 2**62."""
+    """A vector (part, site, interval) that sites shared, and its error at scale 2**62.
+
+    ``clipped_at`` is the public bound at which an honest site clips the vector, if there is one.
+    """
 
     proof_index: int
     shared: Shares
@@ -145,6 +154,8 @@ def spot_check_program(
 
     Only the earliest iteration with a failure counts: a deviation can lead to prices so extreme
     that the solvers of honest sites miss the tolerances afterwards.
+
+    ``shapes`` holds the public dimensions of each site's problem.
     """
     proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
     if proof_inputs.rejection_reasons:

@@ -57,7 +57,11 @@ class StandaloneResult(NamedTuple):
 def check_standalone(
     mpc: Mpc, params: PublicParameters, committed: StackedSites
 ) -> MpcCoroutine[StandaloneResult]:
-    """Check each site's stand-alone plan against its committed bid, and compute its cost."""
+    """Check each site's stand-alone plan against its committed bid, and compute its cost.
+
+    ``committed`` holds the concatenated bids of all sites. The *owner* of a variable or constraint
+    row is the index of its site.
+    """
     bids, x = committed.bids, committed.bids["alone"]
     stack = replace(committed, proofs={**committed.proofs, "x": x})
     rows, quadratic_columns = stack.rows("rows"), stack.columns("curved")

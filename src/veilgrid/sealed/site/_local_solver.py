@@ -1,4 +1,4 @@
-"""Solvers for the local subproblems of the sites of a sealed day [sealed 4.1].
+"""Solvers for the local ADMM subproblems that sites solve outside the MPC [sealed 4.1].
 
 They are pure functions, so that they can run as jobs outside the sites' state machine.
 

@@ -10,8 +10,9 @@ to an *updated state* by one ADMM update without acceleration; their difference 
 *mixing* is a step of Anderson acceleration, which combines past updated states. A site's *proof* is
 its plan with the Lagrange multipliers that show it to be optimal. A *site gap* is a site's part of
 the optimality gap: what its best response to the prices would save it. In a *spot check*, every
-site proves that its inputs to some past iterations follow from its bid. The *ray* is the congestion
-part of the prices, which serves as a Farkas certificate of infeasibility.
+site proves that its inputs to some past iterations follow from the problem to which it committed.
+The *ray* is the congestion part of the prices, which serves as a Farkas certificate of
+infeasibility.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -69,7 +70,9 @@ class LocalSites:
     Attributes
     ----------
     price_p, price_q, ray_p, ray_q : (site, interval), currency per per-unit
+        The active and reactive prices and rays that the sites last received.
     state, updated_state, demand : (active then reactive, site, interval), per-unit
+        The present states, those after the ADMM update, and the demands of the last solutions.
     unpenalised_subproblems, subproblems
         The subproblems from which states are computed, without penalties and with the current ones.
     is_updated
@@ -293,8 +296,8 @@ class LocalSites:
             proof = proof_of(
                 without_costs(site), x, x, rows, *ray, self.public_parameters.price_unit
             )
-            # Without device costs the linearisation point is irrelevant, but the shape requires
-            # one.
+            # Without device costs the linearisation point is irrelevant, but a proof has a fixed
+            # layout that includes one.
             zeros = np.zeros(np.count_nonzero(site.quadratic), dtype=np.int64)
             vectors[bus] = np.concatenate([proof[: len(x)], zeros, proof[len(x) :]])
         return vectors

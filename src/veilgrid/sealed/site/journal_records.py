@@ -18,9 +18,11 @@ class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     setpoints : by flexible bus, (variable,), per-unit
+        Each site's plan.
     payments, own_costs : by bus, currency
         Each site's payment, and the cost of its own devices.
     price_p, price_q : by flexible bus, (interval,), currency per per-unit and interval
+        Each site's final prices of active and reactive power.
     public
         The public outputs.
     """

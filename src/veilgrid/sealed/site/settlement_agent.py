@@ -1,7 +1,8 @@
 """The settlement agent: the counterparty of all payments, which learns only those [sealed 4.10].
 
-At gate closure it submits seeds but no bid. At the end, all payments are output to it under its
-one-time pads, in the same round in which each site receives its own.
+At gate closure it submits no bid, only the seeds of its one-time pads; this is its *commitment*. At
+the end, all payments are output to it under its one-time pads, in the same round in which each site
+receives its own.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A *bid* is the problem to which a site commits at gate closure. An *attempt* is one
@@ -167,7 +168,7 @@ class SettlementAgent:
         return [_SET_KEYS_TIMER]
 
     def _commit_now(self) -> list[Effect]:
-        """Share seeds with the parties; they encode a zero that is never used."""
+        """Give the parties the seeds of the pads, by submitting a zero that is never used."""
         agreement, self._is_waiting_for_keys = self.agreement, False
         submission, seeds = submit_with_seeds(
             agreement.session(0),

@@ -1,8 +1,8 @@
 """The sites' state machine, which submits bids, ADMM states, solutions and proofs [sealed 4.1].
 
-A group holds the edge devices of several sites that run in one process. Each site signs and shares
-its own messages; grouping only lets their small subproblems be solved together. This module handles
-the messages. The numerical state is in :mod:`._private_state`, and the solvers are in
+A *group* is the state machine of all sites that run in one process. Each site signs and shares its
+own messages; grouping only lets their small subproblems be solved together. This module handles the
+messages. The numerical state is in :mod:`._private_state`, and the solvers are in
 :mod:`._local_solver`.
 
 A *task* is one of the consecutive MPC computations that make up a day. A site's *bid* is its
@@ -17,6 +17,11 @@ protocol; a timeout or a restart can begin another. The *agreement* lists the da
 their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
 I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
 a timer or output the outcome.
+
+A site's shares and one-time pads are expanded from *seeds*, which it sends to the parties with its
+bid. The *certificate* is the last task, which checks the proofs and outputs the payments. Amounts
+are shared in multiples of the *price unit*, the highest tariff rounded up to a power of two. In a
+task's result, ``binding`` is the active set of the network's constraints.
 """
 
 import copy
@@ -121,10 +126,10 @@ class SiteGroup:
     agreement
         The day's participants.
     schedule
-        The initial schedule, as a copy that only this group uses.
+        The public sequence of tasks at the start of the day, as a copy that only this group uses.
     sites : by bus
         The sites' own problems.
-    plans_alone : by bus, (variable,), per-unit
+    standalone_plans : by bus, (variable,), per-unit
         Each site's stand-alone plan at the tariff, against which its gain is measured.
     keys : by bus
         Each site's own keys.
