@@ -57,6 +57,7 @@ class Shortfall:
     kind
         ``energy``, ``final energy``, ``heat`` or ``load``.
     mwh : > 0
+        The energy that is missing.
     first, last
         The intervals in which heat or load is missing, or in which the energy could be drawn.
     """
@@ -101,8 +102,8 @@ def plan_best_effort(
     ----------
     day, scheme, options
         As for :func:`veilgrid.plan.pipeline.plan_day`. The shortfalls are determined from all
-        sites' data by one central plan; only the remainder is planned by the coordination
-        ``scheme``.
+        sites' data by one central plan; only the remainder is planned by ``scheme``, the name of a
+        coordination method.
     """
     day = day.day() if isinstance(day, Scenario) else day
     relaxed_sites = [_relax_site(day, site) for site in day.sites]
@@ -326,5 +327,9 @@ def _find_demands(site: Site) -> Iterator[_Demand]:
 
 
 def _first_energy_variable(site: Site, device: str) -> int:
-    """Return the variable that holds a device's energy after the first interval."""
+    """Return the variable that holds a device's energy after the first interval.
+
+    A site's ``spans`` give the position of each quantity (``group``) of each device among its
+    variables.
+    """
     return next(s.start for s in site.spans if (s.device, s.group) == (device, "energy"))

@@ -34,7 +34,11 @@ class BatteryEnergy:
 
 
 def batteries_of(site: Site) -> list[BatteryEnergy]:
-    """Return the batteries of a site that have a capacity."""
+    """Return the batteries of a site that have a capacity.
+
+    A site's ``spans`` give the position of each quantity (``group``) of each device among its
+    variables.
+    """
     first_rows = accumulate((length for *_, length in site.row_names), initial=0)
     initial = {
         device: float(site.row_lower[row])
@@ -96,7 +100,8 @@ class EndOfDayState:
     def apply_to(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
         """Return the next day, starting from this state, with a warning on the carried values.
 
-        With ``is_energy_kept``, the day keeps the initial energies of its own files.
+        With ``is_energy_kept``, stored energy is not carried over: the day starts with the initial
+        energies of its own files.
         """
         if not is_energy_kept:
             scenario = start_after_day(scenario, self.stored_mwh, self.name)

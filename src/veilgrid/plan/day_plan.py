@@ -58,7 +58,7 @@ class DayPlan:
     Attributes
     ----------
     outcome
-        The solver's status, set-points and prices.
+        The status, set-points and prices of the coordination run.
     certificate, ac_check, settlement
         The optimality certificate (a duality gap), the AC power flow check and the payments. They
         are ``None`` if there is no plan.
@@ -138,8 +138,8 @@ class DayPlan:
     def phase_voltages(self) -> "pd.DataFrame":
         """Return ``voltage_pu`` by ``bus``, ``phase`` and ``interval``, by three-phase power flow.
 
-        The table has no rows without a plan, without phases in the scenario, or without the extra
-        ``phases``.
+        The table has no rows without a plan, without phases in the scenario, or if the package's
+        optional extra ``phases`` is not installed.
         """
         from veilgrid.plan.tables import phase_voltage_table
 

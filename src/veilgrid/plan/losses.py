@@ -28,7 +28,8 @@ class Losses:
     site_mwh : (bus,)
         The losses caused by each site; negative where it relieves the network more than it
         loads it. The sum is ``mwh``.
-    unsolved_intervals : number of intervals without a power flow
+    unsolved_intervals
+        The number of intervals in which the power flow has no solution.
     """
 
     mwh: float

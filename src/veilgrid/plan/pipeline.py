@@ -61,7 +61,7 @@ def plan_day(
     randomness
         The source of keys, masks and shares; by default the operating system's.
     coordination
-        The name of one of the scheme's variants; by default the scheme's own coordination.
+        The name of one of the scheme's variants; by default the scheme's standard algorithm.
     life
         The persistent state of a sealed run: the records of an earlier run to resume, and where to
         store new ones.

@@ -1,8 +1,8 @@
 """Coordinate a day, check it by AC power flow, and tighten its limits until the plan passes.
 
 A scheme is the method by which the sites (the loads and devices of each bus) are coordinated. A
-scheme that runs under secure multi-party computation checks and tightens the balanced limits
-itself, within its committee of computing parties.
+scheme that runs under secure multi-party computation runs the balanced AC power flow and tightens
+the limits itself, within its committee of computing parties.
 """
 
 from collections.abc import Sequence
@@ -55,10 +55,12 @@ class Attempt(NamedTuple):
     ----------
     day
         The day, with the sites' operating envelopes if per-phase limits require them.
+    limits
+        The network limits of the linear model, as tightened so far.
     standalone
         The sites' stand-alone set-points on that day.
     warm_start
-        The warm start.
+        The solver's state from an earlier run, or ``None`` for a cold start.
     phase_limits
         The per-phase limits that the envelopes enforce.
     """

@@ -19,8 +19,8 @@ class RunOptions:
     scheme, coordination
         The coordination method and its variant; see :func:`~veilgrid.plan.pipeline.plan_day`.
     is_energy_kept
-        Whether each day starts with the stored energy of its own files, rather than with what the
-        previous day left.
+        If true, stored energy is not carried over from the previous day: each day starts with the
+        initial energies of its own files.
     is_best_effort
         Whether a shortfall is minimised where not every demand can be met.
     is_alone_in_network

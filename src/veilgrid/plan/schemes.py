@@ -2,9 +2,11 @@
 
 A scheme is a method by which the sites (the loads and devices of each bus) arrive at a plan.
 ``alone`` is the stand-alone baseline and ``central`` a single optimisation. ``exchange`` is ADMM
-with a coordinator, and ``neighbour`` is ADMM along the feeder. ``masked`` outsources randomly
-transformed subproblems to workers, and ``sealed`` runs ADMM under secure multi-party computation. A
-site's bid is the description of its devices and costs.
+with a coordinator, and ``neighbour`` is the same iteration with an estimate of the traffic that it
+would need between adjacent buses. ``ledger`` and ``neighbour-ledger`` are ``central`` and
+``neighbour`` with all data on a pBFT ledger. ``masked`` outsources randomly transformed subproblems
+to workers, and ``sealed`` runs ADMM under secure multi-party computation. A site's bid is the
+description of its devices and costs.
 
 Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
 """
@@ -66,8 +68,8 @@ class Scheme:
     coordination
         The ADMM variant that the scheme runs; ``None`` if it solves a single problem.
     variants
-        Other coordinations, by name; ``published`` is the literature's consensus ADMM [coordination
-        11.2].
+        Other ADMM variants, by name; ``published`` is the consensus ADMM of [Sun 2024], described
+        in [coordination 11.2].
     decision_stage
         The stage at which sites make their integer decisions.
     is_randomised
@@ -118,7 +120,7 @@ class Scheme:
 
 
 def get_scheme(name: str, coordination: str | None = None) -> Scheme:
-    """Return a scheme, or the variant of it that has another coordination.
+    """Return a scheme, or its ADMM variant with the name ``coordination``.
 
     Raises
     ------

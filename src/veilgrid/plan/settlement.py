@@ -1,9 +1,9 @@
 """Settlement at nodal prices, in integer micro-units of currency, with its checks [model 6].
 
-A site is the load and devices of one bus. At marginal prices it pays ``price_p . d + price_q . q``.
-The substation's bus receives what all others pay and pays for the exchange with the upstream grid;
-what is left over is the congestion rent. Payments of all sites therefore sum to zero, and costs of
-all sites to the cost of the plan.
+A site is the load and devices of one bus. At marginal prices it pays ``price_p . d + price_q . q``
+for its active and reactive net demands ``d`` and ``q``. The substation's bus receives what all
+others pay and pays for the exchange with the upstream grid; what is left over is the congestion
+rent. Payments of all sites therefore sum to zero, and costs of all sites to the cost of the plan.
 
 Where limits bind, marginal prices can leave some sites worse off than stand-alone operation
 (``alone``) although the community saves. Make-whole payments (:func:`make_whole`) correct that.
@@ -65,7 +65,8 @@ class Settlement:
         The congestion rent: the substation's income at marginal prices beyond its exchange. Sites
         are made whole from it first; the substation keeps the rest.
     rent_expected
-        The same from shadow prices and bounds of the binding rows, independent of the payments.
+        The same rent, computed independently of the payments from the shadow prices and bounds of
+        the binding network constraints.
     """
 
     accounts: tuple[Account, ...]
@@ -108,7 +109,7 @@ def settle(
     price_p, price_q : (bus, interval), currency per per-unit and interval
         Nodal prices that are consistent with the network.
     rent_expected : currency
-        Shadow prices times bounds of the binding rows.
+        The shadow prices times the bounds of the binding network constraints.
     rule
         Whether sites that would lose are made whole.
     """
@@ -148,7 +149,7 @@ def settle_with_payments(
 
 
 def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
-    """Settle contracts of each site with the substation at its tariff."""
+    """Settle stand-alone operation, in which each site trades at the substation's tariff."""
     demand_p, _ = day.demands(setpoints)
     marginal_payments = np.array([day.exchange_cost(demand) for demand in demand_p])
     return _build_accounts(

@@ -1,8 +1,9 @@
-"""The stand-alone baseline, either ignoring the network's limits or keeping them.
+"""The stand-alone baseline, either ignoring the network's limits or respecting them.
 
-The first is :func:`veilgrid.coordination.baselines.plan_standalone`. In the second, the network's
-limits hold and nobody trades with a neighbour, which costs more for sites that overload the
-network.
+In this baseline each site (the load and devices of one bus) trades only at the substation's tariff.
+The first form is :func:`veilgrid.coordination.baselines.plan_standalone`. In the second, the
+network's limits hold and nobody trades with a neighbour, which costs more for sites that overload
+the network.
 """
 
 from dataclasses import replace

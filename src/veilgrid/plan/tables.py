@@ -84,8 +84,9 @@ class Tables:
     ----------
     buses : one row per bus and interval
         ``start`` is local time with its offset, here and below. ``net_demand_mw`` = load minus
-        injections; ``voltage_pu`` is AC, of the plan, ``voltage_uncontrolled_pu`` AC without
-        coordination; ``price`` is currency/MWh, ``price_reactive`` currency/Mvarh.
+        injections; ``voltage_pu`` is the plan's voltage by AC power flow, and
+        ``voltage_uncontrolled_pu`` that without coordination; ``price`` is currency/MWh,
+        ``price_reactive`` currency/Mvarh.
     branches : one row per branch and interval
         Planned flows, positive away from the substation; ``loading`` is apparent power as a share
         of the rating, by AC power flow where there is one, empty without a rating.
@@ -96,6 +97,7 @@ class Tables:
         ``exchange_mw`` is planned import, negative for export; ``buy`` and ``sell`` are the
         tariff, currency/MWh.
     iterations : one row per iteration
+        The ADMM residuals and the cost after each iteration.
     settlement : one row per site
         ``cost`` includes the payment, ``cost_alone`` is the stand-alone cost, and ``saving`` =
         ``cost_alone - cost``.

@@ -2,7 +2,8 @@
 
 In a summary row, ``status`` is ``refused`` for invalid input, ``why`` explains a day without a
 plan, ``cost_alone`` is the cost if every site planned by itself, and ``is_sound`` says whether the
-plan passed the AC power flow.
+plan passed the AC power flow. A plan's ``obstacles`` are the limits that make its day infeasible,
+and a scenario's ``remarks`` are warnings about its input.
 """
 
 import hashlib
@@ -41,7 +42,8 @@ class Feeder(RunOptions):
     days
         The files of each day's scenario, by the name of the day and in order.
     reported
-        The files with device reports for the first day; ``None`` if the user named none.
+        The telemetry files from which the devices' state at the start of the first day is read;
+        ``None`` if the user named none.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""The three attacks of the paper that `masked` implements, run against every scheme [masked 7].
+"""The three attacks of [Sun 2024], run against every coordination scheme [masked 7].
 
 No outcome is looked up in a table. Each case runs the scheme with the manipulation in place, lets
 the scheme's own checks act, and derives the outcome from the payments and the status.
@@ -15,11 +15,12 @@ Two further cases are not in the paper:
 * ``corrupt-party``: a computing party of `sealed` sends wrong shares.
 
 A *scheme* is a way to coordinate the sites: ``alone`` (no coordination), ``central`` (one planner),
-``ledger`` (a central plan that validators verify), ``neighbour`` (ADMM between adjacent buses, also
-with a ledger), ``exchange`` (exchange ADMM), ``masked`` (the same on randomly transformed
-subproblems, whose linear cost is c') and ``sealed`` (the same under MPC). A site's *bid* is the
+``ledger`` (a central plan that validators verify), ``exchange`` (exchange ADMM), ``neighbour`` (the
+same without a coordinator, also with a ledger), ``masked`` (exchange ADMM on randomly transformed
+subproblems, whose linear cost is c') and ``sealed`` (exchange ADMM under MPC). Under ``neighbour``,
+a refusing site attacks the paper's consensus ADMM between adjacent buses. A site's *bid* is the
 optimisation problem to which it commits at gate closure. A site's *fallback* is its uncoordinated
-schedule, which it follows if it is excluded.
+schedule, which it follows if it is excluded; some explanations call it the site's forecast.
 """
 
 from collections.abc import Callable
@@ -70,7 +71,7 @@ REFUSAL_ITERATION: Final = 3
 """Iteration from which a refusing site stays silent."""
 
 CASES: Final = ("dishonest-site", "colluding-dispatcher", "refusing-site")
-"""The source paper's cases, which can be run against every scheme."""
+"""The cases of [Sun 2024], which can be run against every scheme."""
 
 FURTHER_CASES: Final = {
     STALLING: ("sealed", "alone", "central", "ledger"),
@@ -97,7 +98,10 @@ PAPER_OUTCOMES: Final = {
     STALLING: "not examined",
     CORRUPT_PARTY: "not examined",
 }
-"""The outcomes that the source paper reports, for comparison [model 8]."""
+"""The outcomes that [Sun 2024] reports, for comparison [model 8].
+
+"Plain neighbours" is its consensus ADMM between adjacent buses, without masking or a ledger.
+"""
 
 
 def default_site(day: Day, case: str) -> int:
@@ -232,7 +236,10 @@ def attack_plan(
 
 
 def _report_infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
-    """Report that the day is infeasible even without the attack, so there is nothing to attack."""
+    """Report that the day is infeasible even without the attack, so there is nothing to attack.
+
+    The plan's ``obstacles`` are the limits that cannot be met.
+    """
     day, violations = honest.day, honest.obstacles
     index = _select_attacker(day, case, honest.scheme) if site is None else site
     explanation = "no plan satisfies all limits, even without an attack"
@@ -253,7 +260,7 @@ def _select_attacker(day: Day, case: str, scheme: str) -> int:
     return default_site(day, case) if flexible_bus is None else flexible_bus
 
 
-# (a) A site that departs from its registered bid.
+# A site that departs from its registered bid.
 
 
 def falsify_day(day: Day, index: int, fraction: float = UNDERSTATED_FRACTION) -> Day:
@@ -345,7 +352,7 @@ def _recorded_excess(day: Day, falsified: Day, outcome: CoordinationResult) -> F
 def _plan_masked_with_adversary(
     setting: AttackSetting, behaviour: str, since: int
 ) -> MaskedOutcome:
-    """Plan a masked day in which the attacker is a Byzantine site from a given step on."""
+    """Plan a masked day in which the attacker is a Byzantine site from ledger step ``since`` on."""
     factories = role_factories(
         [ByzantineNode(node=client_of(setting.name), kind=behaviour, since=since)]
     )
@@ -379,7 +386,7 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
     )
 
 
-# (c) A site that refuses.
+# A site that stops responding.
 
 
 def _refusing_site(setting: AttackSetting) -> AttackResult:

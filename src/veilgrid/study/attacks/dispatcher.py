@@ -5,6 +5,10 @@ premium at the expense of all others. Under the schemes with a ledger, validator
 optimality *certificate* of the plan, which is a bound on its duality gap. In the `masked` scheme,
 sites hide their ADMM subproblems by a random affine transformation, untrusted *workers* solve them,
 and *validators* check the solutions on a pBFT ledger.
+
+The other schemes are ``alone`` (no coordination), ``central`` (one planner), ``exchange`` (ADMM
+with a coordinator) and ``neighbour`` (ADMM without one). The ``target`` of a certified plan holds
+the nodal prices that are recomputed from the network.
 """
 
 from collections.abc import Iterator

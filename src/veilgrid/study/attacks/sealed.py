@@ -5,7 +5,8 @@ ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to whi
 gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
 A *task* is one of the consecutive MPC computations that make up a day. The *network step* is the
 ADMM update that projects the sites' states onto the network's limits and yields the prices. An
-*attempt* is one run of the day's protocol; a timeout or a restart can begin another.
+*attempt* is one run of the day's protocol; a timeout or a restart can begin another. The
+*certificate* is the final check that the plan is feasible and optimal.
 """
 
 from typing import Any, Final
@@ -88,7 +89,11 @@ def _run_with_lie(setting: AttackSetting, lie: str) -> AttackResult:
 
 
 def _run_with_deviation(setting: AttackSetting, **deviation: Any) -> AttackedRun:
-    """Run the day under its initial limits, not the tightened ones of the honest plan."""
+    """Run the day under its initial limits, not the tightened ones of the honest plan.
+
+    ``deviation`` is ``lies``, which alter the inputs of sites, or ``deviant``, which names a
+    corrupt party with the task and round in which it sends a wrong share.
+    """
     day, count = setting.day, setting.party_count
     return run_with_adversary(
         day, Limits.of(day.network), setting.randomness, party_count=count, **deviation
@@ -145,7 +150,7 @@ def corrupt_party(setting: AttackSetting, case: str = CORRUPT_PARTY) -> AttackRe
 
 
 def colluding_party(setting: AttackSetting) -> AttackResult:
-    """Attack by a computing party, which is the nearest that `sealed` has to a dispatcher."""
+    """Attack by a computing party, which is the nearest that `sealed` has to a central planner."""
     return corrupt_party(setting, "colluding-dispatcher")
 
 

@@ -58,7 +58,7 @@ STATE_SHIFT: Final = 2**28
 
 
 class MaliciousSiteGroup(SiteGroup):
-    """A group of sites, some of which alter their messages or solve a different problem.
+    """The sites of one process, some of which alter their messages or solve a different problem.
 
     Attributes
     ----------
@@ -92,7 +92,10 @@ class MaliciousSiteGroup(SiteGroup):
 
 
 class _SendsWrongShares(TaskRunner):
-    """Changes its message in one round of one task, in every attempt, and signs the change."""
+    """Changes its message in one round of one task, in every attempt, and signs the change.
+
+    It alters the broadcast part of the message (``shared``) if there is one, else the private part.
+    """
 
     task_number: int
     round_number: int
@@ -176,7 +179,8 @@ def run_with_adversary(
     deviant
         The corrupt party, and the task and round in which it deviates.
     party_count
-        The number of computing parties. The degree is the highest that they allow.
+        The number of computing parties. The corruption threshold (``degree``) is the highest that
+        they allow.
     """
     public_day = PublicDay.of(day, limits)
     sites, degree = dict(enumerate(day.sites)), (party_count - 1) // 2

@@ -46,6 +46,8 @@ class AttackResult(NamedTuple):
 
     Attributes
     ----------
+    case, scheme, site
+        The names of the attack, of the attacked scheme and of the attacking site.
     attacker_gain : currency
         The attacker's gain over the honest plan, evaluated at its true costs.
     cost_change_percent
@@ -85,7 +87,7 @@ class AttackSetting:
     Attributes
     ----------
     site : index
-        The attacker, or the site that the dispatcher favours.
+        The attacker, or the site that a colluding planner favours.
     progress
         Called once per iteration of each run. It may raise only to end the attack.
     party_count
@@ -126,6 +128,9 @@ class AttackSetting:
 
     def gain(self, plan: CoordinationResult, reported_day: Day | None = None) -> float:
         """Return the attacker's saving under a plan, compared with the honest plan.
+
+        Unless the plan has its own payments, it is settled at the nodal prices that the optimality
+        check recomputes from the network (its ``target``).
 
         Parameters
         ----------

@@ -8,8 +8,9 @@ For the schemes in plain text it scores what their messages disclose.
 In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
 untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. In the
 `sealed` scheme, ADMM runs under MPC. The schemes in plain text are ``alone`` (no coordination),
-``central`` (one planner), ``ledger`` (a central plan on a public ledger), ``neighbour`` (ADMM
-between adjacent buses, also with a ledger) and ``exchange`` (ADMM with a coordinator).
+``central`` (one planner), ``ledger`` (a central plan on a public ledger), ``exchange`` (ADMM with a
+coordinator) and ``neighbour`` (the same with sums passed between adjacent buses, also with a
+ledger). A site's *bid* is its optimisation problem.
 """
 
 from collections.abc import Callable
@@ -40,6 +41,8 @@ class Audit(NamedTuple):
 
     Attributes
     ----------
+    recovered
+        The result of each role's attack on each private quantity.
     tests
         Under `sealed`: statistical tests of whether views distinguish different secrets.
     controls

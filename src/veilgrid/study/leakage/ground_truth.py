@@ -1,13 +1,17 @@
 """The ground truth of a recorded sealed day, against which attacks are scored [sealed 8.2].
 
-It is read from the plan or reconstructed from the shares and seeds of all parties. Attacks never
-use it.
+It is read from the plan or reconstructed from the secret shares of all parties. Attacks never use
+it.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
 everything that a participant receives. In a solution task, sites share the solutions of their ADMM
 subproblems; the public output ``products`` then holds the inner products of the ADMM residuals. A
 site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
+
+In the last task, each site *proves* a plan optimal; on an infeasible day it proves which plan
+relieves the limits most. A *client* is the name under which a site submits to one task. A result's
+``opened`` holds the day's public outputs.
 """
 
 from dataclasses import replace
@@ -133,7 +137,7 @@ def _default_setpoints(day: Day, views: RecordedViews) -> list[Floats]:
 def with_relieving_plans(day: Day, views: RecordedViews) -> RecordedViews:
     """Return the views of an infeasible day, with the plans that its sites finally proved.
 
-    These plans relieve the limits most. The prices are those of the last states.
+    These plans relieve the limits most. The prices are those of the last ADMM iteration.
     """
     setpoints = proved_setpoints(day, views, last_task(views, INFEASIBILITY), INFEASIBILITY)
     price_p = np.zeros((len(day.sites), day.interval_count))

@@ -59,7 +59,7 @@ TARIFF_MARGIN: Final = 1e-6
 
 
 class RecordingGroup(MaliciousSiteGroup):
-    """A group of possibly dishonest sites that records its shared states by iteration."""
+    """The state machine of possibly dishonest sites, which records their states by iteration."""
 
     shared_states: dict[int, dict[int, list[int]]]
 
@@ -123,7 +123,7 @@ def run_until_iteration(
     lies: Mapping[int, InputTamperer],
     iteration: int,
 ) -> RecordingGroup:
-    """Run a day up to the prices of an iteration, and return its group of sites."""
+    """Run a day up to the prices of an iteration, and return the sites' state machine."""
     public_day = PublicDay.of(day, limits)
     participants = build_machines(
         public_day, dict(enumerate(day.sites)), standalone_plans(day), randomness
@@ -300,7 +300,11 @@ def attack_with_stolen_keys(
 def _subtract_seeds(
     correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target
 ) -> Floats:
-    """Subtract the known seeds from a vector and return the rest as numbers."""
+    """Return the target's part of the correction plus the expansions of the known seeds.
+
+    This equals the secret only if all seeds are known. They are keyed by the parties that hold
+    them (``members``).
+    """
     total: UInt64Array = PRIME_FIELD.from_words(words_of(correction))
     for members, seed in {key: seed for seeds in known for key, seed in seeds.items()}.items():
         expansion = client_words(seed, members, 2 * len(total))

@@ -91,7 +91,8 @@ def violation_equations(
 ) -> tuple[list[Equations], list[Equations]]:
     """Return rounded and exact equations in the relieving demands, from the violations.
 
-    The violations are rounded up, so the attacker subtracts half a rounding step.
+    The relieving demands are those that violate the limits least. The violations are rounded up, so
+    the attacker subtracts half a rounding step.
     """
     limits = views.coordination.limits or views.public.public_parameters.limits
     violations = next(

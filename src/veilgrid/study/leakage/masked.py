@@ -9,8 +9,9 @@ and h' are the Hessian, linear cost, constraint matrix and bounds after the subs
 + x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. As further
 *options*, a site can scale and permute the rows of G' and add redundant *decoy* rows. The *recovery
 rows* are the rows of ``N R`` with which the coordinator computes a site's net demand. A *span* is
-the range of a site's variables that holds one quantity of one device. The labels of roles,
-quantities and tests are values in ``audit --json``, so their wording is fixed.
+the range of a site's variables that holds one quantity (``group``) of one device. A site's *form*
+is its subproblem as a quadratic program before masking, and a *key* is one random mask. The labels
+of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections import deque
@@ -263,8 +264,9 @@ def _attack_costs(
         f"{day.currency}/MWh/MW",
         "least squares on H' with the rows of N R that G' publishes",
     )
-    # c' = B'(c + H x0) + D'(price - penalty target); at the end target = demand, so the penalty
-    # part is known without the load, and the price is taken to be the public tariff.
+    # c' = B^T (c + H x0) + D^T (price - penalty target), where B and D map y to set-points and
+    # demands, and target is the demand towards which ADMM pulls. At the end it equals the demand,
+    # so the penalty part is known without the load. The price is taken to be the public tariff.
     bound_lower = np.isfinite(site.lower)
     origin = np.where(bound_lower, problem.bound[: bound_lower.sum()], 0.0)
     start = -(injections[0] @ (origin - bounds.above_minimum)) * values[-1]
@@ -355,7 +357,7 @@ def _attack_linkability(
 def _attack_options(
     day: Day, observation: _Observation, randomness: Randomness
 ) -> list[RecoveryResult]:
-    """Mask the same bid with every option and attack again."""
+    """Mask the same problem with every option and attack again."""
     form = observation.form
     key = generate_mask(form.problem, randomness, FULL_MASKING)
     problem = key.masked_problem()

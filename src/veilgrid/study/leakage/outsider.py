@@ -1,7 +1,7 @@
 """Attacks by an outsider, using only the ledger's records and message sizes [masked 8].
 
-Only participants hold masked data. An outsider reads the ledger (names, digests, steps and settled
-payments), knows the tariff and the network, meters the substation, and sees the lengths of
+Only participants hold masked data. An outsider reads the ledger (names, digests, iterations and
+settled payments), knows the tariff and the network, meters the substation, and sees the lengths of
 encrypted messages.
 
 In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,

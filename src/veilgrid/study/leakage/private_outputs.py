@@ -1,7 +1,9 @@
 """Attacks on a site's private outputs, which all parties see under one-time pads [sealed 3.4].
 
-A coalition has the padded values and the seeds that the site gave its members. It removes its known
-part of the pads, subtracts consecutive tasks, and fits the remainder by regression.
+A pad is the sum of the expansions of several seeds, which the site sends with its first input (its
+*bid*). Each seed goes to a set of parties, its ``members``. A coalition of parties has the padded
+values and some of the seeds. It removes its known part of the pads, subtracts consecutive tasks,
+and fits the remainder by regression.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
@@ -47,7 +49,15 @@ OUTPUT_LABELS: Final = {
 
 
 class _PrivateOutput(NamedTuple):
-    """A private output about a site in one task, with its pads removed."""
+    """A private output about a site in one task, with its pads removed.
+
+    Attributes
+    ----------
+    indices
+        The position of the quantity in the output for ``bus``.
+    factor
+        Converts the output's fixed-point integers to ``unit``.
+    """
 
     quantity: str
     bus: int
@@ -115,7 +125,8 @@ def attack_padded(
     day, views, site
         The day, its recorded views and the target site.
     coalition
-        The indices of the parties that pool their seeds. They succeed if they exceed the threshold.
+        The indices of the parties that pool their seeds. They succeed if they exceed the corruption
+        threshold, ``views.degree``.
     honest
         The views from which the truth is read, if ``views`` lack it under the site's own pads.
     """
@@ -209,7 +220,7 @@ def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOut
 
 
 def read_prices(views: RecordedViews, site: int) -> Floats | None:
-    """Return a site's active prices of the last state, currency per per-unit, all pads off."""
+    """Return a site's last active prices in currency per per-unit, with all pads removed."""
     public_parameters, kinds = (
         views.public.public_parameters,
         {n: kind for n, kind, _ in views.tasks},

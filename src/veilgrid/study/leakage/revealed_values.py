@@ -66,7 +66,9 @@ class Equations(NamedTuple):
     Attributes
     ----------
     active, reactive : (equation, bus)
+        The coefficients of the active and the reactive demands.
     value : (equation,), per-unit
+        The right-hand sides.
     """
 
     interval: int
@@ -216,7 +218,7 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
     limits
         The network's limits.
     voltages
-        Squared per-unit by bus and interval.
+        The squared per-unit voltages, by bus and interval.
     """
     charging = charging_injection(limits.tree)
     by_interval: dict[int, list[tuple[Floats, Floats, float]]] = {}
@@ -237,9 +239,10 @@ def attack_losses(
     day, site
         The day and the target site.
     violations
-        Bus, interval and difference of both models under ``low`` and ``high``.
+        Under ``low`` and ``high``, entries of a bus, an interval and the difference between the
+        linear and the AC model there.
     demands : (bus, interval), per-unit
-        The truth, active and reactive.
+        The true active and reactive demands.
     """
     tree, base = day.network.tree, day.network.base_mva
     network = day.network
@@ -297,7 +300,7 @@ def attack_equations(
     equation_sets
         The known equations, by interval.
     demands : (bus, interval), per-unit
-        The truth, active and reactive.
+        The true active and reactive demands.
     source
         A description of the source of the equations.
     """

@@ -155,7 +155,10 @@ def mwh_per_unit_of(day: Day) -> float:
 
 
 def power_indices(spans: tuple[Span, ...], interval_count: int) -> "np.ndarray":
-    """Return indices of the variables that are powers, not stored energy."""
+    """Return indices of the variables that are powers, not stored energy.
+
+    Each span locates one quantity (``group``) of one device among a site's variables.
+    """
     chosen = [
         np.arange(span.start, span.start + interval_count)
         for span in spans

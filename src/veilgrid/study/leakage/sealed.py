@@ -1,8 +1,8 @@
 """Attacks on every role's view of a sealed day, scored against a blind guess.
 
 The day is run with all messages recorded (:mod:`veilgrid.study.leakage.views`). The attacks are
-those of the masked audit (direct reading, least squares, the slack identity, correlation and
-re-identification), plus those that are specific to a role's view [sealed 8.2].
+those that break linearly transformed problems (direct reading, least squares, the slack identity,
+correlation and re-identification), plus those that are specific to a role's view [sealed 8.2].
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
@@ -10,8 +10,10 @@ ADMM under MPC. A *task* is one of the consecutive MPC computations that make up
 identity* says that a bound minus the plan is the constraint's slack, which a linear mask does not
 hide. A *blind guess* uses no view at all. A *positive control* is an attack with more data than any
 role has; its success shows that the attack works. The role ``payer`` is the settlement agent, which
-learns all payments. In the public outputs, ``binding`` is the active set. The labels of roles,
-quantities and tests are values in ``audit --json``, so their wording is fixed.
+learns all payments. Up to ``degree`` parties may collude. A site's input is the sum of a public
+*correction* and the expansions of *seeds*, of which each party holds only some. Its *shape* is the
+public structure of its problem. In the public outputs, ``binding`` is the active set. The labels of
+roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence
@@ -75,7 +77,7 @@ SECOND_DAY_LOAD_INFEASIBLE: Final = 0.9
 """Load of the second day relative to an infeasible first day, so that both are infeasible."""
 
 FALSE_STATE_ITERATION: Final = 4
-"""The iteration of a single lie; a false first state would be detected before it leaks."""
+"""The iteration of a single lie; a false first ADMM iterate would be detected before it leaks."""
 
 FIELD_SIZE: Final = 2.0**127
 """The approximate size of the prime field, by which its elements are normalised."""

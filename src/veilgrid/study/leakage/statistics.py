@@ -47,6 +47,8 @@ class FamilyResult(NamedTuple):
 
     Attributes
     ----------
+    hypothesis, role
+        The null hypothesis in words, and the role whose view is tested.
     corrected_p_value : in [0, 1]
         The smallest p-value times the number of tests.
     """
@@ -64,7 +66,7 @@ class FamilyResult(NamedTuple):
 
 
 def low_and_high_bits(elements: UInt64Array) -> list["np.typing.NDArray[np.int64]"]:
-    """Return low and high bits of field elements, 6 each."""
+    """Return the six lowest and the six highest bits of each field element."""
     flat = elements.reshape(-1, 2)
     low = (flat[:, 0] & np.uint64(BINS - 1)).astype(np.int64)
     high = (flat[:, 1] >> np.uint64(63 - 6)).astype(np.int64)

@@ -8,7 +8,8 @@ In the `masked` scheme, sites hide their ADMM subproblems by a random affine tra
 untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
 and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution ``x = N R y
 + x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. A *decoy*
-is a redundant row that a site adds to G'.
+is a redundant row that a site adds to G'. In array shapes, the axis *masked* runs over the
+variables ``y``.
 """
 
 from typing import NamedTuple
@@ -69,7 +70,7 @@ def opposite_pairs(problem: MaskedProblem) -> OppositeRows:
 
 
 def fit_quadratic_costs(problem: MaskedProblem, basis: Floats, patterns: list[Floats]) -> Floats:
-    """Fit the weights in ``H' = sum_k weight_k B' diag(pattern_k) B``, where ``B`` is the basis.
+    """Fit the weights in ``H' = sum_k weight_k B^T diag(pattern_k) B``, with the basis ``B``.
 
     Parameters
     ----------
@@ -86,7 +87,7 @@ def fit_quadratic_costs(problem: MaskedProblem, basis: Floats, patterns: list[Fl
 
 
 def fit_linear_costs(remainder: Floats, basis: Floats, patterns: list[Floats]) -> Floats:
-    """Fit the weights in ``remainder = B' sum_k weight_k pattern_k``, the unknown part of c'."""
+    """Fit the weights in ``remainder = B^T sum_k weight_k pattern_k``, the unknown part of c'."""
     columns = np.stack([basis.T @ pattern for pattern in patterns], axis=1)
     return np.asarray(linalg.lstsq(columns, remainder)[0])
 
@@ -94,7 +95,7 @@ def fit_linear_costs(remainder: Floats, basis: Floats, patterns: list[Floats]) -
 def subspace_angle(first: Floats, second: Floats) -> float:
     """Return the largest principal angle of two column spaces, rad; infinite if sizes differ.
 
-    Row spaces of G' do not depend on the mask, so equal sites are linked from day to day.
+    The column space of G' does not depend on the mask, so it links a site from day to day.
     """
     if first.shape != second.shape:
         return np.inf
@@ -106,7 +107,7 @@ def subspace_angle(first: Floats, second: Floats) -> float:
 
 
 def fingerprint(problem: MaskedProblem) -> Floats:
-    """Return the generalised eigenvalues of (H', G''G'), sorted: the same under any mask."""
+    """Return the generalised eigenvalues of (H', G'^T G'), sorted: the same under any mask."""
     gram = problem.matrix.T @ problem.matrix
     return np.asarray(np.sort(linalg.eigvalsh(problem.quadratic, gram)))
 

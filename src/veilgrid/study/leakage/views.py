@@ -36,7 +36,7 @@ WORDS_MAX: Final = 1 << 22
 """The maximum number of received 64-bit words that are recorded for a party."""
 
 PartyView = dict[tuple[str, int, int], UInt64Array]
-"""The recorded message contents by task, round and sender."""
+"""The broadcast part (``shared``) of each recorded message, by task, round and sender."""
 
 
 OUTPUT_ROUND_LABELS: Final = ("output", "roster")
@@ -128,6 +128,12 @@ class RecordedViews:
 
     Attributes
     ----------
+    coordination
+        The plan that resulted.
+    degree
+        The number of parties that may collude.
+    tasks
+        The number, kind and ADMM iteration of each task.
     public_outputs
         The public output of each task.
     padded_outputs
@@ -146,7 +152,11 @@ class RecordedViews:
     payments: dict[int, float] = field(default_factory=dict)
 
     def known_part(self, coalition: Sequence[int], task_number: int, name: str) -> UInt64Array:
-        """Return a site's vector minus the expansion of all seeds that a coalition holds."""
+        """Return the part of a site's input that a coalition can compute.
+
+        An input is a public ``correction`` plus the expansions of several seeds, each held by a set
+        of parties (``members``). The sum includes only the seeds that the coalition holds.
+        """
         total = PRIME_FIELD.from_words(
             words_of(
                 self.parties[coalition[0]].mailbox(task_number).received[name].submission.correction

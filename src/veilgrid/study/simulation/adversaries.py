@@ -63,7 +63,7 @@ class FavouringOperator(Operator):
 
 
 class MaliciousWorker(Worker):
-    """Solve the task, then submit an altered solution with a valid signature, or none."""
+    """Solve the task, then submit a wrong solution or one with an invalid signature."""
 
     def __init__(self, *arguments: Any, kind: str) -> None:
         super().__init__(*arguments)
@@ -85,14 +85,18 @@ class MaliciousWorker(Worker):
 
 
 class MaliciousValidator(Validator):
-    """Take part in ordering, but vote against every valid solution."""
+    """Take part in ordering, but invert the verdict on every solution."""
 
     def _verdict(self, is_accepted: bool) -> bool:
         return not is_accepted
 
 
 class MaliciousSiteGroup(EdgeDevices):
-    """A site process in which some sites stay silent or announce a wrong c'."""
+    """A site process in which some sites stay silent or announce a wrong c'.
+
+    ``lies`` gives each such site's behaviour and the step from which it applies. A ``no-bid`` site
+    never commits to its optimisation problem.
+    """
 
     def __init__(
         self, *arguments: Any, lies: Mapping[str, tuple[str, int]], **options: Any
@@ -111,7 +115,7 @@ class MaliciousSiteGroup(EdgeDevices):
 
 
 class SilentSince:
-    """Behave honestly until a given ledger step, then stop sending."""
+    """Behave honestly until a given step on the ledger, then stop sending."""
 
     def __init__(self, machine: Any, since: int) -> None:
         self._machine, self._since = machine, since
@@ -122,7 +126,7 @@ class SilentSince:
         return self._machine.ledger
 
     def handle(self, event: Event) -> list[Effect]:
-        """Drop outgoing messages."""
+        """Advance by one event, and drop outgoing messages from step ``since`` on."""
         effects: list[Effect] = self._machine.handle(event)
         view = getattr(self._machine, "view", None) or self._machine.ledger.view
         if view.iteration < self._since:

@@ -6,6 +6,11 @@ untrusted *workers* solve them, and *validators* check the solutions on a pBFT l
 is the deterministic simulator that runs all their state machines. A *canary* is a recognisable
 secret that must never appear in a message. The adversary ``twins`` runs two copies of a validator
 under one identity, so that it equivocates.
+
+A *step* of the world is one simulated event, and a step of the ledger is one round of prices and
+solutions. The *followers* are the participants other than validators, and a *group* is a process
+that runs sites. In the faults, ``liar`` lists the Byzantine participants, and network faults last
+for ``storm_steps`` events.
 """
 
 import hashlib
@@ -78,11 +83,13 @@ class SimulatedDay:
     Attributes
     ----------
     digest
-        A digest of all steps. The same scenario, seed and faults give the same digest.
+        A digest of all simulated events. The same scenario, seed and faults give the same digest.
     outcome
         The operator's status, or ``stalled``.
     violations
         Descriptions of the properties that were violated.
+    step_count, crash_count, seconds
+        The numbers of simulated events and crashes, and the simulated time.
     rejected
         The participants whose evidence a quorum of validators rejected, with the reasons.
     """
@@ -175,7 +182,10 @@ def plant_canaries(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
 
 
 class _CrashInjector:
-    """Crash named processes when the operator sees a step of the ledger begin."""
+    """Crash named processes when the operator sees a step of the ledger begin.
+
+    Steps count only after the validators have drawn the day's random beacon.
+    """
 
     def __init__(self, faults: Faults, operator: str) -> None:
         self._pending = list(faults.crash)

@@ -17,7 +17,7 @@ from veilgrid.secret import Secret, SeededRandomness
 NOW_S: Final = 1_800_000_000.0
 """The fixed Unix time of a simulated day, so that evidence never expires during it."""
 _NONCE_SEED_OFFSET: Final = 1 << 48
-"""Separates the seeds of nonces from those of masks, since equal bytes would look like a leak."""
+"""Separates the nonces' random stream from that of secrets; equal bytes would look like a leak."""
 _EXPIRED_AGE_S: Final = 1000.0
 _MEASUREMENT: Final = bytes(48)
 

@@ -6,7 +6,10 @@ untrusted *workers* solve them, and *validators* check the solutions on a pBFT l
 The fields are the file's keys. ``[weather]`` holds the random network faults and crashes,
 ``storm_steps`` is the number of events for which they last, and each ``[[liar]]`` is a Byzantine
 participant. A ``twins`` validator runs two copies under one identity, so that it equivocates. A
-``stale`` worker resubmits its first solution, and a ``falsifying`` site announces a wrong digest.
+``stale`` worker resubmits its first solution, and a ``falsifying`` site announces a wrong digest of
+its subproblem. A ``no-bid`` site never commits to its optimisation problem. A *step* of the ledger
+is one round of prices and solutions. Attestation evidence is ``foreign`` if it belongs to another
+key.
 """
 
 from collections.abc import Collection, Iterator
@@ -93,7 +96,7 @@ class ByzantineNode(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     node
         ``validator-1`` …, ``worker-1`` …, or ``site:BUS``.
     since
-        The step from which a ``silent`` participant stops sending.
+        The step of the ledger from which a ``silent`` or ``falsifying`` participant deviates.
     """
 
     node: str
@@ -119,6 +122,8 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     Attributes
     ----------
+    validators, workers, site_processes
+        The number of processes of each kind.
     storm_steps
         The number of events after which network faults stop, so that the day can finish.
     attested
