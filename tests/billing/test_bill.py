@@ -30,6 +30,12 @@ def june(days=30):
     return pd.DataFrame(noon * [1.0, 3, 6, -6], times, ["anna", "ben", "cafe", "school"])
 
 
+def solar_home(days):
+    """Return the hourly net demand in kWh of a home with PV, under a clear sky."""
+    hour = np.arange(24 * days) % 24
+    return 0.4 - 3 * np.sin(np.pi * (hour - 6) / 12).clip(min=0)
+
+
 def bill_of(frame, **options):
     return bill(frame, TARIFF, community_price=PRICE, **{"unit": "kWh", **options})
 
@@ -63,6 +69,50 @@ def test_the_worked_bill_of_the_manual(files, tmp_path):
         for row in csv.DictReader(file):
             assert sum(Decimal(row[item]) for item in (*ITEMS, "vat")) == Decimal(row["total"])
     assert "49.15" in invoke(bill_command, *arguments)[1]
+
+
+@pytest.mark.parametrize("days", [1, 30])
+def test_interval_values_are_not_mistaken_for_registers(days):
+    noise = np.random.default_rng(1).normal(size=24 * days)
+    frame = june(days).assign(anna=solar_home(days), ben=100 * solar_home(days), cafe=200 + noise)
+    assert bill_of(frame).members["drawn_kwh"][2] == pytest.approx(frame["cafe"].sum())
+
+
+def test_a_steady_plant_that_resembles_a_register_is_billed_as_power():
+    frame = june(2).assign(ben=-40 + np.sin(np.arange(48) / 4))
+    with pytest.raises(InputError, match=r"in a column ben \[kW\]"):
+        bill_of(frame)
+    result = bill_of(frame.rename(columns={"ben": "ben [kW]"}))
+    assert result.members["fed_in_kwh"][1] == pytest.approx(-frame["ben"].sum())
+
+
+def test_unused_shares_and_small_groups_get_a_warning():
+    members = pd.DataFrame({"member": ["anna", "school"], "share": [3, 1]})
+    shares, *_, group = bill_of(june(1)[["anna", "school"]], members=members).remarks
+    assert "which the pro-rata key does not use" in shares.problem
+    assert "only two members" in group.problem
+    assert "only one member" in bill_of(june(1)[["anna"]]).remarks[-1].problem
+
+
+def test_an_incomplete_month_is_closed_only_if_it_is_confirmed(files, tmp_path):
+    june(27).to_csv(files[0], index_label="time")
+    arguments = [*files, "--community-price", PRICE, "--out", tmp_path / "bills"]
+    with pytest.raises(InputError, match="confirm the period with --to 2026-06-27"):
+        invoke(bill_command, *arguments)
+    assert not (tmp_path / "bills").exists()
+    period = tmp_path / "bills" / "2026-06-01_2026-06-27"
+    output = invoke(bill_command, *arguments, "--to", "2026-06-27")[1]
+    assert f"Statements: {period / 'statements'}" in output
+    june().to_csv(files[0], index_label="time")
+    with pytest.raises(InputError, match="move that folder out of the archive"):
+        invoke(bill_command, *arguments)
+    period.rename(tmp_path / "withdrawn")
+    assert "Closed the period" in invoke(bill_command, *arguments)[1]
+
+
+def test_verify_names_its_missing_argument_as_its_usage_does():
+    with pytest.raises(InputError, match="FILE: is missing"):
+        invoke(verify)
 
 
 def test_the_command_prints_addresses_on_statements(files, tmp_path):
@@ -175,7 +225,13 @@ def test_a_difference_at_the_substation_is_reported():
         (june(2), {"unit": ""}, "does not state its unit"),
         (june(2), {"unit": "MWh"}, "row 14, column ben: .* is plausible"),
         (june(2).assign(ben=np.arange(48) * 0.4), {}, "cumulative meter readings"),
-        (june(2).drop(june(2).index[5]), {}, "missing: 2026-06-01 05:00"),
+        (june(2), {"unit": "MWh"}, "if the numbers are not in MWh, replace that unit"),
+        (june(4).assign(ben=np.arange(96) % 70 * 0.4), {}, "row 72, column ben: .* that restart"),
+        (june(1).assign(ben=(np.arange(24) * 0.4 + 95) % 100), {}, "row 15, .* that restart"),
+        (june(4).assign(ben=200 + np.cumsum(solar_home(4))), {}, "ben: .* a net register"),
+        (june(9).assign(ben=np.cumsum(solar_home(9))), {}, "ben: .* a net register"),
+        (june(2).drop(june(2).index[5]), {}, "missing: 2026-06-01 05:00.*empty cells is estimated"),
+        (june(1).drop(june(1).index[1:9:2]), {}, "exactly one row"),
         (pd.concat([june(2), june(1)[3:4]]), {}, "already in row 5"),
         (june(1).assign(ben=["1..2"] + ["1"] * 23), {}, "row 2, column ben"),
         (june(1), {"members": pd.DataFrame({"member": ["anna"]})}, "ben: is not a member"),

@@ -2,7 +2,9 @@
 
 import json
 import threading
+from dataclasses import replace
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -74,6 +76,16 @@ def test_implausible_readings_are_not_settled(site, tmp_path, name, value_at, me
     with pytest.raises(InputError, match=message):
         settle_past_days(site, tmp_path / "plans")
     assert not (tmp_path / "plans").exists()
+
+
+@pytest.mark.parametrize(("price", "is_owed"), [("", True), ("0.12 EUR/kWh", False)])
+def test_a_settlement_says_whether_it_is_owed(site, tmp_path, price, is_owed):
+    write_readings(site, "readings_kwh.csv", lambda _: 300)
+    deployment = msgspec.structs.replace(site.deployment, community_price=price)
+    (path,) = settle_past_days(replace(site, deployment=deployment), tmp_path)
+    result = json.loads(path.read_text())
+    assert result["is_owed"] is is_owed
+    assert ("total of its statement" in result["note"]) is not is_owed
 
 
 def test_readings_are_settled_while_the_process_is_busy(site, tmp_path, monkeypatch):

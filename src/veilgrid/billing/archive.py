@@ -193,7 +193,10 @@ def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> N
         other_start, other_end = _span(load_terms(path))
         if path.parent != period_folder and start < other_end and other_start < end:
             problem = f"is closed and overlaps the period {terms.period()}"
-            advice = "bill exactly that period to correct it, or choose other days with --from"
+            advice = (
+                "bill exactly that period to correct it, or choose other days with --from; if "
+                "none of its statements has been sent, move that folder out of the archive"
+            )
             raise InputError([Finding(str(path.parent), problem, advice)])
 
 

@@ -27,18 +27,32 @@ from veilgrid.tables.units import stem_and_unit, unit_of, unit_symbol
 
 _MISSING_VALUE: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
 _CUMULATIVE_ROWS_MIN: Final = 20
+_RISING_SHARE_MIN: Final = 0.9
+"""A series is a register that restarts if at least this share of its changes are increases."""
+_NET_REGISTER_KWH_MIN: Final = 10.0
+_NET_REGISTER_SWINGS_MIN: Final = 3.0
+"""A net register's median reading is at least this many times its range within a day."""
+_PERSISTENCE_MIN: Final = 0.7
+"""A net register's changes keep their sign at least this often; those of a noisy load do in 1/3."""
 _HOUSEHOLD_KW: Final = (0.005, 50.0)
 """A member whose average power lies outside this range gets a warning."""
 _UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
+_GAP_ADVICE: Final = "; a row with a time and empty cells is estimated"
 
 
 @dataclass(frozen=True)
 class Readings:
-    """Net demand in kWh by column and interval, NaN in gaps, and each interval's row number."""
+    """Net demand in kWh by column and interval, NaN in gaps, and each interval's row number.
+
+    ``unit`` is the one that the file's name or an option states, and ``power_columns`` are those
+    that the file gives as power rather than energy.
+    """
 
     file: str
     net_kwh: dict[str, Floats]
     lines: Sequence[int]
+    unit: str = ""
+    power_columns: frozenset[str] = frozenset()
 
     def cell_location(self, interval: int, column: str) -> str:
         """Name a cell for an error message."""
@@ -108,10 +122,12 @@ def read_readings(
     *,
     required: Sequence[str] = (),
     default_unit: str = "",
+    estimates_gaps: bool = True,
 ) -> Readings:
     """Read those of the named columns that the file has; it must have the ``required`` ones.
 
     Numbers without a unit are rejected, or read in ``default_unit`` with a warning.
+    With ``estimates_gaps``, the advice about a missing row says that empty cells are estimated.
 
     Raises
     ------
@@ -124,6 +140,7 @@ def read_readings(
         horizon,
         diagnostics,
         required,
+        _GAP_ADVICE if estimates_gaps else "",
     )
     if not file.unit:
         # The assumed unit makes no difference if the header or the cells state their own.
@@ -139,17 +156,21 @@ def read_readings(
                 file.name, "does not state its unit", f"{_UNIT_ADVICE}, or pass --unit"
             )
     raise_errors(diagnostics)
-    return readings
+    return replace(readings, unit=file.unit)
 
 
-def explain_for_billing(findings: Sequence[Finding], horizon: Horizon) -> list[Finding]:
+def explain_for_billing(
+    findings: Sequence[Finding], horizon: Horizon, gap_advice: str = ""
+) -> list[Finding]:
     """Replace the table reader's advice about scenario settings with advice about billing."""
     advice = "give every interval of the billing period exactly one row"
     if not horizon.time_zone:
         advice += "; if the clocks change in it, name the time zone with --zone"
     return [
         Finding(
-            finding.where, finding.problem.replace("the scenario", "the billing period"), advice
+            finding.where,
+            finding.problem.replace("the scenario", "the billing period"),
+            advice + gap_advice * ("missing" in finding.problem),
         )
         if "scenario.toml" in finding.advice or "has one row" in finding.advice
         else finding
@@ -163,15 +184,19 @@ def _read(
     horizon: Horizon,
     diagnostics: Diagnostics,
     required: Sequence[str] = (),
+    gap_advice: str = "",
 ) -> Readings:
     scenario = PartialScenario({file.name: file}, horizon=horizon)
     table = scenario.read_time_series(file.name, names, "kW")
-    diagnostics.errors += explain_for_billing(scenario.diagnostics.errors, horizon)
+    diagnostics.errors += explain_for_billing(scenario.diagnostics.errors, horizon, gap_advice)
     diagnostics.warnings += scenario.diagnostics.warnings
     for name in [name for name in required if table is not None and name not in table.header]:
         diagnostics.add_error(file.name, f"has no column {name}", "add its net demand")
     row_mapping = scenario.alignments.get(file.name)
-    if table is None or row_mapping is None:
+    if row_mapping is not None and row_mapping.overlap is not None:
+        advice = f"give every interval exactly one row{gap_advice}"
+        diagnostics.add_error(file.name, "has rows of uneven length", advice)
+    if table is None or row_mapping is None or row_mapping.overlap is not None:
         raise InputError(merge_repeated_findings(diagnostics.errors))
     columns = {}
     for name in [name for name in names if name in table.header]:
@@ -185,7 +210,8 @@ def _read(
             where = f"{file.name} row {invalid[0].line}, column {name}"
             diagnostics.add_error(where, problem, "leave the cell empty if the reading is missing")
         columns[name] = power_kw[row_mapping.rows].mean(axis=1) * horizon.hours
-    return Readings(file.name, columns, row_mapping.lines)
+    power_columns = frozenset(columns.keys() - set(table.energy_columns))
+    return Readings(file.name, columns, row_mapping.lines, power_columns=power_columns)
 
 
 def check_plausible(
@@ -200,10 +226,17 @@ def check_plausible(
         net_kwh = readings.net_kwh[name]
         known = np.flatnonzero(~np.isnan(net_kwh))
         too_large = np.flatnonzero(np.abs(net_kwh) > power_max_kw * hours)
+        advice = "enter the energy of each interval: the difference from row to row"
         if _is_cumulative(np.abs(net_kwh[known]), hours):
             problem = "never falls, so it looks like cumulative meter readings"
-            advice = "enter the energy of each interval: the difference from row to row"
             diagnostics.add_error(readings.cell_location(known[0], name), problem, advice)
+        elif name not in readings.power_columns and (
+            register := _find_register(net_kwh[known], hours)
+        ):
+            advice += f"; if they are interval values, give them as power in a column {name} [kW]"
+            diagnostics.add_error(
+                readings.cell_location(known[register[0]], name), register[1], advice
+            )
         elif len(too_large):
             energy = net_kwh[too_large[0]]
             problem = (
@@ -211,6 +244,11 @@ def check_plausible(
                 f"{power_max_kw:g} kW is plausible{format_more_rows(len(too_large) - 1)}"
             )
             advice = f"if the unit is wrong, {_UNIT_ADVICE}"
+            if readings.unit:
+                advice = (
+                    f"if the numbers are not in {readings.unit}, replace that unit in the file's "
+                    f"name, or state this column's unit in the header, as in {name} [Wh]"
+                )
             diagnostics.add_error(readings.cell_location(too_large[0], name), problem, advice)
 
 
@@ -238,11 +276,43 @@ def warn_of_unusual_size(readings: Readings, hours: float, diagnostics: Diagnost
 
 
 def _is_cumulative(values: Floats, hours: float) -> bool:
-    increments = np.diff(values)
-    if len(values) < _CUMULATIVE_ROWS_MIN or (increments < 0).any():
+    return not (np.diff(values) < 0).any() and _counts_up(values, hours)
+
+
+def _counts_up(values: Floats, hours: float) -> bool:
+    """Return whether values rise often, and from a high level or for more than a day and a half."""
+    rises = np.diff(values).clip(min=0.0)
+    if len(values) < _CUMULATIVE_ROWS_MIN or np.count_nonzero(rises) <= 0.2 * len(rises):
         return False
-    is_rising = np.count_nonzero(increments) > 0.2 * len(increments)
-    return bool(is_rising and (values[0] > 5 * increments.sum() or len(values) * hours > 36))
+    return bool(values[0] > 5 * rises.sum() or len(values) * hours > 36)
+
+
+def _find_register(values: Floats, hours: float) -> tuple[int, str] | None:
+    """Recognise a register that also falls; return the index of a telling value and the reason.
+
+    The energy of an interval returns to its level every day and changes direction often. A net
+    register, which counts import minus export, moves steadily and by little of its reading.
+    """
+    changes = np.diff(np.abs(values))
+    falls = np.count_nonzero(changes < 0)
+    is_mostly_rising = falls <= (1 - _RISING_SHARE_MIN) * np.count_nonzero(changes)
+    if is_mostly_rising and _counts_up(np.abs(values), hours):
+        return int(changes.argmin()) + 1, (
+            "falls here but rises almost everywhere else, so it looks like cumulative meter "
+            "readings that restart"
+        )
+    signs = np.sign(np.diff(values))
+    signs = signs[signs != 0]
+    if len(signs) < _CUMULATIVE_ROWS_MIN or np.mean(signs[1:] == signs[:-1]) < _PERSISTENCE_MIN:
+        return None
+    days = np.array_split(values, max(1, round(len(values) * hours / 24)))
+    swing_kwh, level_kwh = np.median([np.ptp(day) for day in days]), np.median(np.abs(values))
+    if level_kwh < max(_NET_REGISTER_KWH_MIN, _NET_REGISTER_SWINGS_MIN * swing_kwh):
+        return None
+    return 0, (
+        f"is about {level_kwh:.0f} kWh but moves by only {swing_kwh:.3g} kWh in a day, so it looks "
+        "like cumulative meter readings of a net register (import minus export)"
+    )
 
 
 def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:

@@ -2,7 +2,8 @@
 
 import math
 from collections.abc import Sequence
-from datetime import date
+from dataclasses import replace
+from datetime import date, timedelta
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 
 TableSource: TypeAlias = "str | PathLike[str] | pd.DataFrame"
 SUBSTATION: Final = "substation"
+LAST_DAY_OPTION: Final = "--to"
+"""The location of the warning that the readings end before their month does."""
 _POWER_LIMIT_KW: Final = 100_000.0
 
 
@@ -108,6 +111,8 @@ def bill(
     header = read_header(file)
     days = _parse_day(first_day, "--from"), _parse_day(last_day, "--to")
     horizon = infer_horizon(header, zone, *days, diagnostics)
+    if last_day is None:
+        _warn_of_incomplete_month(horizon, file.name, diagnostics)
     columns = meter_columns(header, diagnostics)
     table = read_readings(file, columns, horizon, diagnostics)
     substation_kwh = _substation_readings(table, substation, diagnostics)
@@ -189,7 +194,10 @@ def read_own_readings(
         names = {columns[0]: members[0]}
     table = read_readings(file, list(names), terms.horizon, diagnostics)
     by_member = {names[column]: values for column, values in table.net_kwh.items()}
-    return _member_series(Readings(table.file, by_member, table.lines), terms, diagnostics)
+    power_columns = frozenset(names[column] for column in table.power_columns)
+    return _member_series(
+        replace(table, net_kwh=by_member, power_columns=power_columns), terms, diagnostics
+    )
 
 
 def _check_options(key: str, vat: float, power_max_kw: float, parties: int, unit: str) -> None:
@@ -235,6 +243,19 @@ def _parse_day(value: date | str | None, option: str) -> date | None:
         raise InputError([Finding(option, f"is {value!r}", "write it as 2026-06-01")]) from None
 
 
+def _warn_of_incomplete_month(horizon: Horizon, file: str, diagnostics: Diagnostics) -> None:
+    """Warn if more than a week of readings ends within a month, as an early export does."""
+    start, end = horizon.local_time(0), horizon.local_time(horizon.interval_count)
+    if end - start > timedelta(days=7) and f"{end:%d %H:%M}" != "01 00:00":
+        last = horizon.local_time(horizon.interval_count - 1)
+        problem = f"is not given, and {file} ends at {end:%Y-%m-%d %H:%M}, within a month"
+        advice = (
+            f"add the remaining readings, or confirm the period with --to {last:%Y-%m-%d}; "
+            "a closed period cannot be extended"
+        )
+        diagnostics.add_warning(LAST_DAY_OPTION, problem, advice)
+
+
 def _substation_readings(table: Readings, column: str, diagnostics: Diagnostics) -> Floats | None:
     """Take the substation's column out of the table."""
     default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
@@ -276,6 +297,9 @@ def _read_period_members(
         members = [member for member in members if member.first < member.end]
         if members and key != "pro-rata":
             terms_input.check_shares(members, file.name, diagnostics)
+        elif len({member.share for member in members}) > 1:
+            problem = "has shares, which the pro-rata key does not use"
+            diagnostics.add_warning(file.name, problem, "choose --key static, hybrid or repeated")
     if not members:
         diagnostics.add_error(table.file, "has no column for any member of this period")
     raise_errors(diagnostics)

@@ -277,10 +277,24 @@ def make_bill(
         reconciliation=totals.reconciliation,
         remarks=(
             *warnings,
+            *small_group_warnings(terms),
             *_estimate_warnings(statements),
             *substation_warnings(totals.reconciliation),
         ),
     )
+
+
+def small_group_warnings(terms: BillingTerms) -> list[Finding]:
+    """Return a warning if a period has too few members to hide one among the others."""
+    count = len(terms.members)
+    if count > 2:
+        return []
+    problem = (
+        "has only one member, so no energy is shared and the community's totals are that member's"
+        if count == 1
+        else "has only two members, so each one's statement reveals the other's shared energy"
+    )
+    return [Finding(f"period {terms.period()}", problem)]
 
 
 def _estimate_warnings(statements: Sequence[Statement]) -> list[Finding]:

@@ -15,6 +15,7 @@ from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import POWER_MAX_KW
 from veilgrid.cli.warnings import print_warnings
+from veilgrid.errors import InputError
 from veilgrid.report.statements import period_text, save_bill
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -108,6 +109,9 @@ def bill(
     header states the unit, as in readings_kwh.csv.
     """
     result = run.bill(parties=parties or 0, **options)
+    unconfirmed = [warning for warning in result.remarks if warning.where == run.LAST_DAY_OPTION]
+    if unconfirmed and out is not None and not (out / result.terms.period()).exists():
+        raise InputError(unconfirmed)
     print_warnings(result.remarks)
     folder, message = None, "This is a preview. Add --out DIR to close the period."
     if out is not None:
@@ -120,7 +124,10 @@ def bill(
         elif result.revision:
             message = f"The period was closed before. Wrote correction {result.revision}: {folder}"
         else:
-            message = f"Closed the period. Statements: {folder / 'accounts.html'}"
+            message = (
+                f"Closed the period. Statements: {folder / 'statements'}\n"
+                f"Accounts: {folder / 'accounts.html'}"
+            )
     if as_json:
         click.echo(json.dumps(result.to_dict() | {"folder": folder and str(folder)}))
     else:

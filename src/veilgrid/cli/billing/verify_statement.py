@@ -25,7 +25,9 @@ def check_statement(
     )
     if terms_file is None:
         advice = f"get the period's {TERMS_FILE} from the operator and pass it with --terms"
-        raise InputError([Finding(str(path), f"has no {TERMS_FILE} next to it", advice)])
+        raise InputError(
+            [Finding(str(path), f"has no {TERMS_FILE} next to it or one folder up", advice)]
+        )
     terms, series, diagnostics = load_terms(terms_file), None, Diagnostics()
     if readings is not None and statement.member in [member.name for member in terms.members]:
         by_member = read_own_readings(readings, terms, [statement.member], diagnostics, unit)

@@ -4,6 +4,9 @@ After a day, the owner puts ``DAY/readings_kwh.csv`` into the site's own folder.
 an interval has the same price, midway between the tariff's buying and selling price. Opposite
 deviations therefore cancel, although no site learns another site's readings. Each MWh of deviation
 also costs ``deviation_price``. The substation is the counterparty of every payment.
+
+These amounts are owed only in a deployment without ``community_price``. With one, members owe the
+totals of their billing statements instead, and the file says so.
 """
 
 import json
@@ -34,6 +37,13 @@ from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0
 """The factor by which a reading may exceed the sites' largest planned power, or 2.5 kW."""
+_OWED_NOTE: Final = (
+    "A site owes its payment plus its deviation_payment; a negative sum is a credit."
+)
+_NOT_OWED_NOTE: Final = (
+    "These amounts at shadow prices are for information only. This community bills at its "
+    "community_price, so a member owes the total of its statement in the folder bills."
+)
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -101,6 +111,8 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
             continue
         price = settings.deployment.deviation_price
         result = settle_day(scenario.day(), plan, metered, scenario.network.base_mva, price)
+        result["is_owed"] = not settings.deployment.community_price
+        result["note"] = _OWED_NOTE if result["is_owed"] else _NOT_OWED_NOTE
         result["remarks"] = [
             str(warning) for warning in merge_repeated_findings(diagnostics.warnings)
         ]
@@ -137,7 +149,9 @@ def _read_meters(
     }
     customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
     metered = [name for name in names if name in customers or powers_mw[name].any()]
-    readings = read_readings(file, names, horizon, diagnostics, required=metered, default_unit="MW")
+    readings = read_readings(
+        file, names, horizon, diagnostics, required=metered, default_unit="MW", estimates_gaps=False
+    )
     for name, values in readings.net_kwh.items():
         if len(gaps := np.flatnonzero(np.isnan(values))):
             diagnostics.add_error(

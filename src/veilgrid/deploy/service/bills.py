@@ -19,7 +19,7 @@ from veilgrid.billing.readings import (
     read_readings,
     readings_file,
 )
-from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement
+from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement, small_group_warnings
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.billing.verification import verify_statement
@@ -130,7 +130,7 @@ class Archive:
             terms=delivery.job.terms,
             statements=delivery.statements,
             revision=delivery.revision,
-            remarks=tuple(warnings),
+            remarks=(*warnings, *small_group_warnings(delivery.job.terms)),
         )
         files = {name: data for name, data in self.render(bill).items() if "/" in name}
         target.parent.mkdir(parents=True, exist_ok=True)
