@@ -75,7 +75,11 @@ def test_the_manuals_commands_add_devices_and_keep_what_the_member_wrote(
     table.write_text(f"# my note\n{table.read_text()}")
     before = open_scenario(own).devices
     page = (Path(__file__).parents[2] / "docs" / "member.md").read_text()
-    for command in re.findall(r"^    veilgrid (member add-device .*)$", page, re.MULTILINE):
+    for command in re.findall(
+        r"^    veilgrid (member add-device .*)$",
+        page.partition("### More devices")[2],
+        re.MULTILINE,
+    ):
         veilgrid(*shlex.split(command))
     *old, battery, car = open_scenario(own).devices
     assert [device.name for device in old] == [device.name for device in before]

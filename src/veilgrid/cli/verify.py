@@ -1,7 +1,10 @@
-"""``veilgrid verify``: check billing statements, ledger exports and attestation [ledger 6.3]."""
+"""``veilgrid verify``: check statements, members' files, ledgers and attestation [ledger 6.3]."""
 
 import json
+import time
+from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
@@ -35,7 +38,7 @@ def _parse_digest(text: str | None) -> bytes | None:
     "export",
     required=False,
     metavar="[FILE]",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=click.Path(exists=True, path_type=Path),
 )
 @click.option(
     "--readings",
@@ -46,7 +49,8 @@ def _parse_digest(text: str | None) -> bytes | None:
 @click.option(
     "--terms",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="The billing terms that you agreed to. Default: terms.json next to the statement.",
+    help="The billing terms that you agreed to. Default: terms.json in the statement's folder or "
+    "in its parent.",
 )
 @click.option(
     "--prove-record",
@@ -115,11 +119,16 @@ def verify(
 ) -> int:
     """Verify a billing statement, a ledger export with proofs, or attestation evidence, offline.
 
-    FILE is the JSON file of a member's billing statement, or a ledger export.
+    FILE is the JSON file of a member's billing statement, or a ledger export. If it is the folder
+    of a community's member, its devices, loads and forecasts are checked before gate closure.
     """
     from veilgrid.cli.deploy import verify_attestation
 
     is_proving = prove_record is not None or prove_prefix is not None or out is not None
+    if export is not None and export.is_dir():
+        if readings or terms or proofs or evidence or ledger or is_proving:
+            raise click.UsageError("a member's folder is checked without further options")
+        return _check_member_folder(export, as_json=as_json)
     if export is not None and (readings or terms or _is_statement(export)):
         from veilgrid.cli.billing.verify_statement import check_statement
 
@@ -135,14 +144,9 @@ def verify(
         )
     if export is None:
         if not evidence or proofs or ledger or is_proving or readings or terms:
-            advice = "name a statement, a ledger export, or evidence with --attestation"
-            raise InputError([Finding("EXPORT", "is missing", advice)])
-        accepted = all(check["accepted"] for check in attestations)
-        if as_json:
-            click.echo(json.dumps({"accepted": accepted, "attestations": attestations}))
-        else:
-            verify_attestation.print_verdicts(attestations)
-        return 0 if accepted else 1
+            advice = "name a statement, a member's folder or a ledger export, or use --attestation"
+            raise InputError([Finding("FILE", "is missing", advice)])
+        return _report_attestations(attestations, as_json=as_json)
     checked = check_export(export.read_bytes(), str(export), _parse_digest(ledger))
     if out is not None and not checked.problems:
         _write_proof(export, prove_record, prove_prefix, out)
@@ -172,6 +176,39 @@ def verify(
         _print_report(report, ledger is None)
         verify_attestation.print_verdicts(attestations)
     return 0 if accepted else 1
+
+
+def _report_attestations(attestations: list[dict[str, Any]], *, as_json: bool) -> int:
+    """Print the verdicts on attestation evidence, and return the exit code."""
+    from veilgrid.cli.deploy.verify_attestation import print_verdicts
+
+    accepted = all(check["accepted"] for check in attestations)
+    if as_json:
+        click.echo(json.dumps({"accepted": accepted, "attestations": attestations}))
+    else:
+        print_verdicts(attestations)
+    return 0 if accepted else 1
+
+
+def _check_member_folder(folder: Path, *, as_json: bool) -> int:
+    """Print what the coming plans will read from a member's files."""
+    from veilgrid.cli.warnings import print_warnings
+    from veilgrid.deploy.members.check_data import check_member_data
+
+    sites, warnings = check_member_data(folder, time.time())
+    print_warnings(warnings)
+    if as_json:
+        report = {"sites": list(map(asdict, sites)), "warnings": list(map(str, warnings))}
+        click.echo(json.dumps({"accepted": True, **report}))
+        return 0
+    click.echo(f"accepted: the files of {folder} are valid")
+    for site in sites:
+        devices = ", ".join(f"{name} ({kind})" for name, kind in site.devices.items())
+        click.echo(
+            f"{site.bus} on {site.day}: load {site.load_kwh:g} kWh, peak {site.peak_kw:g} kW, "
+            f"PV and wind {site.available_kwh:g} kWh\n  devices: {devices or 'none'}"
+        )
+    return 0
 
 
 def _is_statement(path: Path) -> bool:

@@ -26,9 +26,16 @@ from veilgrid.deploy.daily.calendar import (
 )
 from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.gate_closure import PlanningRun, day_before
-from veilgrid.deploy.member_data import open_member_data
+from veilgrid.deploy.member_data import (
+    HISTORY_FOLDER,
+    foreign_data_warnings,
+    needing_attention,
+    open_member_data,
+    unread_folder_warnings,
+)
 from veilgrid.deploy.report_tables import (
     DeviceState,
+    Reports,
     find_table,
     read_reports,
     read_states,
@@ -40,7 +47,9 @@ from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, atomic_folder, write_fi
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import with_initial_energy
-from veilgrid.scenario.for_date import table_names_in
+from veilgrid.scenario.discovery import unused_files
+from veilgrid.scenario.for_date import READINGS_FILE, table_names_in
+from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Diagnostics
 
@@ -48,6 +57,7 @@ ENERGY_FILE: Final = "energy.csv"
 _PLANS_FOLDER, _SNAPSHOTS_FOLDER, _MEASURED_FILE = "plans", "data", "measured.json"
 _INPUTS_DIGEST_FILE: Final = ".inputs"
 _FORECAST_ERRORS_FILE: Final = ".forecast-errors"
+_WARNINGS_FILE: Final = ".warnings"
 _DAY_MINUTES: Final = 1440
 _STATE_AGE_MAX_S: Final = 3600.0
 """A state that was reported longer than this before gate closure is not used."""
@@ -84,8 +94,12 @@ def snapshot_at_gate_closure(
         shutil.rmtree(target)  # The operator failed before it had published these inputs.
     if not target.is_dir():
         data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
-        scenario, measured, errors = _prepare_bid(settings, data_folder, planning_run, inputs)
-        for warning in scenario.remarks:
+        scenario = read_day(settings, data_folder, planning_run, inputs)
+        warnings = [str(warning) for warning in needing_attention(scenario.remarks)]
+        scenario, measured, errors = _prepare_bid(
+            settings, scenario, data_folder, planning_run, inputs
+        )
+        for warning in dict.fromkeys(scenario.remarks):
             _log.info("%s: %s", planning_run.name, warning)
         try:
             target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -97,11 +111,76 @@ def snapshot_at_gate_closure(
                     (staging_folder / _FORECAST_ERRORS_FILE).write_text(
                         json.dumps(samples), encoding="utf-8"
                     )
+                if warnings and has_private_data:
+                    (staging_folder / _WARNINGS_FILE).write_text(
+                        json.dumps(warnings), encoding="utf-8"
+                    )
                 if inputs_digest:
                     (staging_folder / _INPUTS_DIGEST_FILE).write_bytes(inputs_digest)
         except OSError as error:
             raise SetupError(f"{target} cannot be written ({error.strerror})") from None
     return replace(run_settings, snapshot_folder=target)
+
+
+def data_warnings(settings: Settings) -> list[str]:
+    """Return the warnings about a member's files, from the snapshot of a planning run."""
+    folder = settings.snapshot_folder
+    if folder is None or not (folder / _WARNINGS_FILE).is_file():
+        return []
+    warnings: list[str] = json.loads((folder / _WARNINGS_FILE).read_bytes())
+    return warnings
+
+
+def read_day(
+    settings: Settings, data_folder: Path, planning_run: PlanningRun, inputs: OperatorInputs | None
+) -> Scenario:
+    """Return a day as the files describe it, with a warning for everything that is not used.
+
+    Raises
+    ------
+    InputError
+        Lists the errors in the typical day, or else those in the folder of this day.
+    """
+    day_folder = data_folder / planning_run.day
+    files, is_private = _files_in(day_folder), bool(settings.deployment.public_parameters_file)
+    typical = open_member_data(data_folder, settings.me.buses if is_private else None)
+    scenario = (
+        _without_daily_inputs(settings, typical, planning_run, files)
+        if inputs is None
+        else _with_daily_inputs(inputs, typical, files)
+    )
+    diagnostics = Diagnostics()
+    for name in unused_files(files, (*FILES, ENERGY_FILE, READINGS_FILE)):
+        advice = "name it after the table that it replaces, such as load_p_kw.csv"
+        diagnostics.add_warning(f"{planning_run.day}/{name}", "is not read", advice)
+    if settings.deployment.daily_inputs_port and "tariff.csv" in table_names_in(files):
+        diagnostics.add_warning(
+            "tariff.csv", "is ignored, because the operator publishes the prices"
+        )
+    states = read_states(
+        find_table(day_folder, ENERGY_FILE, diagnostics), diagnostics, scenario.horizon
+    )
+    if diagnostics.errors:
+        raise InputError(diagnostics.errors)
+    warnings = (
+        *typical.remarks,
+        *scenario.remarks,
+        *foreign_data_warnings(scenario),
+        *(unread_folder_warnings(data_folder) if is_private else ()),
+        *diagnostics.warnings,
+        *_unused_state_warnings(scenario, states),
+    )
+    return replace(scenario, remarks=tuple(dict.fromkeys(warnings)))
+
+
+def _unused_state_warnings(scenario: Scenario, states: dict[str, DeviceState]) -> list[Finding]:
+    """Return the reasons for which rows of ``energy.csv`` do not apply to the scenario."""
+    applied = apply_reports(replace(scenario, remarks=()), Reports(states=states))
+    return [warning for warning in applied.remarks if warning.where != "stored energy"]
+
+
+def _files_in(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.glob("[!.~]*") if path.is_file()}
 
 
 def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
@@ -152,20 +231,18 @@ def _carried_energy(settings: Settings, planning_run: PlanningRun) -> dict[str, 
 
 
 def _prepare_bid(
-    settings: Settings, data_folder: Path, planning_run: PlanningRun, inputs: OperatorInputs | None
+    settings: Settings,
+    scenario: Scenario,
+    data_folder: Path,
+    planning_run: PlanningRun,
+    inputs: OperatorInputs | None,
 ) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
     """Return the scenario to submit, the measured energies in MWh, and the forecast errors."""
     day_folder = data_folder / planning_run.day
-    files = {path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()}
-    typical = open_member_data(data_folder)
-    scenario = (
-        _without_daily_inputs(settings, typical, planning_run, files)
-        if inputs is None
-        else _with_daily_inputs(inputs, typical, files)
-    )
+    files = _files_in(day_folder)
     errors: dict[str, Floats] = {}
     if inputs is not None and (
-        settings.deployment.service_offset or (data_folder / "history").is_dir()
+        settings.deployment.service_offset or (data_folder / HISTORY_FOLDER).is_dir()
     ):
         from veilgrid.deploy.service.forecasts import forecast_bid
 
@@ -230,13 +307,8 @@ def _with_daily_inputs(
             [Finding("scenario.toml", f"has {local_grid}", f"the community plans {public_grid}")]
         )
     scenario = scenario_on(typical, inputs.horizon, files)
-    warnings = scenario.remarks
-    if "tariff.csv" in table_names_in(files):
-        warnings += (
-            Finding("tariff.csv", "is ignored, because the operator publishes the prices"),
-        )
     buy, sell = np.array(inputs.buy), np.array(inputs.sell)
-    return replace(scenario, name=inputs.name, buy=buy, sell=sell, remarks=warnings)
+    return replace(scenario, name=inputs.name, buy=buy, sell=sell)
 
 
 def fixed_parameter_horizons(
@@ -258,10 +330,7 @@ def fixed_parameter_horizons(
 def tariff_warnings(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return a warning if a day has no tariff of its own, or one that states no unit."""
     if not settings.deployment.public_parameters_file:
-        day_folder = Path(settings.scenario) / planning_run.day
-        files = {
-            path.name: path.read_bytes() for path in day_folder.glob("[!.~]*") if path.is_file()
-        }
+        files = _files_in(Path(settings.scenario) / planning_run.day)
         if "tariff.csv" in table_names_in(files):
             return _unit_warnings(settings, planning_run, files)
     return [

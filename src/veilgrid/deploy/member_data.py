@@ -6,9 +6,11 @@ only their public part (name, horizon and tariff) is applied when the member's d
 """
 
 import hashlib
+import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -20,7 +22,15 @@ if TYPE_CHECKING:
     from veilgrid.scenario.scenario import Scenario
 
 SITES_FOLDER: Final = "sites"
+HISTORY_FOLDER: Final = "history"
+"""The scenario folder, inside a member's own, whose tables hold earlier days."""
 _TEMPLATE_SUFFIX: Final = ".offered"
+_TEMPLATE_NOTE: Final = "provides the name, start and tariff; the rest is your own"
+_ROUTINE_NOTE: Final = re.compile(
+    "has times without a date|each holds until the next one|minutes, held for|which are averaged"
+    f"|their time-weighted mean|has no rows for the night|{_TEMPLATE_NOTE}"
+)
+"""Warnings that only describe how an input was read in full."""
 
 
 def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
@@ -55,8 +65,10 @@ def newer_template_folder(data_folder: Path) -> Path:
     return data_folder.with_name(data_folder.name + _TEMPLATE_SUFFIX)
 
 
-def open_member_data(data_folder: Path) -> "Scenario":
+def open_member_data(data_folder: Path, buses: tuple[str, ...] | None = None) -> "Scenario":
     """Read a member's folder, with the name, horizon and tariff of the newest template.
+
+    ``buses`` are the member's own, which alone need a load. Without them, every customer does.
 
     Raises
     ------
@@ -65,7 +77,8 @@ def open_member_data(data_folder: Path) -> "Scenario":
     """
     from veilgrid.scenario.folders import open_scenario
 
-    scenario, template_folder = open_scenario(data_folder), newer_template_folder(data_folder)
+    scenario = open_scenario(data_folder, own_buses=buses)
+    template_folder = newer_template_folder(data_folder)
     if not template_folder.is_dir():
         return scenario
     public = open_scenario(template_folder)
@@ -82,9 +95,7 @@ def open_member_data(data_folder: Path) -> "Scenario":
                 )
             ]
         )
-    warning = Finding(
-        str(template_folder), "provides the name, start and tariff; the rest is your own"
-    )
+    warning = Finding(str(template_folder), _TEMPLATE_NOTE)
     return replace(
         scenario,
         name=public.name,
@@ -93,6 +104,53 @@ def open_member_data(data_folder: Path) -> "Scenario":
         sell=public.sell,
         remarks=(*scenario.remarks, warning),
     )
+
+
+def needing_attention(warnings: Iterable[Finding]) -> list[Finding]:
+    """Return the warnings about input that is ignored, estimated or implausible."""
+    return [warning for warning in warnings if not _ROUTINE_NOTE.search(warning.problem)]
+
+
+def foreign_data_warnings(scenario: "Scenario") -> Iterator[Finding]:
+    """Yield a warning for each load, device and contract at a bus that is not the member's."""
+    own_buses = scenario.own_buses
+    if own_buses is None:
+        return
+    loads = zip(scenario.network.buses, scenario.load_p_mw, scenario.load_q_mvar, strict=True)
+    items = [
+        *(("load", bus.name) for bus, active, reactive in loads if active.any() or reactive.any()),
+        *((f"device {device.name}", device.bus) for device in scenario.devices),
+        *(("contract", contract.bus) for contract in scenario.contracts),
+    ]
+    for item, bus in items:
+        if bus not in own_buses:
+            advice = f"remove it, or move it to {' or '.join(own_buses)}"
+            yield Finding(f"{item} at {bus}", "is ignored, because that bus is not yours", advice)
+
+
+def is_day_folder(path: Path) -> bool:
+    """Return whether a path is a folder that is named after a date, such as ``2026-06-02``."""
+    try:
+        return path.is_dir() and date.fromisoformat(path.name).isoformat() == path.name
+    except ValueError:
+        return False
+
+
+def unread_folder_warnings(data_folder: Path) -> Iterator[Finding]:
+    """Yield a warning for each unknown subfolder, and each table in an unknown file format."""
+    from veilgrid.scenario.discovery import may_be_input, refers_to_table
+    from veilgrid.scenario.load import FILES
+
+    for path in sorted(data_folder.glob("[!.~]*")):
+        if path.is_dir() and path.name != HISTORY_FOLDER and not is_day_folder(path):
+            advice = f"name it {HISTORY_FOLDER}, or after its day, such as 2026-06-02"
+            yield Finding(f"folder {path.name}", "is not read", advice)
+        elif (
+            path.is_file()
+            and not may_be_input(path.name)
+            and refers_to_table(f"{path.stem}.csv", FILES)
+        ):
+            yield Finding(path.name, "is not read", "save it as .csv or .xlsx, or remove it")
 
 
 def _read_tree(folder: Path) -> dict[str, bytes]:

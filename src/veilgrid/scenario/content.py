@@ -14,6 +14,7 @@ class ScenarioData:
     """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented.
 
     ``buy`` and ``sell`` are the import and export prices. ``remarks`` holds the reader's warnings.
+    ``own_buses`` is set if the files are those of one member, whose loads need only these columns.
     """
 
     name: str
@@ -28,3 +29,4 @@ class ScenarioData:
     sell: Floats = field(repr=False)
     contracts: tuple[Contract, ...] = field(default=(), repr=False)
     remarks: tuple[Finding, ...] = field(default=(), repr=False)
+    own_buses: tuple[str, ...] | None = field(default=None, repr=False)

@@ -110,7 +110,11 @@ def match_files(
             if file not in tables:
                 tables[file] = candidate
             elif tables[file].name == file:
-                diagnostics.add_warning(candidate.name, f"is not read, because {file} is used")
+                diagnostics.add_warning(
+                    candidate.name,
+                    f"is not read, because {file} is used",
+                    f"to use it, delete {file}",
+                )
             else:
                 problem = f"holds the same table as {tables[file].name}"
                 diagnostics.add_error(candidate.name, problem, "keep one of the two")

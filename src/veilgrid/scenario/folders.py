@@ -8,10 +8,16 @@ from veilgrid.files import atomic_folder
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
 
-def open_scenario(path: str | Path = BUNDLED_DAY, *, best_effort: bool = False) -> Scenario:
+def open_scenario(
+    path: str | Path = BUNDLED_DAY,
+    *,
+    best_effort: bool = False,
+    own_buses: tuple[str, ...] | None = None,
+) -> Scenario:
     """Read the scenario in a folder or workbook, or the bundled one of that name.
 
-    With ``best_effort``, devices may require more energy than they can get.
+    With ``best_effort``, devices may require more energy than they can get. With ``own_buses``,
+    the folder is that of a community's member, and only these buses need a load.
 
     Raises
     ------
@@ -30,14 +36,14 @@ def open_scenario(path: str | Path = BUNDLED_DAY, *, best_effort: bool = False) 
             folder = bundled[str(path)]
         elif folder.suffix.casefold() == ".xlsx" and folder.is_file():
             workbook = {folder.name: folder.read_bytes()}
-            return Scenario.from_files(workbook, best_effort=best_effort)
+            return Scenario.from_files(workbook, best_effort=best_effort, own_buses=own_buses)
         elif folder.is_file():
             advice = "give the folder that holds scenario.toml and the CSV files"
             raise ScenarioError([Finding(str(path), "is a file, not a scenario folder", advice)])
         else:
             advice = f"bundled scenarios: {', '.join(bundled)}" if bundled else ""
             raise ScenarioError([Finding(str(path), "no such folder", advice)])
-    return Scenario.read(folder, best_effort=best_effort)
+    return Scenario.read(folder, best_effort=best_effort, own_buses=own_buses)
 
 
 def save_scenario(scenario: Scenario, path: str | Path) -> Path:

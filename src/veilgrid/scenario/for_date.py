@@ -39,7 +39,9 @@ def move_to_date(typical: Scenario, day: str, zone: str, files: Mapping[str, byt
     moved = replace(typical, horizon=replace(horizon, start=start.isoformat()))
     if replaced := table_names_in(files):
         unchanged = {name: data for name, data in moved.files().items() if name not in replaced}
-        moved = Scenario.from_files({**unchanged, **_scenario_files(files)})
+        moved = Scenario.from_files(
+            {**unchanged, **_scenario_files(files)}, own_buses=typical.own_buses
+        )
     end = moved.horizon.local_time(horizon.interval_count)
     if end.utcoffset() == start.utcoffset():
         return moved

@@ -4,7 +4,8 @@ The draft (:class:`~veilgrid.scenario.partial.PartialScenario`) holds what has b
 """
 
 import math
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -40,12 +41,22 @@ REQUIRED_FILES = {
 DEVICE_SERIES_FILES = ("available_mw.csv", "heat_mw.csv")
 FILES = (*REQUIRED_FILES, *DEVICE_SERIES_FILES, *OPTIONAL_DEVICE_FILES, *CONTRACT_FILES)
 _NON_SERIES_FILES = ("scenario.toml", "buses.csv", "branches.csv", "devices.csv", "contracts.csv")
+_ZERO_ROW = re.compile(rb"\d+(,0)+")
+_PLACEHOLDERS = {
+    "load_p_mw.csv": _ZERO_ROW,
+    "load_q_mvar.csv": _ZERO_ROW,
+    "devices.csv": re.compile(b""),
+}
+"""The tables that a member's template has without content, and the form of their rows."""
 SHORTENED_FRACTION_MIN = 0.75
 """A day is shortened to the end of its prices only if this share of it remains."""
 
 
 def read_files(
-    files: Mapping[str, bytes], *, best_effort: bool = False
+    files: Mapping[str, bytes],
+    *,
+    best_effort: bool = False,
+    own_buses: tuple[str, ...] | None = None,
 ) -> tuple[dict[str, Any] | None, Diagnostics]:
     """Read a scenario from the contents of its files.
 
@@ -53,12 +64,12 @@ def read_files(
     -------
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
-    draft = _start_draft(files, best_effort=best_effort)
+    draft = _start_draft(files, own_buses, best_effort=best_effort)
     scenario_fields, horizon, count = _read_tables(draft), draft.horizon, draft.priced_intervals
     if scenario_fields or horizon is None or "interval_count" in draft.settings:
         return scenario_fields, draft.diagnostics
     if count >= SHORTENED_FRACTION_MIN * horizon.interval_count:
-        shorter = _start_draft(files, best_effort=best_effort)
+        shorter = _start_draft(files, own_buses, best_effort=best_effort)
         shorter.horizon = replace(horizon, interval_count=count)
         if scenario_fields := _read_tables(shorter):
             end, full_count = horizon.local_time(count), horizon.interval_count
@@ -69,7 +80,9 @@ def read_files(
     return None, draft.diagnostics
 
 
-def _start_draft(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
+def _start_draft(
+    files: Mapping[str, bytes], own_buses: tuple[str, ...] | None = None, *, best_effort: bool
+) -> PartialScenario:
     """Read the settings, and assign the other files to the tables that they hold."""
     diagnostics = Diagnostics()
     settings = read_settings(files[SETTINGS_FILE], diagnostics) if SETTINGS_FILE in files else {}
@@ -78,6 +91,10 @@ def _start_draft(files: Mapping[str, bytes], *, best_effort: bool) -> PartialSce
     )
     source_files = {source.file for entries in sources.values() for source in entries}
     others = {name: data for name, data in files.items() if name not in source_files}
+    if own_buses is not None:
+        stated = {table for table in sources if any(source.file for source in sources[table])}
+        stated |= {"load_q_mvar.csv"} if "load_power_factor" in settings else set()
+        others = _without_replaced_placeholders(others, stated)
     unused = (
         unused_files(others, FILES) if any(refers_to_table(name, FILES) for name in others) else []
     )
@@ -86,7 +103,9 @@ def _start_draft(files: Mapping[str, bytes], *, best_effort: bool) -> PartialSce
     )
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
         settings = read_settings(tables[SETTINGS_FILE].data, diagnostics)
-    draft = PartialScenario(tables, diagnostics, best_effort, settings, unused_files=unused)
+    draft = PartialScenario(
+        tables, diagnostics, best_effort, settings, unused_files=unused, own_buses=own_buses
+    )
     if SETTINGS_FILE in tables:
         draft.horizon = read_horizon(settings, diagnostics)
     for table, entries in sources.items():
@@ -97,6 +116,20 @@ def _start_draft(files: Mapping[str, bytes], *, best_effort: bool) -> PartialSce
             name, "is not read: it is not a table of the scenario format", advice
         )
     return draft
+
+
+def _without_replaced_placeholders(
+    files: Mapping[str, bytes], stated_in_settings: Collection[str]
+) -> dict[str, bytes]:
+    """Leave out each empty table of the template that another file or a setting provides."""
+    empty = {
+        name
+        for name, pattern in _PLACEHOLDERS.items()
+        if name in files and all(map(pattern.fullmatch, files[name].splitlines()[1:]))
+    }
+    filled = {name: data for name, data in files.items() if name not in empty}
+    provided = {*match_files(filled, FILES, Diagnostics()), *stated_in_settings}
+    return filled | {name: files[name] for name in sorted(empty - provided)}
 
 
 def _add_sources(
@@ -166,6 +199,7 @@ def _read_tables(draft: PartialScenario) -> dict[str, Any] | None:
         "buy": tariff[0],
         "sell": tariff[1],
         "contracts": contracts,
+        "own_buses": draft.own_buses,
     }
     check_plausible(scenario_fields, draft)
     return None if diagnostics.errors else scenario_fields

@@ -70,6 +70,8 @@ class PartialScenario:
         By file and name, the columns whose sum is a series that has no column of that name.
     priced_intervals
         If the tariff ends before the horizon does, the number of intervals that it covers.
+    own_buses
+        In a member's folder, the only buses that need a load; otherwise ``None``.
     """
 
     files: Mapping[str, InputFile]
@@ -90,6 +92,7 @@ class PartialScenario:
     unused_files: Sequence[str] = ()
     summed_columns: dict[tuple[str, str], list[AlignedColumn]] = field(default_factory=dict)
     priced_intervals: int = 0
+    own_buses: tuple[str, ...] | None = None
 
     def read_entity_table(
         self, file: str, required: Sequence[str], optional: Sequence[str] = ()

@@ -159,19 +159,22 @@ class _GapReader(PartialScenario):
         return super().series_values(table, columns, check_value)
 
 
-def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording:
+def read_recording(
+    files: Mapping[str, bytes], days_ahead: int = 0, own_buses: tuple[str, ...] | None = None
+) -> Recording:
     """Read a scenario from the first to the last row of its measured tables.
 
-    Prices are read for up to ``days_ahead`` further days, as far as the tariff has them.
+    Prices are read for up to ``days_ahead`` further days, as far as the tariff has them. With
+    ``own_buses``, only these buses need a load.
 
     Raises
     ------
     ScenarioError
         If the scenario is invalid. Missing rows and empty cells of measured series are not errors.
     """
-    probe = _ExtentProbe(**_fields(_start_draft(files, best_effort=True)))
+    probe = _ExtentProbe(**_fields(_start_draft(files, own_buses, best_effort=True)))
     _read_tables(probe)
-    reader = _GapReader(**_fields(_start_draft(files, best_effort=True)))
+    reader = _GapReader(**_fields(_start_draft(files, own_buses, best_effort=True)))
     if reader.horizon is not None:
         has_interval_count = "interval_count" in reader.settings
         reader.horizon = _whole_horizon(

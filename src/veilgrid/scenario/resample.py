@@ -379,11 +379,17 @@ class _Aligner:
                 self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
             )
             return stepwise
+        is_profile = may_be_uneven and self._is_daily_profile(rows)
         rows = self._with_previous_day(rows)
         tentative = Diagnostics()
         alignment = None if self.timing.is_cumulative else self._align_even(rows, tentative)
         if alignment is None and may_be_uneven and (uneven := self._align_uneven(rows)):
             return uneven
+        if alignment is None and is_profile and (held := self._align_uneven(rows, is_sparse=True)):
+            self.diagnostics.add_warning(
+                self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+            )
+            return held
         if alignment is None and self.timing.is_cumulative:
             problem = "lacks register readings for a part of the horizon, or at its start or end"
             advice = "download a longer period"
@@ -395,6 +401,19 @@ class _Aligner:
         self.diagnostics.errors += tentative.errors
         self.diagnostics.warnings += tentative.warnings
         return alignment
+
+    def _is_daily_profile(self, rows: _TimedRows) -> bool:
+        """Return whether a few times without a date mark the changes of a typical day.
+
+        Evenly spaced rows of an hour or less are a series that was cut short instead.
+        """
+        count = len(self.texts)
+        is_repeated = len(rows.positions) > count
+        if self.timing.is_cumulative or self.timing.missing or not is_repeated:
+            return False
+        steps = np.diff(rows.times[: count + 1])
+        is_cut_short = steps.min() <= 60.0 and (steps > steps.min()).sum() == 1
+        return count < DENSE_ROWS_PER_DAY and not is_cut_short
 
     def _local_time(self, minutes: float) -> datetime:
         moment = self.horizon.local_time(minutes / self.horizon.interval_minutes)
@@ -481,7 +500,8 @@ class _Aligner:
             diagnostics.add_error(
                 file,
                 "has rows of uneven length that do not cover the horizon",
-                "add the missing rows",
+                "add the missing rows; only a daily profile, with fewer than "
+                f"{DENSE_ROWS_PER_DAY} rows and times such as 07:00, may list just the changes",
             )
             return None
         gap_advice = "add the missing rows"

@@ -80,8 +80,17 @@ class Scenario(ScenarioData):
     """
 
     @classmethod
-    def read(cls, folder: ReadableFolder, *, best_effort: bool = False) -> "Scenario":
+    def read(
+        cls,
+        folder: ReadableFolder,
+        *,
+        best_effort: bool = False,
+        own_buses: tuple[str, ...] | None = None,
+    ) -> "Scenario":
         """Read a scenario folder. With ``best_effort``, devices may require more than they can get.
+
+        With ``own_buses``, the folder is a member's: only these buses need a load, and a table of
+        the member replaces the empty one of the operator's template.
 
         Raises
         ------
@@ -111,10 +120,16 @@ class Scenario(ScenarioData):
             unreadable.append(Finding("folder", problem, "see docs/scenario-format.md"))
         if unreadable:
             raise ScenarioError(unreadable)
-        return cls.from_files(contents, best_effort=best_effort)
+        return cls.from_files(contents, best_effort=best_effort, own_buses=own_buses)
 
     @classmethod
-    def from_files(cls, files: Mapping[str, bytes], *, best_effort: bool = False) -> "Scenario":
+    def from_files(
+        cls,
+        files: Mapping[str, bytes],
+        *,
+        best_effort: bool = False,
+        own_buses: tuple[str, ...] | None = None,
+    ) -> "Scenario":
         """Read a scenario from the contents of its files, by file name.
 
         Raises
@@ -122,7 +137,9 @@ class Scenario(ScenarioData):
         ScenarioError
             As in :meth:`read`.
         """
-        scenario_fields, diagnostics = read_files(files, best_effort=best_effort)
+        scenario_fields, diagnostics = read_files(
+            files, best_effort=best_effort, own_buses=own_buses
+        )
         if scenario_fields is None:
             raise ScenarioError(merge_repeated_findings(diagnostics.errors))
         return cls(**scenario_fields, remarks=tuple(merge_repeated_findings(diagnostics.warnings)))

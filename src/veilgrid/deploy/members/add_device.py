@@ -2,14 +2,18 @@
 
 import csv
 import io
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.member_data import needing_attention
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import write_file
+from veilgrid.scenario.files.devices import KNOWN_COLUMNS
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import parse_number
 
 _TABLE: Final = "devices.csv"
 _UNIT_CONVERSIONS: Final = (("_kw", "_mw", -3), ("_mw", "_kw", 3))
@@ -30,15 +34,51 @@ def add_device(folder: Path, cells: Mapping[str, str]) -> tuple[Finding, ...]:
     except (KeyError, UnicodeDecodeError):
         problem, advice = f"has no {_TABLE} in UTF-8", "add the row to your table by hand"
         raise InputError([Finding(str(folder), problem, advice)]) from None
-    content = "\n".join([*_with_row(lines, cells), ""]).encode()
-    warnings = Scenario.from_files({**files, _TABLE: content}).remarks
+    if without_unit := list(_missing_units(cells)):
+        raise InputError(without_unit)
+    lines = _with_row(lines, cells)
+    content = "\n".join([*lines, ""]).encode()
+    try:
+        warnings = Scenario.from_files(
+            {**files, _TABLE: content}, own_buses=(cells["bus"],)
+        ).remarks
+    except InputError as error:
+        raise InputError([_as_argument(item, len(lines)) for item in error.findings]) from None
+    if others := [w.where for w in warnings if w.problem.endswith(f"because {_TABLE} is used")]:
+        advice = f"add the row there by hand, or keep only {_TABLE}"
+        raise InputError([Finding(others[0], "also lists devices", advice)])
     given_columns = tuple(f"column {key}" for key in cells)
     if ignored := [
         w for w in warnings if w.where.endswith(given_columns) and "ignored" in w.problem
     ]:
         raise InputError(ignored)
     write_file(folder / _TABLE, content, mode=(folder / _TABLE).stat().st_mode & 0o777)
-    return tuple(warnings)
+    return tuple(needing_attention(warnings))
+
+
+def _missing_units(cells: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield an error for each power or energy that is given without a unit."""
+    for key, value in cells.items():
+        for column in KNOWN_COLUMNS:
+            is_quantity = column.rpartition("_")[0] == key and _in_kilo(column) != column
+            if is_quantity and not parse_number(value)[1]:
+                yield Finding(
+                    f"{key}={value}", "states no unit", f"write {_in_kilo(column)}={value}"
+                )
+
+
+def _as_argument(error: Finding, line: int) -> Finding:
+    """Turn an error about a value that the new row lacks into one about the command's arguments."""
+    cell = re.fullmatch(rf"{_TABLE} row (\d+), column (\w+)", error.where)
+    problem = re.fullmatch(r"is (empty|missing)(, a \w+ needs it)", error.problem)
+    if not cell or not problem or (problem[1] == "empty" and int(cell[1]) != line):
+        return error
+    key = _in_kilo(cell[2])
+    return Finding(key, f"is missing{problem[2]}", f"add {key}=VALUE to the command")
+
+
+def _in_kilo(column: str) -> str:
+    return re.sub(r"_m(w|wh|va)$", r"_k\1", column)
 
 
 def _with_row(lines: list[str], cells: Mapping[str, str]) -> list[str]:

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.deploy.member_data import HISTORY_FOLDER
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
@@ -28,8 +29,6 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import format_names
 
-HISTORY_FOLDER: Final = "history"
-"""The scenario folder, inside a member's own, whose tables hold earlier days."""
 LOAD, REACTIVE = "load", "reactive"
 _COVERAGE_MIN: Final = 0.5
 
@@ -137,13 +136,28 @@ def _reactive_ratio(typical: dict[SeriesKey, Floats], bus: str) -> float:
     return float(typical["load_q_mvar", bus].sum()) / active if active > 0.0 else 0.0
 
 
+def open_member_history(settings: Settings) -> Scenario:
+    """Read the history folder of a site process.
+
+    Raises
+    ------
+    InputError
+        The folder is invalid.
+    """
+    try:
+        return open_history(settings.owner_folder / HISTORY_FOLDER).scenario
+    except InputError as error:
+        errors = [replace(item, where=f"{HISTORY_FOLDER}/{item.where}") for item in error.findings]
+        raise InputError(errors) from None
+
+
 def _load_history(settings: Settings, past_horizon: Horizon) -> dict[SeriesKey, Floats]:
     """Return the recorded readings; those in the member's history folder take precedence."""
     readings = MeterHistory(settings).means(past_horizon, _COVERAGE_MIN)
     folder = settings.owner_folder / HISTORY_FOLDER
     if not folder.is_dir():
         return readings
-    history = open_history(folder).scenario
+    history = open_member_history(settings)
     shift_s = past_horizon.local_time(0).timestamp() - history.horizon.local_time(0).timestamp()
     shift, remainder = divmod(round(shift_s), 60 * past_horizon.interval_minutes)
     if remainder or history.horizon.interval_minutes != past_horizon.interval_minutes:

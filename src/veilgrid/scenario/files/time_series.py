@@ -30,12 +30,17 @@ LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 
 
 def read_loads(draft: PartialScenario, file: str) -> Floats | None:
-    """Read the loads of all buses, (bus, interval). Only customers need a column."""
+    """Read the loads of all buses, (bus, interval).
+
+    Only customers need a column, and in a member's folder only the member's own.
+    """
     if file == "load_q_mvar.csv" and file not in draft.files:
         return None
     buses = draft.buses
     names = [str(bus.name) for bus in buses or ()]
     needed = [str(bus.name) for bus in buses or () if bus.kind == "customer"]
+    if draft.own_buses is not None:
+        needed = [name for name in needed if name in draft.own_buses]
     table = draft.read_time_series(file, names, LOAD_UNITS[file], needed=needed)
     if table is None or buses is None:
         return None
@@ -111,11 +116,11 @@ def read_device_series(draft: PartialScenario, file: str) -> None:
     diagnostics = draft.diagnostics
     if file not in draft.files:
         if names:
-            diagnostics.add_error(
-                file,
-                "is missing",
-                f"{names[0]} and others of its kind need it{draft.download_advice(file)}",
+            advice = (
+                f"{names[0]} and others of its kind need it: write {file.replace('_mw', '_kw')} "
+                f"with the columns time and {names[0]}, and rows such as 12:00,4.5"
             )
+            diagnostics.add_error(file, "is missing", advice + draft.download_advice(file))
         return
     table = draft.read_time_series(file, names, "MW", needed=names)
     if table is None or draft.devices_table is None:
