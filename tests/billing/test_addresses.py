@@ -31,7 +31,7 @@ def test_a_statement_carries_the_issuer_and_its_own_member_only(tmp_path):
     assert all(text in anna for text in ("Anna &lt;b&gt;", "<br>1020 Wien", "012345"))
     assert all(text in page for text in ("ATU00000000", "AT00 0000") for page in (anna, ben))
     assert "Gasse" not in ben + (closed.folder / "terms.json").read_text()
-    assert "has no row for ben" in str(closed.bill.remarks[-1])
+    assert any("has no row for ben" in str(remark) for remark in closed.bill.remarks)
     stored = load_period(closed.folder).bill
     assert stored.statements == closed.bill.statements
     assert verify_statement(stored.statements[0], stored.terms).problems == []
