@@ -32,7 +32,7 @@ REJECTION_REASONS: Final = {
     "unreadable": "no party could read its share",
     "contradictory": "sent different messages to different parties",
 }
-"""The reason for rejecting an input, by the parties' flag.
+"""The reason for rejecting an input, by the code that the parties report.
 
 These texts are part of signed results, so all parties must use the same spelling.
 """
@@ -91,7 +91,7 @@ class Query(Protocol):
         ...
 
     def typical_reading(self, row: int) -> float:
-        """Return the typical value by which a source divides its reading."""
+        """Return the value by which a source normalises its reading; 1 if it does not."""
         ...
 
     def next_round(self, reputations: Reputations, session: bytes, /) -> QueryRound:
@@ -106,7 +106,8 @@ class Query(Protocol):
         Returns
         -------
         estimate
-            The value to compare with a rating; None if the query has no such value.
+            The value to compare with the rating of a transformer or line; None if the query has no
+            such value.
         fields
             The JSON fields that the committee service signs.
         """

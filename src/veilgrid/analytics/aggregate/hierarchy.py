@@ -5,11 +5,12 @@ its gateway or on shares by a small regional committee. The main committee recei
 region, checks it against the bounds of the region's sources, and reveals only the overall result.
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *flat* round has no regions. A *layout* defines the named parts of a
-client's input vector and the constraints that the parties check on shares. The parts ``first`` and
-``second`` are the weighted sums of the readings and of their squares. For bin ``k`` of a histogram,
-``count k`` is the weight in the bin, ``part k`` the weighted sum of offsets from its lower edge,
-and ``room k`` the slack variable that proves those offsets to be within the bin.
+one reading per source. A *flat* round has no regions, and a round's *plan* is its public encoding
+and weights. A *layout* defines the named parts of a client's input vector and the constraints that
+the parties check on shares. The parts ``first`` and ``second`` are the weighted sums of the
+readings and of their squares. For bin ``k`` of a histogram, ``count k`` is the weight in the bin,
+``part k`` the weighted sum of offsets from its lower edge, and ``room k`` the slack variable that
+proves those offsets to be within the bin.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,7 +51,7 @@ class CrossRegionalRound:
     members: tuple[tuple[int, ...], ...]
 
     def plan(self) -> RoundPlan:
-        """Return the plan of all sources."""
+        """Return the encoding and weights of the equivalent round without regions."""
         return self.round_.plan()
 
     @property
@@ -272,7 +273,7 @@ class RegionRound:
         return self.round_.count_min
 
     def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
-        """Open only the region's sums."""
+        """Open only the region's sums, and list the accepted and the rejected sources."""
         plan = self.round_.plan()
         weights = [int(weight) for weight in plan.weights[list(self.rows)]]
         value = batch.number("value")

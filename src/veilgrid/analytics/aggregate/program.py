@@ -35,7 +35,7 @@ from veilgrid.mpc.inputs.layout import Layout
 
 @dataclass(frozen=True, kw_only=True)
 class AggregateRound:
-    """The public parameters of a round, from which every party derives the same plan.
+    """The public parameters of a round, from which every party derives the encoding and weights.
 
     Attributes
     ----------
@@ -53,7 +53,7 @@ class AggregateRound:
     reliabilities: tuple[float, ...] = ()
 
     def plan(self) -> RoundPlan:
-        """Return the plan, which is identical at every party."""
+        """Return the encoding and weights, which are identical at every party."""
         return self._plan
 
     @cached_property
@@ -107,7 +107,7 @@ class AggregateQuery:
         return self._plan.layout
 
     def typical_reading(self, row: int) -> float:
-        """Return the typical value by which a source divides its reading; 1 without baselines."""
+        """Return the value by which a source divides its reading; 1 unless ratios are averaged."""
         return (
             1.0 if self._plan.typical_readings is None else float(self._plan.typical_readings[row])
         )

@@ -7,8 +7,9 @@ aggregator or household), which sets its base weight.
 
 Trimmed means and the CVaR are means between two *cuts*, which are cumulative weights of the sorted
 readings. In the opened result, ``numbers`` holds the numerators of the statistic and of its
-variance, ``divisor`` and ``spread_divisor`` their denominators, ``counted`` the accepted sources
-and ``conduct`` each source's class of deviation from the median.
+variance, ``divisor`` and ``spread_divisor`` their denominators, ``counted`` the accepted sources,
+``replaced`` those for which a fallback value is used, ``flags`` the reasons for rejections, and
+``conduct`` each source's class of deviation from the median.
 """
 
 import math
@@ -86,11 +87,10 @@ class Source:
     baseline : > 0 or None
         Its expected reading.
     reliability : 0..1 or None
-        An externally supplied reliability; None if unknown.
+        An externally supplied factor for its weight; None if unknown.
     typical_reading : > 0 or None
-        Its typical reading, which is the median at comparable times; None means the baseline.
-        Readings are divided by it, and the average ratio is multiplied by the baselines [figures
-        3.5].
+        The median of its readings at comparable times; None means the baseline. Readings are
+        divided by it, and the average ratio is multiplied by the baselines [analytics 3.5].
     """
 
     name: str
@@ -174,6 +174,8 @@ class RoundPlan:
     ----------
     scale
         Fixed-point units per unit of a reading, or per unit of ratio if baselines are used.
+    lower, upper : (source,)
+        The bounds of each source's input, in fixed-point units.
     edges : (bin + 1,) or None
         Histogram bin edges in fixed-point units.
     weights : (source,)
@@ -245,7 +247,7 @@ def plan_round(
     sources
         The sources, in order. Baselines are used only if every source has one.
     settings
-        The parameters of the weighting.
+        The parameters that turn tiers and reliabilities into weights.
     reliabilities : (source,) or None
         Reliabilities from earlier rounds; None uses each source's own, or 1 if it has none.
 

@@ -1,5 +1,6 @@
 """Plausibility and overload check of an aggregate against a rated element [analytics 3.7].
 
+The element is a transformer or line, and a *source* is a meter or device behind it.
 ``risk_adjusted`` is the aggregate's one-sided confidence bound. The JSON key ``faults`` lists the
 failed checks, not electrical faults.
 """

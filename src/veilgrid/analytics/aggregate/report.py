@@ -1,4 +1,10 @@
-"""The JSON object of ``veilgrid aggregate``, built in one place for all its variants."""
+"""The JSON object of ``veilgrid aggregate``, built in one place for all its variants.
+
+A *source* is a meter or device that submits a reading. ``degree`` is the number of MPC parties that
+may collude, and ``excluded`` lists the parties that were proved faulty. ``side`` is the side of the
+one-sided confidence bound, and ``influence`` is the largest fraction of the range by which one
+source can move the result.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -48,7 +54,10 @@ def describe_cost(run: SecureResult) -> dict[str, Any]:
 
 
 def list_rejected(readings: Readings, flags: Mapping[str, str]) -> list[dict[str, str]]:
-    """List the rows that were skipped while reading, then the inputs that the parties rejected."""
+    """List the rows that were skipped while reading, then the inputs that the parties rejected.
+
+    ``flags`` maps each rejected source to the code of the reason.
+    """
     flagged = [
         (source.name, REJECTION_REASONS[flags[source.name]])
         for source in readings.sources

@@ -1,8 +1,8 @@
 """MPC programs for weighted means, trimmed means, tail means and quantiles [analytics 3].
 
 Each program is a generator over ``mpc``, which is an :class:`~veilgrid.mpc.Engine` on shares or a
-:class:`~veilgrid.mpc.Plain` on cleartext, so the same code is the protocol and its test oracle. The
-histogram methods compare only cumulative bin weights, never individual inputs.
+:class:`~veilgrid.mpc.CleartextEngine` on cleartext, so the same code is the protocol and its test
+oracle. The histogram methods compare only cumulative bin weights, never individual inputs.
 
 A *source* is a meter or device that submits a reading. A *cut* is a cumulative weight of the sorted
 readings, at which a tail is split off.
@@ -360,7 +360,7 @@ def _crossing_indicators(
 def _tail_sums(
     mpc: Mpc, histogram: Histogram, crossing: Crossing, is_below: Sequence[bool]
 ) -> MpcCoroutine[Shares]:
-    """Return for each cut the sum of values below it, or above it, in 64ths."""
+    """Return for each cut the sum of values below or above it, in 64ths of a fixed-point unit."""
     bins = len(histogram.counts)
     coefficients = np.array([_MIDPOINT_BELOW if below else _MIDPOINT_ABOVE for below in is_below])
     points = yield from _interpolate(mpc, histogram, crossing, coefficients)

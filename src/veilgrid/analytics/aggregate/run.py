@@ -3,7 +3,7 @@
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *behaviour class* says how far its reading was from the median,
 or that it was invalid or missing. The JSON key ``conduct`` lists the sources that were not near the
-median.
+median. A *gateway* submits the inputs of many sources in one message.
 """
 
 from collections.abc import Mapping
@@ -47,7 +47,7 @@ _JSON_NAMES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class AggregateRun:
-    """The outcome of a round: its JSON object, the estimate in it and the public plan."""
+    """The outcome of a round: its JSON object, the estimate, and the encoding and weights."""
 
     report: dict[str, Any]
     estimate: AggregateEstimate

@@ -1,8 +1,9 @@
 """Run ``aggregate --regions``: first each region, then the main committee [analytics 4].
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *flat* round has no regions. In the JSON output, ``way`` is the mode of
-``--regions``, and ``seen`` says who sees which values.
+one reading per source. A *region* is the set of sources on one feeder or behind one edge *gateway*,
+and a *flat* round has no regions. In the JSON output, ``way`` is the mode of ``--regions``, and
+``seen`` says who sees which values.
 """
 
 import time
@@ -72,9 +73,10 @@ class HierarchyRun:
     Attributes
     ----------
     plan
-        The plan of the equivalent round without regions.
+        The encoding and weights of the equivalent round without regions.
     result
-        The revealed values, in the form of a flat round's.
+        The revealed values, in the form of a flat round's. Its key ``flags`` holds the reason for
+        each rejected source.
     regions
         The contribution of each region.
     main_round

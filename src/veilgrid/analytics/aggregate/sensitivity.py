@@ -82,7 +82,7 @@ class ReadingHistory:
     lower, upper : (source,)
         Bounds, in the unit of the readings.
     baseline : (source,), > 0, or None
-        If it is given, ratios to it are averaged.
+        Each source's expected reading. If it is given, ratios to it are averaged.
     values : (round, source)
         The readings; 0 where one is missing.
     is_present : (round, source)
@@ -144,7 +144,8 @@ class Replay:
 def trimmed_mean(values: Floats, weights: Floats, trim: float) -> float:
     """Return the mean of the weight that is left when ``trim`` is cut off at each end.
 
-    As on shares, the cuts are at integer weights and may split a source's weight.
+    As in the MPC program, each tail is split off at an integer cumulative weight, which may fall
+    inside a source's weight.
     """
     total_weight = float(weights.sum())
     invariant(total_weight > 0 and values.size > 0, "at least one reading has weight")
@@ -267,6 +268,7 @@ class Influence:
     Attributes
     ----------
     source
+        The name of the source.
     left_out
         The largest change in a result if its reading is omitted.
     worst
@@ -319,7 +321,7 @@ def compute_influences(
 
 
 def _to_integer_weights(weight_shares: Floats) -> Floats:
-    """Convert weight shares back to integer weights, on which the cuts are made."""
+    """Convert fractions of the total weight back to the integer weights that are trimmed."""
     weights: Floats = np.maximum(np.rint(weight_shares / weight_shares.max() * 4096), 1.0)
     return weights
 
@@ -380,6 +382,7 @@ class SobolIndex:
     Attributes
     ----------
     parameter
+        The name of a field of :class:`Weighting`.
     first : about 0..1
         The first-order index.
     total : about 0..1

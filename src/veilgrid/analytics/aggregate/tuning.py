@@ -4,7 +4,8 @@ The rounds are split by time. Parameter sets are compared on the earlier rounds,
 recommended only if it also beats the current parameters on the later rounds.
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source.
+one reading per source. A *weighting* is one set of the parameters that weight and trim the sources,
+and a *replay* recomputes all past rounds with it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -120,7 +121,7 @@ def tune(
     default
         The current parameters with their replay.
     held_out : 0.1..0.9
-        Share of the labelled rounds, the latest, that takes no part in the choice.
+        The fraction of the labelled rounds that is held out for validation; these are the latest.
 
     Raises
     ------

@@ -45,7 +45,7 @@ def check_seed(seed: int | None) -> list[Finding]:
 
 @contextmanager
 def collect_errors(errors: list[Finding]) -> Iterator[None]:
-    """Append the findings of an :class:`InputError` to ``errors`` instead of raising it."""
+    """Append the errors of an :class:`InputError` to ``errors`` instead of raising it."""
     try:
         yield
     except InputError as error:

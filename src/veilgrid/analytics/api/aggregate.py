@@ -88,9 +88,11 @@ def aggregate(
     skip_bad_rows
         Whether invalid rows are skipped and listed in ``rejected`` instead of raising an error.
     regions
-        Aggregate each region first, by a gateway (``clear``) or by its own ``committee``.
+        Aggregate each region first, either in cleartext at its edge gateway (``clear``) or on
+        secret shares by its own ``committee``.
     epsilon, delta, noise, releases
-        The differential privacy guarantee, who adds the noise, and how many results share it.
+        The differential privacy guarantee, who adds the noise, and how many results share the
+        guarantee.
     budget, day, daily_epsilon
         The privacy budget file, the date that is charged, and the daily allowance of a new file.
     feed, per_day
@@ -147,7 +149,7 @@ def aggregate(
     if request.feed is not None:
         report = publish_feed(table, spec, request.feed, config, observer.privacy_notice)
         return AggregateResult.from_report(report | input_fields)
-    plot_data = None  # The page of a noisy result must not show the readings.
+    plot_data = None  # The report page of a noisy result must not show the readings.
     if request.privacy is not None:
         report, estimate = private_aggregate(
             table, spec, request.privacy, config, reputation_settings, observer.privacy_notice

@@ -1,6 +1,7 @@
 """``veilgrid.capacity``: the firm capacity of a fleet whose devices may fail [analytics 5].
 
-The JSON key ``remarks`` holds the warnings about the input.
+The JSON key ``remarks`` holds the warnings about the input. ``capacity_kw`` is the firm capacity,
+and ``certified_kw`` a proven lower bound on it.
 """
 
 from veilgrid.analytics.aggregate.confidence import DEFAULT_FLEET_CONFIDENCE
@@ -37,7 +38,7 @@ def capacity(
     confidence : 0.5..0.9999
         Probability with which the firm capacity is available.
     scenarios
-        A table of common shocks with the columns ``scenario`` and ``probability``.
+        A table of common shocks, such as storms, with the columns ``scenario`` and ``probability``.
     step_kw
         A value of which all capacities are multiples; by default their greatest common divisor.
     seed

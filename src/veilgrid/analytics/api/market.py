@@ -52,7 +52,9 @@ def clear_market(
         ``uniform-price``, ``trade-reduction``, or ``auto``, which selects trade reduction if either
         side has fewer than 30 bidders.
     history
-        An SQLite file that carries the participants' weights from one call to the next.
+        An SQLite file that carries the participants' weights from one call to the next. A weight is
+        the fraction of a participant's quantity that counts; it falls when the participant is
+        flagged for suspected manipulation.
     skip_bad_rows
         Whether invalid rows are skipped and listed in ``rejected`` instead of raising an error.
     scenario, interval

@@ -70,6 +70,14 @@ class SourceDeviation:
 
     ``conduct`` is ``off`` (beyond 2 robust standard deviations), ``far`` (beyond 4), ``invalid`` or
     ``missing``.
+
+    Attributes
+    ----------
+    reliability : 0..1
+        The factor for its weight that follows from its reputation.
+    brier, crps
+        Running means of the Brier score and the continuous ranked probability score of its
+        reputation's predictions; lower is better.
     """
 
     source: str
@@ -110,6 +118,14 @@ class PrivacyReport:
     """The differential privacy guarantee of a result and the noise that provides it.
 
     ``noise`` says who added the noise, and ``silent_parties`` lists the parties that failed to.
+
+    Attributes
+    ----------
+    predicted_error
+        The noise relative to the result for readings in the middle of their bounds. For a
+        histogram, it is the rank error as a fraction of the sources.
+    releases
+        The number of results that share the guarantee.
     """
 
     epsilon: float
@@ -167,8 +183,18 @@ class RegionCost:
 class RegionsReport:
     """The cost of the regional stage and of the cross-regional stage, without regional sums.
 
-    ``way`` is the mode of ``regions``, ``seen`` says who sees which values, and ``each`` lists the
-    regions.
+    Attributes
+    ----------
+    way
+        Who aggregated each region: its edge gateway (``clear``) or its own ``committee``.
+    seen
+        A sentence that says who sees which values.
+    seconds, bytes
+        The time of the slowest region, and the traffic of all regions.
+    cross_seconds, cross_bytes
+        The time and traffic of the committee that combines the regions.
+    each
+        The individual regions.
     """
 
     way: str
@@ -199,12 +225,21 @@ class AggregateResult(QueryResult):
         The statistic, in ``unit``; None if it was withheld because ``electrical_check`` failed.
     risk_adjusted
         One-sided confidence bound on the adverse ``side``: the number to act on.
+    method
+        A description of how the statistic was computed, such as ``exact`` or ``histogram``.
     influence
         Largest fraction of the range by which a single source can move the value.
+    parties, degree
+        The number of MPC parties, and how many of them may collude.
+    mode
+        Whether the parties ran in one process or as separate processes.
+    excluded
+        The parties that were proved faulty, without which the computation was repeated.
     privacy, feed, regions
         None unless ``epsilon``, ``feed`` or ``regions`` was given.
     rating, overloaded, loading, electrical_check
-        None unless ``rating`` was given.
+        The rating of the transformer or line, whether ``risk_adjusted`` exceeds it, the ratio of
+        the two, and the plausibility check; None unless ``rating`` was given.
     round, conduct
         The round's number and the sources that deviated from the median; set if ``history`` was
         given.
@@ -272,13 +307,20 @@ class CapacityResult(QueryResult):
     Attributes
     ----------
     capacity_kw
-        Power available with probability ``confidence``; exact if ``method`` is ``counts``.
+        Power available with probability ``confidence``.
     certified_kw
         Chernoff lower bound on that power, valid for a fleet of any size.
     cvar_kw
         Mean power in the worst ``1 - confidence`` of cases.
     normal_kw
         The firm capacity under a normal approximation, for comparison.
+    method
+        ``counts`` if the number of devices of each size was revealed, from which the result is
+        exact; ``saddlepoint`` if it was approximated.
+    parties, degree
+        The number of MPC parties, and how many of them may collude.
+    intake_seconds
+        The time spent on creating the devices' secret-shared inputs.
     """
 
     capacity_kw: float
@@ -350,7 +392,17 @@ class ZoneResult:
 
 @dataclass(frozen=True, slots=True)
 class NetworkCheck:
-    """The AC power flow check of the cleared trades."""
+    """The AC power flow check of the cleared trades.
+
+    Attributes
+    ----------
+    withheld
+        Whether the trades were cancelled because they violate a network limit.
+    start
+        The local time at which the checked interval begins.
+    findings
+        A description of each limit violation.
+    """
 
     passed: bool
     passed_before_trading: bool
@@ -381,6 +433,10 @@ class MarketResult(QueryResult):
         The clearing price, or its volume-weighted mean over rounds or zones; None without trade.
     welfare, welfare_optimum
         Gains from trade at the participants' limit prices, and the largest possible gains.
+    surplus
+        The sum of all payments, which is zero because the market is budget-balanced.
+    price_low, price_high, tick
+        The range of prices that clear a single round, and the price resolution.
     rounds
         The individual rounds if several tables or a history were given; otherwise empty.
     number, bids, joined, left, weights

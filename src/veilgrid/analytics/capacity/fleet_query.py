@@ -5,7 +5,7 @@ in the bin. The bounds and failure probabilities of all devices are public.
 
 A *round* is one execution of a query on one set of inputs. A *layout* defines the named parts of a
 client's input vector and the constraints that the parties check on shares. In the opened result,
-``figures`` holds the JSON fields of the capacity.
+``figures`` holds the JSON fields of the capacity and ``flags`` the reasons for rejected inputs.
 """
 
 from collections.abc import Mapping
@@ -48,7 +48,7 @@ class Fleet:
     lower_kw, upper_kw : (device,)
         The bounds of each device's reported capacity.
     scenarios, failure_model
-        The names of the scenarios and the failure model.
+        The names of the common-shock scenarios, and the failure probabilities in each.
     step_kw
         A value of which all capacities are multiples; 0 if there is none.
     """
@@ -112,7 +112,7 @@ class FleetCapacity(CapacityQuery):
             )
 
     def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
-        """Return 1: capacities are not divided by a typical value."""
+        """Return 1: capacities are not normalised before they are encoded."""
         return 1.0
 
     def next_round(self, _reputations: Reputations, _session: bytes) -> Self:

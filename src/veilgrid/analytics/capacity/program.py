@@ -5,9 +5,10 @@ summed quantity, in particular the cumulant generating function (CGF), is a publ
 function of that input, so a device cannot send inconsistent moments. Failure probabilities are
 public. The same code runs on shares and on cleartext.
 
-A *scenario* is a common shock, with its own failure probabilities. A *layout* defines the named
-parts of a client's input vector and the constraints that the parties check on shares. The part
-``bin`` is the one-hot vector, ``part`` is the offset, and ``fill`` is their product.
+A *scenario* is a common shock, with its own failure probabilities. The *certified* capacity is a
+proven (Chernoff) lower bound on the firm capacity. A *layout* defines the named parts of a client's
+input vector and the constraints that the parties check on shares. The part ``bin`` is the one-hot
+vector, ``part`` is the offset, and ``fill`` is their product.
 """
 
 from collections.abc import Sequence
@@ -111,8 +112,8 @@ class Bins:
 def make_bins(low_kw: float, max_kw: float, step_kw: float = 0.0) -> Bins:
     """Return bins for capacities between public bounds.
 
-    With a step that gives at most 64 multiples, bins are those; otherwise edges grow by a
-    constant factor from ``low_kw``.
+    If ``max_kw`` is one of the first 64 multiples of ``step_kw``, the edges are those multiples.
+    Otherwise they grow by a constant factor from ``low_kw``.
     """
     invariant(0 <= low_kw <= max_kw and max_kw > 0, "the capacity bounds are ordered and not all 0")
     count = round(max_kw / step_kw) if step_kw else 0
@@ -135,7 +136,7 @@ class FailureModel:
     weights : (scenario,), sum 1
         The probability of each scenario.
     failure : (scenario, device), 0..1
-        Each device's failure probability, fixed before the round.
+        Each device's failure probability, fixed before any input is sent.
     """
 
     weights: Floats
@@ -162,6 +163,7 @@ class FailureClasses:
     Attributes
     ----------
     probabilities : (class,), increasing
+        The failure probability of each class.
     lower_class : (device,)
         The class at or below the device's probability.
     upper_weight : (device,), 0..65536

@@ -46,13 +46,13 @@ class CapacityQuery:
 
     Parameters
     ----------
-    history, scenarios
+    failure_model, scenarios
         Public failure probabilities by scenario and device, and the names of the scenarios.
     confidence
         Probability with which the firm capacity is available.
     bins, layout
         Public capacity bins and the layout in which a device sends its bin.
-    fill
+    offset_part
         The part of the layout that holds the position within the bin, and its scale factor.
     count_min
         Number of valid inputs without which nothing is revealed.

@@ -32,7 +32,8 @@ class FleetTable:
 def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
     """Choose public bins from a fleet's smallest and largest capacity and its step.
 
-    By default the step is the greatest common divisor of all capacities.
+    The step is a value of which all capacities are multiples; by default it is their greatest
+    common divisor.
     """
     positive = capacities_kw[capacities_kw > 0]
     if not positive.size:

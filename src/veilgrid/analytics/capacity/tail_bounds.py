@@ -54,6 +54,7 @@ class CgfValues:
     Attributes
     ----------
     points, value, slope, curvature : (scenario, point)
+        The arguments ``s``, and the CGF with its first and second derivative there.
     """
 
     points: Floats
@@ -73,6 +74,7 @@ class Tail:
     levels : (level,)
         The probabilities of further quantiles, for plots.
     quantiles : (level,)
+        The power at each of those probabilities.
     """
 
     quantile: float
@@ -83,7 +85,7 @@ class Tail:
 
 
 def choose_cgf_points(moments: Moments) -> Floats:
-    """Return the points of each scenario: (scenario, point)."""
+    """Return the arguments at which the CGF is evaluated: (scenario, point)."""
     deviation = np.sqrt(np.maximum(moments.variance, 0.0))
     scale = np.maximum(deviation, _RELATIVE_SD_MIN * np.maximum(moments.mean, 1.0))
     return round_to_32_bits(np.clip(CGF_POINTS[None, :] / scale[:, None], -POINT_MAX, POINT_MAX))
@@ -202,7 +204,7 @@ def saddlepoint_tail(
     certified
         The certified bound.
     step
-        If not zero: all capacities are multiples of it, and so is the quantile.
+        If it is not zero, all capacities are multiples of it, and so is the quantile.
     levels
         Probabilities of further quantiles.
     """
@@ -265,9 +267,9 @@ def exact_tail(
     Parameters
     ----------
     capacities : (bin,)
-        Capacities.
+        The capacity of a device in each bin.
     probabilities : one per scenario, (class,)
-        Probabilities of failure.
+        The failure probability of each class of devices.
     counts : one per scenario, (class, bin)
         The number of devices in each class and bin.
     weights : (scenario,), sum 1

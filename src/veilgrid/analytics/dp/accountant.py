@@ -253,7 +253,7 @@ def compose_charges(charges: Iterable[Charge]) -> LossDistribution:
 def zcdp_delta(rho: float, epsilon: float) -> float:
     """Return the delta of a release that satisfies ``rho``-zCDP.
 
-    Corollary 13 of [Canonne, Kamath and Steinke 2020], the best order found by search.
+    This is Corollary 13 of [Canonne, Kamath and Steinke 2020], with a search for the best order.
     """
     best = 0.0
     low, high = -12.0, 12.0
@@ -281,9 +281,10 @@ def zcdp_rho(epsilon: float, delta: float) -> float:
 
 
 def normal_delta(noise: float, epsilon: float) -> float:
-    """Return the delta of continuous Gaussian noise, in units of the sensitivity.
+    """Return the delta of continuous Gaussian noise of ``noise`` times the sensitivity.
 
-    [Balle and Wang 2018]; this only starts the search for the integer noise.
+    The formula is from [Balle and Wang 2018]. It only gives the starting point of the search for
+    the integer noise.
     """
     half, ratio = 0.5 / noise, epsilon * noise
     first, second = log_ndtr(half - ratio), epsilon + log_ndtr(-half - ratio)

@@ -45,8 +45,9 @@ class NoisyAggregateQuery:
 
     Parameters
     ----------
-    question, sources, trust
-        As for a query without noise, except that ratios to baselines are not used.
+    spec, sources, reputation_settings
+        The statistic, the sources and the parameters of their weights. Unlike in a query without
+        noise, readings are never divided by their expected values.
     config
         The committee, whose size determines how much noise each party adds.
     epsilon, delta
@@ -110,7 +111,7 @@ class NoisyAggregateQuery:
         return self.parameters.layout
 
     def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
-        """Return 1: readings are not divided by a typical value."""
+        """Return 1: readings are not normalised before they are encoded."""
         return 1.0
 
     def next_round(self, _reputations: Reputations, _session: bytes) -> NoisyRound:

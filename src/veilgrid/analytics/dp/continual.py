@@ -1,8 +1,8 @@
 """Differential privacy under continual observation for a running total [analytics 7.6].
 
-The prefix sums of a feed are ``A x``, where ``A = R R`` for a lower triangular Toeplitz matrix R
-[Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as integers. Applying
-the remaining factor is post-processing of published values and costs no privacy.
+The prefix sums of the intervals' totals ``x`` are ``A x``, where ``A = R R`` for a lower triangular
+Toeplitz matrix R [Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as
+integers. Applying the remaining factor is post-processing of published values and costs no privacy.
 
 A *feed* (option ``--feed``) is a noisy running total that is published after every interval. Its
 mechanism is stored as ``way``. Noise is added in *coarse units*: the fixed-point value is
@@ -107,7 +107,8 @@ def plan_feed(
     sensitivity : > 0, fixed-point units
         Largest change of one interval's total by one device.
     block
-        Consecutive intervals that one device is protected for: 96 for a day, 1 for an interval.
+        The number of consecutive intervals for which the guarantee covers one device: 96 for a day,
+        or 1 for a single interval.
     mechanism
         One of :data:`MECHANISMS`; by default the best.
 

@@ -124,6 +124,7 @@ class ReleasePlan:
     mode
         Who adds the noise; one of :data:`MODES`.
     guarantee
+        The epsilon and delta for which the noise is calibrated.
     charge
         The cost of one release, in coarse units.
     factor, shift
@@ -298,14 +299,14 @@ def _size_noise_shares(
 def tail_bound(variance: float) -> int:
     """Return a size that noise exceeds with probability below ``2**-60`` [analytics 7.3].
 
-    Bernstein's inequality; it holds for Skellam and for the discrete Gaussian.
+    The bound is Bernstein's inequality, which holds for Skellam and for discrete Gaussian noise.
     """
     log_term = math.log(2 / _TAIL_PROBABILITY)
     return math.ceil(log_term / 3 + math.sqrt(log_term**2 / 9 + 2 * log_term * variance))
 
 
 def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
-    """Return noise relative to a fleet whose mean lies in the middle of its bounds.
+    """Return the noise relative to half the range of the sum.
 
     Parameters
     ----------
@@ -346,7 +347,13 @@ def release_warnings(
 
 
 class DailyAllowance(msgspec.Struct, frozen=True, tag="Terms"):
-    """Journal record of the daily allowance, written once."""
+    """Journal record of the daily allowance, written once.
+
+    Attributes
+    ----------
+    salt
+        The key with which queries are hashed before they are stored.
+    """
 
     epsilon: float
     delta: float
@@ -354,7 +361,13 @@ class DailyAllowance(msgspec.Struct, frozen=True, tag="Terms"):
 
 
 class Reserved(msgspec.Struct, frozen=True, tag=True):
-    """Journal record of a release that may have been computed; it is charged in any case."""
+    """Journal record of a release that may have been computed; it is charged in any case.
+
+    Attributes
+    ----------
+    key
+        The keyed hash that identifies the query.
+    """
 
     number: int
     day: str

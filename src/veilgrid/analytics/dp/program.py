@@ -1,11 +1,13 @@
 """The MPC program and input encoding of a differentially private statistic [analytics 7.2].
 
-If the parties add the noise, each acts as one extra client per opened value. The reading of such a
-client has no weight, and the devices' noise is then fixed at zero.
+The mode of the noise says who adds it: the MPC ``committee`` jointly, each of its ``parties``, all
+``devices`` in small shares, or each device in full (``local``). If the parties add it, each acts as
+one extra client per opened value. The reading of such a client has no weight, and the devices'
+noise is then fixed at zero.
 
 A *layout* defines the named parts of a client's input vector and the constraints that the parties
 check on shares. Noise is added in *coarse units*, to which the fixed-point statistic is rounded
-first.
+first. The *sources* of a query are its devices.
 """
 
 from collections.abc import Mapping

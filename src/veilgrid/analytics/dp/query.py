@@ -4,7 +4,9 @@ Sums and means have noise added to the sum. Medians, quantiles, trimmed means an
 post-processed from a histogram with noisy counts. Only noisy values are opened.
 
 Noise is added in *coarse units*, to which the fixed-point statistic is rounded first. A *noise
-share* is the part of the noise that one party or device adds.
+share* is the part of the noise that one party or device adds. The *mode* says who adds noise: the
+MPC ``committee`` jointly, each of its ``parties``, all ``devices`` in small shares, or each device
+in full (``local``). A *round* is one execution of the query.
 """
 
 from collections.abc import Sequence
@@ -40,6 +42,7 @@ class PrivateSource:
     Attributes
     ----------
     name
+        The name of the device.
     lower, upper : fixed-point units
         Bounds of its reading, which are checked on shares.
     weight
@@ -65,6 +68,7 @@ class CalibratedQuery:
     side
         The tail of the tail mean, ``upper`` or ``lower``.
     sources
+        The devices that submit readings.
     participants
         The numbers of devices and parties.
     plan
@@ -218,7 +222,7 @@ def check_participation(
         raise RunAborted(f"only {devices} devices added noise, at least {devices_min} are needed")
 
 
-# -- decoding -- ----------------------------------------------------------------------------------
+# -- decoding ------------------------------------------------------------------------------------
 
 
 def decode_statistic(
@@ -243,7 +247,7 @@ def histogram_statistic(
     edges: Sequence[int],
     side: str = "upper",
 ) -> float:
-    """Return a quantile, trimmed mean or mean of the upper tail of a noisy histogram.
+    """Return a quantile, trimmed mean or tail mean (CVaR) of a noisy histogram.
 
     Parameters
     ----------

@@ -32,7 +32,7 @@ class PrivacySettings:
     epsilon, delta
         The guarantee for all ``releases`` together. None selects delta from the number of sources.
     mode
-        Who adds the noise.
+        Who adds the noise; one of :data:`~veilgrid.analytics.dp.mechanisms.MODES`.
     budget
         The budget file; None disables budget accounting.
     day
@@ -130,7 +130,7 @@ def describe_budget(
 def _run_parties(
     readings: Readings, spec: AggregateSpec, query: NoisyAggregateQuery, config: CommitteeConfig
 ) -> dict[str, Any]:
-    """Run the round and return its result in the form that the budget file stores."""
+    """Run the MPC computation and return its result in the form that the budget file stores."""
     committee, calibrated = config.create(b"private"), query.parameters.query
     values = {
         source.name: round(value * query.scale)

@@ -5,7 +5,8 @@ computed, each value is written before it is returned, and a repeated query gets
 
 A *feed* (option ``--feed``) is a noisy running total that is published after every interval. A
 *source* is a meter or device that submits a reading. In the JSON output, ``way`` names the
-mechanism and ``each`` lists the releases.
+mechanism and ``each`` lists the releases. In the budget file, a feed's ``head`` entries hold its
+parameters and its charge for each day.
 """
 
 import json
@@ -275,7 +276,7 @@ def _describe_noise(feed: Feed, series: _Series, config: CommitteeConfig) -> lis
 
 
 def _relative_error(feed: Feed, series: _Series, interval: int) -> float:
-    """Return noise relative to one interval of a fleet in the middle of its bounds."""
+    """Return the noise of a total relative to half the range of one interval's sum."""
     rows = series.rows[series.last_interval]
     sources = [series.readings.sources[row] for row in rows]
     ranges = [entry.upper - entry.lower for entry in sources]
@@ -337,7 +338,10 @@ def _build_feed_report(
     budget: Mapping[str, Any],
     notices: tuple[float, Sequence[str]],
 ) -> dict[str, Any]:
-    """Return the JSON object: the newest total, and all that were published."""
+    """Return the JSON object: the newest total, and all that were published.
+
+    ``notices`` holds the predicted relative error and the warnings.
+    """
     from scipy import special
 
     opened = np.array([release["opened"] for release in stored_releases], np.int64)

@@ -56,7 +56,7 @@ class RandomBits:
         return self.uniform_below(probability.denominator) < probability.numerator
 
     def bernoulli_exp(self, exponent: Fraction) -> bool:
-        """Return true with probability ``exp(-power)`` [Canonne, Kamath and Steinke 2020]."""
+        """Return true with probability ``exp(-exponent)`` [Canonne, Kamath and Steinke 2020]."""
         while exponent > 1:
             if not self._bernoulli_exp_small(Fraction(1)):
                 return False
@@ -93,14 +93,14 @@ def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) ->
     randomness
         The source of random bytes.
     variance : > 0
-        Parameter of the distribution, a fraction; nearly its variance.
+        The parameter sigma squared, as a fraction. It is close to the actual variance.
     count
         The number of independent samples.
 
     Returns
     -------
     (sample,)
-        Algorithm 3 of [Canonne, Kamath and Steinke 2020].
+        The samples, drawn by Algorithm 3 of [Canonne, Kamath and Steinke 2020].
     """
     if variance <= 0:
         raise InputError([Finding("noise", f"found variance {variance}, expected more than 0")])
@@ -155,7 +155,7 @@ def sample_from_table(
     randomness
         The source of random bytes.
     lowest
-        Value of draws below the first limit.
+        The value of a sample whose random number is below the first threshold.
     thresholds : rising, 0..2**bits
         Probability up to each value times ``2**bits``.
     bits : at least 64

@@ -1,6 +1,7 @@
 """Read a table of devices and an optional table of common-shock scenarios.
 
-A common shock, such as a storm, makes many devices fail together.
+A common shock, such as a storm, makes many devices fail together. The base scenario has no shock. A
+parameter named ``source`` is the input table.
 """
 
 from typing import Final

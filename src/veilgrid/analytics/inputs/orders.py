@@ -1,6 +1,7 @@
 """Read the tables of market orders and of side payments.
 
-A *capability* is the verified quantity that a participant is able to trade.
+A *capability* is the verified quantity that a participant is able to trade. An order's *weight* is
+the fraction of its quantity that counts.
 """
 
 from dataclasses import dataclass

@@ -2,7 +2,8 @@
 
 A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
 (TSO, DSO, aggregator or household), which sets its base weight. ``baseline`` is its expected
-reading, and ``usual`` is the median of its readings at comparable times.
+reading, and ``usual`` is the median of its readings at comparable times. ``reliability``, between 0
+and 1, scales its weight.
 """
 
 from collections.abc import Sequence

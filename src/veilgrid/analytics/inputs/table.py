@@ -25,7 +25,7 @@ TableLike: TypeAlias = "pd.DataFrame | str | os.PathLike[str]"
 """A DataFrame, or the path of a CSV file or workbook."""
 
 INPUTS_MAX: Final = 1_000_000
-"""Largest number of sources or devices in a round whose parties run in this process."""
+"""Largest number of meters or devices in one query whose MPC parties run in this process."""
 
 _BYTES_PER_ORDER: Final = 16_000
 """Memory per market order; the auction reads each order repeatedly, so all shares are retained."""
@@ -33,7 +33,7 @@ _BYTES_PER_ORDER: Final = 16_000
 _MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 ORDERS_MAX: Final = min(INPUTS_MAX, max(_MEMORY_BYTES // _BYTES_PER_ORDER, INPUTS_MAX // 2))
-"""Largest number of orders in a round: half a million, or up to a million with enough memory."""
+"""Largest number of orders in one clearing: half a million, or up to a million if memory allows."""
 
 _READ_BYTES: Final = 1 << 22
 _PROGRESS_ROWS: Final = 20_000

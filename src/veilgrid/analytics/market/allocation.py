@@ -5,7 +5,8 @@ is rationed and all individual trades stay secret-shared.
 
 A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
 resolution. Orders are *inframarginal* if their limit is better than the clearing price, and
-*marginal* if it equals that price.
+*marginal* if it equals that price. Prices are encoded as hexadecimal digits, and a *weight* is a
+public multiplier of an order's quantity.
 """
 
 from dataclasses import dataclass
@@ -65,12 +66,16 @@ class PendingAllocation:
 
     Attributes
     ----------
+    rule
+        The pricing rule, which is uniform price or trade reduction.
+    low, high
+        The range of clearing prices, in ticks.
     volume : (1,)
         The quantity bought, which equals the quantity sold.
     eligible : (order,)
         The weighted quantity of each order that would trade without rationing.
     remaining_program
-        The remaining program, which returns each order's allocation scaled by
+        The rest of the MPC program, which returns each order's allocation scaled by
         :data:`ALLOCATION_SCALE`.
     """
 

@@ -61,7 +61,7 @@ def digit_count(tick_count: int) -> int:
 
 
 def order_layout(quantity_max: int | Integers, digits: int) -> Layout:
-    """Return the layout of an order, whose quantity lies between 0 and its public cap."""
+    """Return the layout of an order, whose quantity lies between 0 and a public bound."""
     later_digits = tuple(OneHot(f"digit {k}", RADIX) for k in range(1, digits))
     return Layout(
         (

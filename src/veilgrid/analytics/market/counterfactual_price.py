@@ -1,7 +1,7 @@
 """The clearing price if one seller had bid the reference price [analytics 6.6].
 
-It is computed in cleartext from the cumulative supply and demand curves, without clearing the round
-again for each seller.
+It is computed in cleartext from the cumulative supply and demand curves, without clearing the
+market again for each seller.
 
 The reference price is the median of the sellers' prices, and a *tick* is a price as a multiple of
 the price resolution.
@@ -23,7 +23,8 @@ class SupplyDemandCurves:
     Parameters
     ----------
     ticks, quantities : (order,)
-        The prices, and the quantities after caps and weights.
+        The prices, and the quantities that count in the auction after any reduction for suspected
+        manipulation.
     is_buy : (order,)
     rule
         :data:`~veilgrid.analytics.market.auction.UNIFORM_PRICE` or

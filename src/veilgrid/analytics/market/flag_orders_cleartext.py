@@ -9,7 +9,9 @@ both modules. The size thresholds that they share are in ``size_threshold_tables
 A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
 is able to trade. A *group* is the set of one participant's orders on one side. The flag for an
 outsized order is called ``spoof``, and ``conduct-impact`` is the conduct-and-impact test for market
-power.
+power. A seller is ``pivotal`` if demand cannot be met without it. A *cap* limits the quantity of an
+oversized order, and a side's *size profile* is the median and spread of its participants'
+quantities.
 """
 
 from collections.abc import Mapping, Sequence
@@ -206,9 +208,9 @@ def find_flags(
     price, volume
         The clearing result; the price is None if nothing was traded.
     counterfactual_prices
-        For participants of :func:`find_high_sellers`: the price if they had asked the reference.
+        For participants of :func:`find_high_sellers`: the price if they had asked the median price.
     sample_seed
-        The seed of the round's sample of participants.
+        The seed of the sample of participants from which the size profiles are estimated.
     is_strict
         Whether orders at exactly the clearing price are excluded, as under trade reduction.
     """
@@ -319,7 +321,7 @@ def _flag_pivotal(book: OrderBook, volume: float) -> list[Flag]:
 
 
 def find_high_sellers(book: OrderBook) -> dict[str, float]:
-    """Return sellers that ask far more than others do, and the reference to compare with."""
+    """Map each seller that asks far more than the others to the sellers' median price."""
     sellers = _summarise_side(book, False)
     if len(sellers.names) < 4:
         return {}

@@ -8,7 +8,9 @@ withholding and for being pivotal.
 size thresholds that they share are in ``size_threshold_tables.py``.
 
 A *capability* is the verified quantity that a participant is able to trade. A *group* is the set of
-one participant's orders on one side. The flag for an outsized order is called ``spoof``.
+one participant's orders on one side. The flag for an outsized order is called ``spoof``. Sizes are
+compared in logarithmic *classes* relative to the mean of their side (buyers or sellers). A seller
+is *pivotal* if demand cannot be met without it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -143,7 +145,7 @@ class Screening:
     flags
         The flags of each participant.
     sample_seed
-        The public seed of the sample that determines the typical size.
+        The public seed of the sample of participants from which the median size is estimated.
     """
 
     batch: BulkBatch

@@ -35,10 +35,12 @@ QUANTITY_DECIMALS: Final = 6
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Orders:
-    """The orders of one round, with their weights, exact prices and buses.
+    """The orders of one clearing, with their weights, exact prices and buses.
 
     Attributes
     ----------
+    weights : (order,)
+        The fraction of each quantity that counts, times :data:`WEIGHT_SCALE`.
     skipped
         The participant or row number, and the reason, for each skipped row.
     """
@@ -127,8 +129,8 @@ def quantise_orders(orders: Orders) -> QuantisedOrders:
 def _unit_and_bound(book: OrderBook) -> tuple[Fraction, int]:
     """Return the fixed-point unit and the public bound on an order's quantity.
 
-    The bound follows the largest quantity after caps, with ample headroom, so a spoofed order
-    neither coarsens the resolution nor distorts the typical size.
+    The bound follows the largest quantity after caps, with ample headroom, so an absurdly large
+    order neither coarsens the resolution nor distorts the median size.
     """
     largest, limit = float(book.quantities.max(initial=0.0)), np.inf
     while largest < limit:

@@ -2,7 +2,8 @@
 
 The price, the volume and the flags are revealed to everybody. Each order's traded quantity is
 revealed only to its owner. :class:`OrderBookRound` clears a table of orders with public sides, and
-:class:`TwoSidedRound` the orders of the committee service's sources, whose sides are secret.
+:class:`TwoSidedRound` the orders of the committee service's participants (*sources*), whose sides
+are secret.
 
 A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
 and a *cap* limits an oversized order. A *layout* defines the named parts of a client's input vector
@@ -44,7 +45,7 @@ class RoundOutput:
     flags
         The flags of each participant, by index.
     sample_seed
-        The seed of the sample that determined the typical order size.
+        The seed of the sample of participants from which the median size was estimated.
     padded_allocations
         Each order's traded quantity under its owner's one-time pad; see
         :func:`~veilgrid.mpc.inputs.private_output.read_padded`.
@@ -172,7 +173,11 @@ class TwoSidedRound:
     first_served: int
 
     def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
-        """Clear the market and open each source's net trade under its pad."""
+        """Clear the market and open each source's net trade under its one-time pad.
+
+        In the output, ``counted`` lists the accepted sources and ``flags`` the reasons for
+        rejected inputs.
+        """
         batch = batch.in_memory()
         count = len(batch.names)
         order = np.roll(np.arange(count), -self.first_served)

@@ -112,7 +112,7 @@ class MarketQuery:
         self.warnings: list[str] = []
 
     def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all
-        """Return 1: orders are not divided by a typical value."""
+        """Return 1: orders are not normalised before they are encoded."""
         return 1.0
 
     def order_encoding(self, row: int) -> OrderEncoding:
@@ -127,7 +127,7 @@ class MarketQuery:
         return OrderEncoding(self.scale, buy, sell, lower, step, price, self._digits)
 
     def next_round(self, _reputations: Reputations, session: bytes) -> TwoSidedRound:
-        """Return the round, in which the serving order starts at a source given by the session."""
+        """Return the round; the session identifier selects who is served first if rationed."""
         return TwoSidedRound(
             layout=self.layout,
             count_min=self._count_min,

@@ -2,7 +2,7 @@
 
 A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
 resolution. A *flag* marks a participant as suspected of manipulation, and a *cap* limits an
-oversized order.
+oversized order. An order's *weight* is the fraction of its quantity that counts.
 """
 
 import gc
@@ -62,7 +62,7 @@ class MarketRound:
     flags
         The committee's flags by participant index; None if it did not screen the orders.
     sample_seed
-        The seed of the sample that determined the typical order size.
+        The seed of the sample of participants from which the median size was estimated.
     opened : (order,), weighted fixed-point units
         The quantity that each order's owner opened; None for a cleartext run.
     """

@@ -108,7 +108,7 @@ def cap_table(count: int) -> tuple[int, ...]:
 
 
 def reciprocal(count: int) -> tuple[int, int]:
-    """Return a shift and a factor: to shift, multiply and drop 8 bits is to divide by ``count``."""
+    """Return the shift and factor with which ``(x >> shift) * factor >> 8`` is about x / count."""
     shift = count.bit_length()
     return shift, (1 << (shift + _RECIPROCAL_BITS)) // count
 

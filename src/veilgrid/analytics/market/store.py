@@ -1,7 +1,8 @@
 """SQLite storage for market rounds and the participants' weights [analytics 6.9].
 
 A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
-and its *weight* is the fraction of its quantity that counts.
+and its *weight* is the fraction of its quantity that counts. The *members* of a round are the
+participants that have an order in it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -50,7 +51,8 @@ class MarketHistory(HistoryFile):
     ) -> None:
         """Write a round's result, members, flags and all new weights at once.
 
-        A round that is not reserved any more is left as it is: nothing counts twice.
+        A round is *reserved* from its start until it ends. One that has already ended is left
+        unchanged, so nothing is counted twice.
         """
         with self._complete_round(number, result) as was_reserved:
             if not was_reserved:
@@ -65,7 +67,7 @@ class MarketHistory(HistoryFile):
             write("INSERT OR REPLACE INTO weight VALUES (?, ?)", list(weights.items()))
 
     def rounds(self) -> list[tuple[int, str, str]]:
-        """Return number, name of the bids and state of all rounds, oldest first."""
+        """Return the number, the name of the order table and the state of each round, in order."""
         return self._fetch_rows("SELECT number, bids, state FROM round ORDER BY number")
 
     def flags(self) -> list[tuple[int, str, str]]:

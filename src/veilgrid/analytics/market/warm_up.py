@@ -1,4 +1,8 @@
-"""A small market and capacity workload that loads the compiled kernels before a real round."""
+"""A small market and capacity workload that loads the compiled kernels before a real round.
+
+The kernels are the just-in-time compiled routines of the MPC engine, and a *round* is one execution
+of a query.
+"""
 
 from typing import Final
 
@@ -13,7 +17,7 @@ from veilgrid.mpc.session.run_local_batch import bulk_round
 from veilgrid.mpc.session.workload import warm_up
 
 _COUNT: Final = EXACT_DEVICES_MAX + 2
-"""Enough inputs for the saddlepoint method and for the market's caps."""
+"""Enough inputs to use the saddlepoint approximation and the capping of oversized orders."""
 _DIGITS: Final = 5
 
 

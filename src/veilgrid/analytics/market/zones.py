@@ -34,11 +34,11 @@ def assign_zones(tree: Tree, cuts: Sequence[int]) -> Integers:
 def choose_next_cut(
     network: Network, findings: Sequence[Finding], cuts: Sequence[int]
 ) -> int | None:
-    """Return the bus at which to split next, given limit violations; None if none is left.
+    """Return the bus at which to split next for the violations in ``findings``, or None.
 
-    The outermost overloaded branch is split first. For a voltage violation, it is the first unsplit
-    branch on the path from the substation. If the power flow has no solution, it is the first of
-    all.
+    The outermost overloaded branch is split first. For a voltage violation, the first unsplit
+    branch on the path from the substation is split. If the power flow has no solution, the first
+    unsplit branch of the whole tree is.
     """
     indices = {str(bus.name): index for index, bus in enumerate(network.buses)}
     tree = network.tree

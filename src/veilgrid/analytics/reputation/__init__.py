@@ -1,1 +1,1 @@
-"""Reputation weights of data sources."""
+"""Reputation weights of the meters and devices that submit readings."""

@@ -1,7 +1,8 @@
 """Crash-safe SQLite storage for a sequence of rounds.
 
-A round is reserved before it starts. Its result and all changes that follow from it are written in
-one transaction after it ends, so the file always reflects the state after a completed round.
+A round is recorded as *reserved* before it starts. Its result and all changes that follow from it
+are written in one transaction after it ends, so the file always reflects the state after a
+completed round.
 
 A *round* is one execution of a query on one set of inputs.
 """

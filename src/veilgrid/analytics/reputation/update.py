@@ -50,7 +50,7 @@ def compute_reliabilities(
     settings: ReputationSettings,
     initial: Sequence[float | None],
 ) -> list[float]:
-    """Return each source's reliability: that of its reputation times the given one."""
+    """Return each source's reliability: that of its reputation times its ``initial`` one."""
     return [
         reputations.get(name, Reputation()).reliability(settings.floor)
         * (1.0 if prior is None else prior)
@@ -59,7 +59,7 @@ def compute_reliabilities(
 
 
 def encode_reputations(reputations: Mapping[str, Reputation]) -> dict[str, list[float]]:
-    """Return reputations in the form of the ``reputations`` field of a signed result."""
+    """Return reputations in the form of the ``standings`` field of a signed result."""
     return {
         name: [
             reputation.positive_evidence,

@@ -208,11 +208,12 @@ def compute_weights(
     Parameters
     ----------
     tiers, reliabilities : (source,)
-        Reliability within 0..1; the floor is applied here.
+        The tier and the reliability of each source. A reliability below ``settings.floor`` is
+        raised to it.
     settings
         The tier weights, the minimum reliability and the cap.
     baselines : (source,), > 0
-        Baselines where ratios are averaged: a large site counts for more.
+        The expected readings, if ratios to them are averaged. A large site then counts for more.
 
     Returns
     -------
