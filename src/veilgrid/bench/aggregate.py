@@ -5,6 +5,10 @@ one reading per source. In a result row, ``what`` is the label, ``ours`` is the 
 ``peer`` is that of the reference. *Intake* is the creation and receipt of the sources' messages.
 The labels are stable identifiers, in which ``figure`` means the aggregate; ``labels.py`` has their
 printed form.
+
+A *flat* aggregation uses one committee for all sources. A regional one first aggregates each
+region, in cleartext at its edge *gateway* or by a small committee. A party's *mailbox* collects its
+input shares, and a *registered* source has set up symmetric keys with the parties in advance.
 """
 
 import time
@@ -185,7 +189,7 @@ class _IntakeWorkload:
 
     @classmethod
     def create(cls, count: int) -> "_IntakeWorkload":
-        """Return some sources of the timed rounds."""
+        """Generate the keys and inputs of ``count`` sources, and the keys of the parties."""
         workload = AggregateWorkload("trimmed-mean", count, DEGREE)
         round_, random_bytes = build_round(workload), SystemRandomness().random_bytes
         rows = generate_inputs(workload, round_).tolist()

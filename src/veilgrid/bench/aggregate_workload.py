@@ -58,7 +58,7 @@ class AggregateWorkload(msgspec.Struct, frozen=True):
 
 
 def build_round(workload: AggregateWorkload) -> AggregateRound:
-    """Return the round: households of all reliabilities, so that weights differ."""
+    """Return the round, whose sources have random reliabilities so that their weights differ."""
     reliabilities = (
         np.random.Generator(np.random.PCG64(5)).uniform(0.5, 1.0, workload.count).round(3)
     )

@@ -1,4 +1,7 @@
-"""The ``growth`` benchmark: how the CPU time and memory of commands scale with their input."""
+"""The ``growth`` benchmark: how the CPU time and memory of commands scale with their input.
+
+The kind ``plan`` is a day-ahead plan by exchange ADMM. In a result row, ``what`` is the label.
+"""
 
 import math
 import tempfile
@@ -17,7 +20,7 @@ FACTORS: Final = (1, 10, 100)
 """The input sizes, as multiples of the default size."""
 
 DEFAULT_SIZES: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
-"""The default numbers of sites, sources, devices and orders."""
+"""The default numbers of sites (buses with their devices), meters, devices and orders."""
 
 EXPONENT_MAX: Final = 1.1
 """The largest acceptable scaling exponent; 1 is linear."""

@@ -1,7 +1,8 @@
 """The row labels that ``veilgrid bench`` prints.
 
 Programs identify a row by its JSON key ``what``, so those values never change. Tables show these
-labels instead.
+labels instead. In the identifiers, ``figure`` is the aggregate, a ``source`` is a meter, and a
+``gateway`` aggregates the readings of one region.
 """
 
 import re

@@ -26,7 +26,7 @@ def bench_market(sizes: tuple[int, ...] = MARKET_SIZES) -> list[dict[str, Any]]:
 
 
 def bench_capacity(size: int = FLEET_SIZE) -> list[dict[str, Any]]:
-    """Time a fleet's capacity under sixteen scenarios, and a refresh of a hundredth of it."""
+    """Time a fleet's firm capacity under 16 failure scenarios, and an update of 1 % of inputs."""
     return [
         time_round(
             f"capacity, {size} devices, 16 scenarios", MarketWorkload("capacity", size, DEGREE)

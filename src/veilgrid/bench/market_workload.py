@@ -64,8 +64,9 @@ class MarketWorkload(msgspec.Struct, frozen=True):
     Attributes
     ----------
     kind
-        One of :data:`KINDS`. ``market`` is a complete round with flags, caps and allocation,
-        ``prices`` opens only price and volume, and ``refresh`` replaces 1 % of a fleet's inputs.
+        One of :data:`KINDS`. ``market`` is a complete round, which flags suspicious orders, caps
+        oversized ones and allocates the trades. ``prices`` opens only price and volume, and
+        ``refresh`` replaces 1 % of a fleet's inputs.
     count
         The number of orders or devices.
     degree
@@ -81,7 +82,7 @@ class MarketWorkload(msgspec.Struct, frozen=True):
 
 
 def generate_orders(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
-    """Return ticks, quantities and sides of orders: (order,) each."""
+    """Return the prices (in ticks), quantities and sides of orders: (order,) each."""
     generator = np.random.Generator(np.random.PCG64(20261122))
     is_buy = generator.random(count) < 0.5
     centre = np.where(is_buy, 0.55, 0.45)

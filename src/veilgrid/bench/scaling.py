@@ -1,4 +1,8 @@
-"""The scaling of MPC primitives with input size and number of parties, as a plot and a table."""
+"""The scaling of MPC primitives with input size and number of parties, as a plot and a table.
+
+In a result row, ``what`` is the label and ``rounds`` counts communication rounds. A *kernel* is a
+just-in-time compiled routine, and a *page* is a Markdown file of the documentation.
+"""
 
 import math
 import os
@@ -176,7 +180,7 @@ def describe_load() -> str:
     )
 
 
-# -- chart -- --------------------------------------------------------------------------------------
+# -- chart ----------------------------------------------------------------------------------------
 
 
 def plot_svg(rows: Sequence[dict[str, Any]], x_label: str = X_LABEL) -> str:

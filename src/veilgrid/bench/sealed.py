@@ -1,4 +1,4 @@
-"""The ``sealed`` benchmark: a whole day on processes, against schemes that see the data.
+"""The ``sealed`` benchmark: day-ahead planning under MPC, against schemes that see the data.
 
 ``sealed`` is the scheme in which MPC parties coordinate the day-ahead plan on secret shares.
 ``trips`` is the number of one-way messages on the critical path. In a result row, ``what`` is the

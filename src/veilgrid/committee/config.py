@@ -3,7 +3,8 @@
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
 household), which sets its base weight. In options, files and JSON, a query is called ``question``.
-A committee has one unnamed query or several named ones.
+A committee is a set of MPC parties, each run by an organisation, and has one unnamed query or
+several named ones.
 """
 
 import tomllib
@@ -41,6 +42,10 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    lower, upper
+        The bounds of its reading.
+    baseline, reliability
+        Its expected reading, and a factor between 0 and 1 for its weight; None if unknown.
     invitation : 64 hexadecimal digits
         The public key of its credential file, which certifies the key that the source generates.
     failure : (scenario,), 0..1
@@ -65,7 +70,8 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     function
         A function of ``veilgrid aggregate``, or ``capacity`` or ``market``.
     level, trim, side, confidence, minimum
-        As the options of ``veilgrid aggregate``.
+        The level of a quantile or CVaR, the fraction trimmed at each end, the side and level of the
+        confidence bound, and the number of valid readings without which nothing is revealed.
     rating
         Rating of the transformer or line, with which the result is compared.
     epsilon, delta
@@ -87,7 +93,7 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     price_lower, price_upper, price_step
         For ``market``: the price range and the tick size.
     rule
-        For ``market``: as the option of ``veilgrid market``.
+        For ``market``: the pricing rule; if empty, it is selected from the number of sources.
     """
 
     function: str
@@ -256,8 +262,10 @@ class QueryConfig:
     ----------
     name
         The name of committee and query. Rounds and keys under another name are rejected.
+    file
+        The definition of the query and its sources, from ``committee.toml``.
     mpc_parameters
-        The parties in the agreed order, and the degrees of the sharing.
+        The parties in the agreed order, and the permitted degrees of the Shamir sharing.
     query_name
         The name of the query; empty if the committee has only one.
     """

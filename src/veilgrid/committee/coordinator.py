@@ -6,10 +6,12 @@ secret-shared and carry a MAC for each party. A
 Evidence against parties is carried over from one interval to the next.
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The *members* of a round are the parties that compute it, and a call starts
-it. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be
-corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
-replaced or expires.
+one reading per source. The *members* of a round are the parties that compute it, and the
+coordinator's *call* starts it. Its *window* is the time in which it accepts readings. ``degree`` is
+the degree of the Shamir sharing, and thus the number of parties that may be corrupt. With
+``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is replaced or
+expires. A source registers its keys with an *invitation*, which is a credential file, and each
+party confirms them with a signed *receipt*. The setting ``learns`` enables reputation weights.
 
 The coordinator is a state machine without I/O: it returns effects, of which ``Decide`` hands an
 outcome to the surrounding process. A *ticket* identifies the HTTP request that waits for a
@@ -89,7 +91,17 @@ _EARLIER_INTERVAL_TASK: Final = -1
 
 @dataclass(slots=True)
 class _Round:
-    """The coordinator's state of one round."""
+    """The coordinator's state of one round.
+
+    Attributes
+    ----------
+    previous_session
+        The session identifier of the round before.
+    corrections
+        By source, the additively masked input in its message, which identifies a duplicate.
+    response
+        The reply to the sources, once the round has ended.
+    """
 
     call: RoundCall
     session: bytes
@@ -109,11 +121,11 @@ class CommitteeCoordinator:
 
     Parameters
     ----------
-    agreed
+    config
         The query's shared configuration.
     records
         The journal's records, oldest first.
-    timing
+    timeouts
         The parties' timeouts.
     """
 
@@ -277,7 +289,7 @@ class CommitteeCoordinator:
             self._config.mpc_parameters.uses_triples
             and report.number == self._last_call[-1].call.number
         ):
-            return False  # The next round tries another triple.
+            return False  # The next round tries another three of the four parties.
         if report.exclusion is None:
             return True
         faulty, cheated = proven_faults(report.exclusion)
@@ -287,7 +299,10 @@ class CommitteeCoordinator:
         return not cheated and (have_reconnected or has_expired(report.number, number))
 
     def _record_failure(self, report: RoundReport) -> None:
-        """Remember a failed round, so that the next one can avoid the parties at fault."""
+        """Remember a failed round, so that the next one can avoid the parties at fault.
+
+        A round of the kind ``refused`` revealed nothing, as when too few readings were valid.
+        """
         # A party can also spoil a round by not admitting sources, so that too few readings count.
         is_sabotaged = report.kind == "refused" and self._lacks_receipts(report)
         if is_sabotaged or report.kind not in ("finished", "refused"):
@@ -600,7 +615,11 @@ class CommitteeCoordinator:
     def _result_response(
         self, line: bytes, result: bytes, matching: Mapping[str, PartyResult]
     ) -> wire.CoordinatorResponse:
-        """Return the reply to sources: the result, and its summary if all signers signed that."""
+        """Return the reply to sources: the result, and its summary if all signers signed that.
+
+        A large result is also split into a summary and pages, so that a source can fetch only the
+        pages that concern it.
+        """
         summary, pages = result_page.paginate(result)
         signatures = {name: vote.summary_signature.hex() for name, vote in matching.items()}
         signed = wire.SignedResult(msgspec.Raw(summary), signatures)

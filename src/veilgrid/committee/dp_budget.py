@@ -1,11 +1,13 @@
 """The differential-privacy budget of the committee service [analytics 7.5].
 
 Noise is calibrated for a fixed number of releases a day. Each day has exactly that many round
-numbers, and a party enters a number at most once. Every number is therefore charged, whichever
-parties compute it and whatever its outcome, and neither the coordinator nor a restart can add one.
+numbers, and a party takes part in a round of each number at most once. Every number is therefore
+charged, whichever parties compute it and whatever its outcome, and neither the coordinator nor a
+restart can add one.
 
 A *round* is one execution of a query on one set of inputs. ``degree`` is the degree of the Shamir
-sharing, and thus the number of parties that may be corrupt.
+sharing, and thus the number of parties that may be corrupt. The *members* of a round are the
+parties that compute it.
 """
 
 from collections.abc import Iterable
@@ -33,7 +35,7 @@ class DayBudget:
 
     Parameters
     ----------
-    computation
+    query
         The query. Without noise there is no budget, and any number is allowed.
     records
         The journal. Rounds that an earlier version charged still count on the day of the upgrade.

@@ -27,7 +27,7 @@ class HeldMailbox(KeyedMailbox):
 
     Parameters
     ----------
-    former
+    previous
         The previous round's mailbox, if the same parties took part in it.
     time_s, hold_s
         The time of this round, and the maximum age of a message's round.
@@ -63,7 +63,7 @@ class HeldMailbox(KeyedMailbox):
         return True
 
     def close(self, silent: Collection[str]) -> list[str]:
-        """Reuse the last message of each source that is not excluded; return those without one."""
+        """Reuse the last message of each source not in ``silent``; return those without one."""
         previous, rows = self._previous_rows, self.received
         if previous is not None:
             is_recent = [session in self.times_s for session in previous.sessions]
@@ -96,6 +96,8 @@ class HeldReadings:
 
     Attributes
     ----------
+    hold_s
+        The time for which a reading stays valid.
     members
         The indices of those parties.
     times_s
@@ -105,7 +107,7 @@ class HeldReadings:
     pending
         By source, the message that has not been forwarded yet.
     tickets
-        The pending requests that wait for the response to such a message.
+        The identifiers of the HTTP requests that wait for the response to such a message.
     """
 
     hold_s: int

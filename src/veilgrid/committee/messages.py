@@ -45,7 +45,15 @@ class LivenessCheck(msgspec.Struct, frozen=True, tag="Asked"):
 
 
 class SourceKeys(msgspec.Struct, frozen=True, tag="Joined"):
-    """A source's keys for one group of computing parties; also their journal record."""
+    """A source's keys for one group of computing parties; also their journal record.
+
+    Attributes
+    ----------
+    enrolment
+        The source's own public key, signed with the key of the credential file that it was given.
+    registration
+        Its secret-sharing seeds and MAC keys, encrypted for the parties.
+    """
 
     members: tuple[int, ...]
     degree: int
@@ -54,7 +62,13 @@ class SourceKeys(msgspec.Struct, frozen=True, tag="Joined"):
 
 
 class RegistrationReply(msgspec.Struct, frozen=True, tag="Admitted"):
-    """A party's confirmation of a source's keys, or its ``reason`` for rejecting them."""
+    """A party's confirmation of a source's keys, or its ``reason`` for rejecting them.
+
+    Attributes
+    ----------
+    receipt
+        The party's signature on the keys that it has accepted.
+    """
 
     members: tuple[int, ...]
     degree: int
@@ -81,7 +95,13 @@ class RoundParticipation(msgspec.Struct, frozen=True, tag="Entry"):
 
 
 class PartyResult(msgspec.Struct, frozen=True, tag="Found"):
-    """A party's signed result of a round."""
+    """A party's signed result of a round.
+
+    Attributes
+    ----------
+    summary_signature
+        Its signature on the short form of a large result; empty if there is none.
+    """
 
     number: int
     result: bytes = msgspec.field(name="figure")

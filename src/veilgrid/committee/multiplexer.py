@@ -1,8 +1,9 @@
 """Run one state machine per query inside a single process.
 
-Each query has its own rounds, source keys, reputations and privacy budget, as if it were a separate
-committee. Its messages and journal records are wrapped with its name. A committee's only query has
-no name, and its messages and records are not wrapped.
+Each query of an MPC committee has its own protocol runs, meter keys, reputations and privacy
+budget, as if it were a separate committee. Its messages and journal records are wrapped with its
+name, which is called ``question`` on the wire. A committee's only query has no name, and its
+messages and records are not wrapped.
 
 The state machines do no I/O. They return effects, of which ``Decide`` hands an outcome to the
 surrounding process.

@@ -4,15 +4,18 @@ The life cycle of rounds and the choice of the computing parties are delegated t
 :class:`~veilgrid.mpc.session.member.CommitteeMember`.
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The *members* of a round are the parties that compute it, and a call starts
-it. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be
-corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
-replaced or expires. A party's *mailbox* collects the input shares of a round. An *invitation* is
-the credential file with which a source registers its own keys.
+one reading per source. The *members* of a round are the parties that compute it, and the
+coordinator's *call* starts it. ``degree`` is the degree of the Shamir sharing, and thus the number
+of parties that may be corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later
+rounds until it is replaced or expires. A party's *mailbox* collects the input shares of a round. An
+*invitation* is the credential file with which a source registers its own keys, which include the
+*seeds* from which its input shares are expanded.
 
 The party is a state machine without I/O: it returns effects, of which ``Decide`` hands an outcome
 to the surrounding process. In a signed result, ``question`` is the query's name, ``standings``
-holds the reputations (if ``learns`` is set), and ``renewed`` the hashes of new messages.
+holds the reputations (if ``learns`` is set), and ``renewed`` the hashes of new messages. A round of
+the kind ``refused`` reveals nothing, as when too few readings are valid, and its result gives the
+reason under ``withheld``.
 """
 
 import json
@@ -84,13 +87,13 @@ class CommitteeParty:
 
     Parameters
     ----------
-    agreed
+    config
         The query's shared configuration.
     coordinator
         The node that starts rounds and forwards the sources' messages.
     records
         The journal's records, oldest first.
-    timing
+    timeouts
         The timeouts for sources and for other parties.
     """
 

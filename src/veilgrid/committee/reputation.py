@@ -19,7 +19,7 @@ from veilgrid.source.messages import SignedResult
 
 
 class ReputationsUpdated(msgspec.Struct, frozen=True, tag="Learnt"):
-    """Journal record that the committee has signed the result of this round."""
+    """Journal record that the committee has signed the result with this sequence number."""
 
     number: int
 

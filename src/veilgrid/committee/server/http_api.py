@@ -6,7 +6,8 @@ encode them. With ``hold_s``, a reading is *held*: the parties reuse it in later
 replaced or expires. An *invitation* is the credential file with which a source registers its own
 keys. A *ticket* matches a response of the state machine to its HTTP request. In files, JSON and on
 the wire, a signed result is called ``figure`` and the name of a query ``question``. The response
-``again`` asks a source to send in the next round.
+``again`` asks a source to send in the next round. The *organisations* are those that run the
+committee's parties and its coordinator.
 """
 
 import asyncio
@@ -64,7 +65,7 @@ from veilgrid.source.result_page import pages_for
 LONG_POLL_S: Final = 25.0
 """Timeout of a long poll for the next round."""
 CHANGE_FREEZE_S: Final = 15.0
-"""Time before a round in which the sources are not changed, so that all can reconnect for it."""
+"""Time before a round in which no source is added or removed, so that all can reconnect for it."""
 _HEADER_BYTES_MAX: Final = 1 << 16
 _BODY_BYTES_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
@@ -97,7 +98,7 @@ T = TypeVar("T", JoinRequest, Reading, SignedRequest)
 
 @dataclass(frozen=True, slots=True)
 class SourceList:
-    """The changes of the sources that are in effect, and the function that removes a source."""
+    """The additions and removals of sources so far, and the function that removes a source."""
 
     changes: SourceChanges
     remove: Callable[[str], None]
@@ -137,18 +138,18 @@ class SourceApi:
     ----------
     me
         The coordinator's node name.
-    questions
+    queries
         The agreed configuration of each query.
     credentials
         The process's TLS credentials. Sources verify its certificate and present none.
     host, port
         The address to listen on.
-    answer_s
+    response_timeout_s
         Timeout after which a source is told to repeat its request.
     verify_keys
         The public keys of the committee's processes, which may request a result at any time.
     sources
-        None if the committee's sources are fixed.
+        The additions and removals of sources so far; None if the committee's sources are fixed.
     """
 
     def __init__(

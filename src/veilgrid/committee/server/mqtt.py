@@ -1,4 +1,4 @@
-"""Publish a committee's signed results to an MQTT broker.
+"""Publish an MPC committee's signed results to an MQTT broker.
 
     PREFIX/COMMITTEE/figure             the latest signed result, as in the results log
     PREFIX/COMMITTEE/QUESTION/figure    the same for a committee with several queries

@@ -2,7 +2,9 @@
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. The process runs one state machine per query and acts on their *outcomes*.
-Results are logged in the folder ``figures``.
+Results are logged in the folder ``figures``. The *organisations* are those that run the processes.
+``source_port`` is the coordinator's HTTPS port for sources, and a *held* reading is one that the
+parties reuse in later rounds.
 """
 
 import asyncio
@@ -305,7 +307,10 @@ def _create_role(
     api: SourceApi | None,
     on_start: Callable[[NodeProcess], None],
 ) -> ProtocolSpec:
-    """Return a process's role: its state machines, record types and background tasks."""
+    """Return a process's role: its state machines, record types and background tasks.
+
+    The field ``day`` names the protocol run, which for a committee never ends.
+    """
     is_party = api is None
     make = _create_party if is_party else _create_coordinator
     retain = party.records_to_retain if is_party else coordinator.records_to_retain

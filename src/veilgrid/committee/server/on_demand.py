@@ -1,7 +1,8 @@
-"""Request a result from a committee between two intervals, as one of its members.
+"""Request a result from a committee between two intervals, as one of its processes.
 
 In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
-``question``.
+``question``. ``source_port`` is the coordinator's HTTPS port, at which meters also submit their
+readings.
 """
 
 import time

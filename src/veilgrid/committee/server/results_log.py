@@ -62,7 +62,10 @@ def decode_result_line(line: bytes) -> dict[str, Any]:
 
 
 def withholding_reason(result: dict[str, Any]) -> str:
-    """Return the reason why a result has no value; empty if it was not withheld."""
+    """Return the reason why a result has no value; empty if it was not withheld.
+
+    The key ``faults`` lists the failed plausibility checks, not electrical faults.
+    """
     problems = result.get("electrical_check", {}).get("faults", [])
     return result.get("withheld") or "; ".join(problems)
 

@@ -3,7 +3,8 @@
 A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
 which a source registers its own keys. In options, files and JSON, a query is called ``question``.
 In ``deployment.toml``, ``register`` names the file with the queries, and ``patience_s`` is the
-timeout for an unresponsive party.
+timeout for an unresponsive party. ``source_port`` is the coordinator's HTTPS port for sources. With
+``hold_s``, the parties reuse a reading until it is replaced or expires.
 """
 
 import hashlib
@@ -70,7 +71,9 @@ class CommitteePlan:
     file_names
         The file name of each source's invitation.
     parties
-        The number of parties whose keys are generated here, in addition to ``requests``.
+        The number of parties whose keys are generated here.
+    requests
+        The certificate signing requests of further parties, which have generated their own keys.
     degree
         The number of parties that may collude; None for the maximum.
     timeout_s

@@ -2,7 +2,7 @@
 
 In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
 ``question``. ``degree`` is the degree of the Shamir sharing, and thus the number of parties that
-may be corrupt.
+may be corrupt. ``round`` is the sequence number of a result.
 """
 
 import json
