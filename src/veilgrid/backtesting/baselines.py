@@ -1,7 +1,9 @@
 """The two baselines of a backtest: stand-alone operation, and the perfect-foresight optimum.
 
 In stand-alone operation each site (the load and devices of one bus) only maximises its
-self-consumption. A session is one stay of a car, or one daily time window of an appliance.
+self-consumption. A session is one stay of a car, or one daily time window of an appliance. A
+scenario is a community's input data: its network, devices, tariff and time series. A ``Day`` is the
+optimisation problem of one horizon, which may span several days.
 """
 
 from collections.abc import Callable, Iterator
@@ -39,7 +41,7 @@ class Period:
     Attributes
     ----------
     sessions
-        The recorded scenario, with its windows expanded to sessions.
+        The recorded scenario, with one device for each session.
     day_boundaries
         The first interval of each day, and the end of the last day.
     members
@@ -65,7 +67,11 @@ class Period:
     def horizon(
         self, start: int, end: int, look_ahead_hours: float, record: FlowRecord
     ) -> Scenario:
-        """Cut a horizon that continues a record. Final energies apply at the end of the period."""
+        """Return the scenario of a horizon that starts from the final state of a record.
+
+        The minimum final energies of stationary devices apply only if it reaches the end of the
+        period.
+        """
         stop = min(horizon_end(self.sessions, end, look_ahead_hours), self.day_boundaries[-1])
         chunk = slice_scenario(self.sessions, start, stop, record.state_mwh, record.peak_mw)
         if stop == self.day_boundaries[-1]:
@@ -80,7 +86,7 @@ class Period:
 def run_standalone(
     period: Period, record: FlowRecord, report_progress: Callable[[int], None]
 ) -> None:
-    """Record the period with batteries that follow their own meter and no other control."""
+    """Record the period with batteries that maximise self-consumption, and no other control."""
     for start, end in period.chunks(CHUNK_DAYS):
         chunk = period.horizon(start, end, 0, record)
         day = chunk.day()
@@ -99,7 +105,7 @@ def run_perfect_foresight(
 
     On/off decisions are relaxed, so with them the result is a lower bound on the cost. A week in
     which selling pays more than buying costs has no useful relaxation. It is planned day by day
-    with the integer decisions of the central scheme, which are close to optimal.
+    with the integer decisions of the central planner's heuristic, which are close to optimal.
     """
     infeasible_starts = []
     for start, end, overlap_hours in _perfect_foresight_chunks(period):

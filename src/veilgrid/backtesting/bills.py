@@ -1,4 +1,7 @@
-"""Bill the metered flows, and compensate members whom community control would leave worse off."""
+"""Bill the metered flows, and compensate members whom community control would leave worse off.
+
+A *member* is a participant of the energy community, with one meter at one bus.
+"""
 
 from typing import Final
 
@@ -42,10 +45,10 @@ def compensation(saving: Floats, energy: Floats) -> Floats:
     """Return the payment to each member, (member,); the payments add up to zero.
 
     ``saving`` is each member's stand-alone cost minus its cost in the community, and ``energy`` the
-    energy that passed its meter in either direction. A member is topped up to its part of
-    :data:`GUARANTEED_FRACTION`. The others pay for that in proportion to what they save beyond
-    their own guarantee. If the community as a whole loses, all members share the loss by their
-    energy.
+    energy that passed its meter in either direction. Each member is guaranteed a part, in
+    proportion to that energy, of :data:`GUARANTEED_FRACTION` of the total saving, and is paid any
+    shortfall. The others pay for that in proportion to what they save beyond their own guarantee.
+    If the community as a whole loses, all members share the loss by their energy.
     """
     total = float(saving.sum())
     if not energy.any():

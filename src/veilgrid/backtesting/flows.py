@@ -1,4 +1,8 @@
-"""The record of the flows of sites and devices during a period, and their final state."""
+"""The record of the flows of sites and devices during a period, and their final state.
+
+A *site* is the load and devices of one bus, and a *group* is one quantity of a device, such as its
+charging power. A *chunk* is the input data of a few consecutive days.
+"""
 
 from collections.abc import Mapping
 
@@ -18,6 +22,7 @@ class FlowRecord:
     net_p_mw, net_q_mvar : (bus, interval)
         Net demand at each meter.
     device_cost : (bus, interval), currency
+        The operating cost of the site's devices.
     p_mw, q_mvar, energy_mwh : (device, interval)
         Injections, and the energy stored after each interval (NaN if the device stores none).
     state_mwh, peak_mw

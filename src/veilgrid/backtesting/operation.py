@@ -1,7 +1,9 @@
 """Run the real-time controllers of all sites through the intervals of a day.
 
 In each control step the sites submit demand curves, an aggregator sums them, and each site
-dispatches its devices at the clearing point (:mod:`veilgrid.control.realtime`).
+dispatches its devices at the clearing point (:mod:`veilgrid.control.realtime`). A site is the load
+and devices of one bus, and its policy holds its plan and the value of its stored energy. A group is
+one quantity of a device, such as its charging power.
 """
 
 from collections import deque
@@ -98,7 +100,7 @@ def operate(
 
 
 def operate_standalone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
-    """Return a site's set-points when its batteries follow its meter and nothing is planned."""
+    """Return a site's set-points when its batteries maximise self-consumption without a plan."""
     state, setpoints = SiteState(model.initial_energy), np.zeros((len(model.spans), count))
     for t in range(count if model.spans else 0):
         setpoints[:, t] = self_consume(model, t, state, terms)

@@ -1,8 +1,10 @@
 """The day-ahead step for all sites: plan, exchange sums, and derive each site's policy.
 
-A scheme is the method by which the sites are coordinated (:mod:`veilgrid.plan.schemes`). The risk
-is the accepted fraction of intervals with a violated network limit; it sets the safety margins and
-the operating envelopes.
+A site, or member, is the load and devices of one bus, and its policy is the rule by which it is
+controlled in real time. A scheme is the method by which the sites are coordinated
+(:mod:`veilgrid.plan.schemes`): ``exchange`` is exchange ADMM, and ``alone`` is no coordination. The
+risk is the accepted fraction of intervals with a violated network limit; it sets the safety margins
+and the operating envelopes.
 """
 
 from collections.abc import Mapping

@@ -2,6 +2,10 @@
 
 The result is compared with stand-alone operation (``alone``) and with the optimum under perfect
 foresight (``perfect``).
+
+A scenario is a community's input data: its network, devices, tariff and time series. A site, or
+member, is the load and devices of one bus. A window is the range of intervals in which a car is
+plugged in or an appliance may run.
 """
 
 from collections.abc import Callable
@@ -92,15 +96,15 @@ def backtest(
         Both are included; earlier days are history. By default the period begins after two weeks of
         history (after half of a shorter table) and ends with the tables.
     scheme
-        The coordination method of the day-ahead plan. Under ``sealed``, all community sums are also
-        computed on secret shares.
+        The coordination method of the day-ahead plan. Under ``sealed``, which plans with secure
+        multi-party computation, all community sums are also computed on secret shares.
     risk : in (0, 0.5)
         The accepted fraction of intervals that violate a network limit. It enables margins and
         operating envelopes; the period is then replayed a second time without them, to report their
         cost.
     community_price
-        The price of shared energy, such as ``"0.18 EUR/kWh"``; by default
-        the mean of ``buy`` and ``sell``.
+        The price of shared energy, such as ``"0.18 EUR/kWh"``; by default the mean of the tariff's
+        import and export prices.
     forecasts
         A folder of external forecasts, named like the measured tables.
     estimate_prices

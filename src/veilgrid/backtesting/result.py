@@ -1,7 +1,9 @@
 """The result of a backtest, with its JSON object and its tables.
 
 In names, ``alone`` is stand-alone operation and ``perfect`` the optimum under perfect foresight.
-The risk is the accepted fraction of intervals with a violated network limit.
+The risk is the accepted fraction of intervals with a violated network limit. A site, or member, is
+the load and devices of one bus. The scheme is the method by which the sites' day-ahead plans are
+coordinated. ``exchange_kw`` is the community's net import.
 """
 
 from dataclasses import dataclass, field
@@ -113,11 +115,11 @@ class Backtest:
     Attributes
     ----------
     period
-        The scenario of the backtested days.
+        The input data of the backtested days.
     costs, costs_alone, costs_perfect : (interval,), currency
         All members together: as controlled, each on its own, and with perfect foresight.
     violations, violations_alone
-        The AC power flows of the first two.
+        The AC power flow checks of the controlled and of the stand-alone operation.
     cost_without_risk, violations_without_risk
         The same backtest without margins and envelopes; None unless ``risk`` is set.
     envelopes_mw : (lower or upper, bus, interval)
@@ -149,7 +151,7 @@ class Backtest:
 
     @property
     def cost_alone(self) -> float:
-        """The same with each battery following its own meter and no sharing."""
+        """The cost if each battery maximises its site's self-consumption and nothing is shared."""
         return float(self.costs_alone.sum())
 
     @property

@@ -1,8 +1,9 @@
 """Network limits at a stated risk: planning margins and operating envelopes.
 
-*Margins.* The sites' error samples are combined into errors of each voltage and branch flow, sample
-by sample, so that correlated errors add up. A limit is narrowed by a Student-t quantile of their
-root mean square. The plan keeps the margin of all errors.
+*Margins.* The sites' samples of forecast error are combined into errors of each voltage and branch
+flow, sample by sample, so that correlated errors add up. A limit is narrowed by a Student-t
+quantile of their root mean square. The day-ahead plan keeps a margin for all errors, whether or not
+a controller can absorb them.
 
 *Envelopes.* Each site (the load and devices of one bus) describes two piecewise linear paths of net
 demand through its plan, one of growing import and one of growing export. A position on a path is a
@@ -10,6 +11,9 @@ fractional index of its knots. All sites advance along their paths by the same a
 network allows. Voltages and flows are monotone in each site's net demand, so the network is safe
 for every combination within the envelopes. The envelopes keep a reserve for the errors that no
 controller can absorb: those of the loads and of generation that cannot be curtailed.
+
+The *risk* is the accepted fraction of intervals with a violated limit. A *store* is a battery, a
+car or a thermal store, and a *group* is one quantity of a device, such as its charging power.
 """
 
 from dataclasses import dataclass, field, replace
@@ -256,7 +260,9 @@ def _voltage_allowance(tree: Tree, drop: float) -> Floats:
 
 
 def directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[Floats, Floats]:
-    """Return the limits that growing import or export can break, as weights and bounds.
+    """Return the linear constraints that growing import or export can violate.
+
+    They are given as weights, (row, bus, active or reactive), and bounds, (row, interval).
 
     Losses lower voltages and add to import, so only the import rows need an allowance for them.
     """

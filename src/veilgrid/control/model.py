@@ -1,7 +1,8 @@
 """A site's constraint model, rearranged so that it can be controlled one interval at a time.
 
-The planning model (:class:`~veilgrid.grid.site.Site`) has one group of variables for each quantity
-of a device. This module sorts its rows by their structure, not by the kind of device:
+A site is the load and devices of one bus. Its planning model (:class:`~veilgrid.grid.site.Site`)
+has one group of variables for each quantity of a device. This module sorts its constraint rows by
+their structure, not by the kind of device:
 
 * A chain of rows through an ``energy`` variable is a *store* (a battery, a thermal store).
 * A single row that sums one variable over a window is a store as well (a charging session).
@@ -38,6 +39,15 @@ class Store:
     ----------
     charge, discharge, energy
         Group numbers; ``discharge`` and ``energy`` are None if the device has no such variable.
+    has_window
+        Whether the device is present only during a window.
+    retention
+        The fraction of the energy that remains after an interval.
+    source
+        The change of energy that cannot be controlled; it is negative for a heat demand.
+    charge_gain, discharge_gain
+        The energy that one unit of charging power ``x_c`` adds, and that one unit of discharging
+        power ``x_d`` removes.
     lower, upper
         Bounds on the energy after each interval.
     initial
@@ -81,13 +91,15 @@ class SiteModel:
     spans
         The device and the quantity of each group.
     lower, upper, min_when_on, linear, quadratic : (group, interval)
-        As in :class:`~veilgrid.grid.site.Site`.
+        The bounds of each variable, its minimum unless it is zero, and its cost coefficients.
     demand_p, demand_q : (group, interval)
         Net demand caused by one unit of each variable.
     uncontrolled : (group, interval)
         The set-points without any control.
-    rows : (interval, row, group); bounds : (interval, row)
-        The coupling rows, as ``rows[t] @ x <= bounds[t]``.
+    rows : (interval, row, group)
+        The coefficients of the coupling rows ``rows[t] @ x <= bounds[t]``.
+    bounds : (interval, row)
+        Their right-hand sides.
     stateless
         Groups of active power that no row links to another interval, such as generation.
     """

@@ -2,13 +2,14 @@
 
 A plan holds for one forecast only. To act on what really happens, each store (a battery, a car or a
 thermal store) needs to know what a unit of energy is worth later. That value comes from stochastic
-dynamic programming over the error samples of the forecast. In each sample the store faces its share
-of the community's net import: it pays ``buy`` for moving the community into import and earns
-``sell`` for moving it into export. With equal batteries this is the optimal policy of one large
-battery at the substation.
+dynamic programming over samples of the forecast error. In each sample the store faces its share of
+the community's net import: it pays ``buy`` for moving the community into import and earns ``sell``
+for moving it into export. With equal batteries this is the optimal policy of one large battery at
+the substation.
 
-A site needs its own model, plan and error samples, the tariff, and one vector of community sums
-(:func:`day_ahead_contribution`).
+A site is the load and devices of one bus, and a *group* is one quantity of a device, such as its
+charging power. A site needs its own model, plan and error samples, the tariff, and one vector of
+community sums (:func:`day_ahead_contribution`).
 """
 
 import math
@@ -28,7 +29,7 @@ ENERGY_LEVEL_COUNT: Final = 21
 """Number of energy levels at which the value of a store is computed."""
 
 CAPACITY_HOURS_MAX: Final = 2.0
-"""A store's share of the community's deviation counts its energy for at most this many hours."""
+"""Stores share the community's imbalance by capacity, counted up to this many hours of power."""
 
 HEAT_RESERVE_FACTOR: Final = 1.25
 """A store keeps enough energy for a demand that is this multiple of the forecast."""

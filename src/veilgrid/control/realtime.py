@@ -11,9 +11,10 @@ A demand curve depends on the site's load, generation and stored energy, but not
 power of its devices. The loop therefore has no fast feedback path, and a late sum only makes the
 response late. Without a sum, a site falls back to :func:`self_consume`.
 
-A store is a battery, a car or a thermal store, and a group is one controllable quantity of a
-device, such as its charging power. All functions read only interval ``t`` of the ``measured``
-model.
+A site is the load and devices of one bus. Its policy holds its plan, the value of its stored
+energy, and its prices and limits (``terms``). A store is a battery, a car or a thermal store, and a
+group is one controllable quantity of a device, such as its charging power. All functions read only
+interval ``t`` of the ``measured`` model.
 """
 
 from dataclasses import dataclass, field
@@ -55,12 +56,14 @@ class DemandCurve:
 
     Attributes
     ----------
-    demands : (SUM_COUNT,), per-unit
+    demands : (CURVE_LENGTH,), per-unit
         The net demand at each price step, in increasing order.
     baseline : per-unit
         The load minus the available renewable generation.
-    setpoints : (group, point); totals : (point,)
+    setpoints : (group, point)
         The site's merit order: its set-points for increasing net demands.
+    totals : (point,)
+        The net demand at each of those points.
     """
 
     demands: Floats
@@ -169,7 +172,7 @@ def self_consume(
     policy: Policy | None = None,
     remaining: float = 1.0,
 ) -> Floats:
-    """Return the set-points, (group,), with which batteries follow the site's own meter.
+    """Return the set-points, (group,), with which batteries maximise self-consumption.
 
     Other devices keep the plan, or run uncontrolled if there is no policy. The limits in ``terms``
     are enforced as far as the devices allow.

@@ -1,9 +1,10 @@
 """The operating envelopes of all sites as one secure multi-party computation, for deployments.
 
-Each site submits, as secret shares, samples of its forecast error and two piecewise linear paths of
-growing import and growing export (:mod:`veilgrid.control.envelope`). The parties reveal the safety
-margin for the errors that no site can control, and then the furthest position along the paths that
-the network allows. The plan has no margins of its own. A client is a process that submits the
+Each site (the load and devices of one bus) submits, as secret shares, samples of its forecast error
+and two piecewise linear paths of growing import and growing export
+(:mod:`veilgrid.control.envelope`). The parties reveal the safety margin for the errors that no site
+can control, and then the furthest position along the paths that the network allows. Unlike in a
+backtest, no margins are computed for the day-ahead plan. A client is a process that submits the
 inputs of one or more sites, and a party's mailbox holds the shares that it has received.
 """
 

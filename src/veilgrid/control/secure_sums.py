@@ -1,12 +1,14 @@
 """The community sums of real-time control as secure computations.
 
 Sites send fixed-point vectors as secret shares. The computing parties agree on which inputs have
-arrived, reject those that exceed their site's public bound, check the minimum group size, and
+arrived, reject those that exceed their site's public bound, check that enough sites remain, and
 reveal only the result. Within its bound, a site can distort a result by lying, as it can by
 misreporting its meter.
 
 The sites are the clients of the computation, and a party's mailbox holds the shares that it has
-received from them. :class:`~veilgrid.control.sums.Aggregator` defines the three computations.
+received from them. :class:`~veilgrid.control.sums.Aggregator` defines the three computations. A
+site's *path* is a piecewise linear curve of growing import or export, along which its operating
+envelope is chosen.
 """
 
 from collections.abc import Callable, Mapping
@@ -44,8 +46,13 @@ class SumQuery:
         The computation: a sum, a weighted root mean square or the furthest position on paths.
     shape
         Shape of each site's input.
-    weights : (row, client, 2); bounds : (row, interval)
-        Fixed-point. Clients are in the order of the mailbox.
+    min_group_size
+        The number of accepted inputs without which nothing is revealed.
+    weights : (row, client, 2)
+        The fixed-point weights of active and reactive power in each weighted sum. Clients are in
+        the order of the mailbox.
+    bounds : (row, interval)
+        The fixed-point upper limits of those sums.
     input_bounds
         By client, the largest magnitude of an element, in fixed point. None skips the check.
     """
@@ -88,7 +95,7 @@ def build_program(query: SumQuery, mailbox: Mailbox) -> Program:
     """Return one party's program.
 
     Its result has the accepted (``counted``) clients, those ``rejected`` as out of range, and the
-    ``values``, which are None if the group is too small.
+    ``values``, which are None if too few clients were accepted.
     """
 
     def program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:

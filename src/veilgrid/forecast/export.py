@@ -1,7 +1,8 @@
 """Forecast one day from recorded tables, as a scenario folder that ``veilgrid run`` can plan.
 
-A window is the range of intervals in which a car is plugged in or an appliance may run, and a
-session is one occurrence of it.
+A scenario is a community's input data: its network, devices, tariff and time series. A device's
+target is the energy or heat that it must deliver. A window is the range of intervals in which a car
+is plugged in or an appliance may run, and a session is one occurrence of it.
 """
 
 from collections.abc import Mapping
@@ -145,8 +146,9 @@ def _cut_with_windows(
 ) -> Scenario:
     """Cut out the horizon that begins ``day`` days after the tables do.
 
-    Daily windows stay daily, so the plan splits those that the horizon cuts. Each such cut and each
-    device that is left out adds a warning.
+    Windows that repeat daily keep doing so. If the horizon begins or ends inside one, the plan
+    splits the device's demand there. Each such split and each device that is left out adds a
+    warning.
     """
     originals: tuple[Any, ...] = recorded.devices
     always_open = tuple(

@@ -1,7 +1,8 @@
 """Cut planning horizons out of a scenario of many days, and carry device states between them.
 
-A device that runs only within a time window (a car, a flexible load) becomes one *session* for each
-day. A session may cross midnight; the next horizon then continues it with the energy that is still
+A scenario is a community's input data: its network, devices, tariff and time series. A device that
+runs only within a time window (a car, a flexible load) becomes one *session* for each day. A
+session may cross midnight; the next horizon then continues it with the energy that is still
 missing.
 """
 
@@ -154,8 +155,9 @@ def extend_scenario(scenario: Scenario, count: int) -> Scenario:
 def relax_unreachable(scenario: Scenario) -> tuple[Scenario, list[str]]:
     """Lower the targets that a device cannot reach; also return the names of those devices.
 
-    A forecast or a carried state can ask for more than a device delivers at full power. The plan
-    then asks for as much as is possible instead of failing.
+    A target is a final stored energy, a required energy or a heat demand. A forecast or a carried
+    state can ask for more than a device delivers at full power. The plan then asks for as much as
+    is possible instead of failing.
     """
     devices, relaxed = [], []
     for device in scenario.devices:
@@ -172,7 +174,7 @@ def _can_meet_targets(device: Device, horizon: Horizon) -> bool:
 
 
 def _lower_targets(device: Any, horizon: Horizon) -> Any:
-    """Scale the first kind of target that suffices, by bisection; the last resort is all kinds."""
+    """Scale down one kind of target after another, by bisection, until the device can meet all."""
     kinds = ("energy_final_min_mwh", "energy_required_mwh", "heat_mw")
     targets = [name for name in kinds if hasattr(device, name)]
     if hasattr(device, "heat_mw") and device.p_min_mw > 0.0:
@@ -212,7 +214,7 @@ def _resume(device: Any, energy_mwh: float, horizon: Horizon) -> Any:
     if hasattr(device, "energy_max_mwh"):
         changes["energy_max_mwh"] = max(device.energy_max_mwh - energy_mwh, 0.0)
     if getattr(device, "min_run_minutes", 0.0) and energy_mwh > 1e-9 and missing > 1e-9:
-        # A block that has started runs on without a pause.
+        # An appliance with a minimum run time that has started continues without a pause.
         shortest = math.ceil(missing / (device.p_max_mw * horizon.hours) - 1e-6)
         count = min(shortest, device.window_end)
         power = min(missing / (count * horizon.hours), device.p_max_mw)
