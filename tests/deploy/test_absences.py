@@ -52,7 +52,7 @@ def test_a_site_that_falls_silent_midway_is_named(
     with StatusServer(board, "127.0.0.1:0") as server:
         _, health = query_health(server.address)
     assert day.result["left_out"] == health["left_out"] == {"home": "it sent nothing"}
-    assert "site home is left out and follows its fallback: it sent nothing" in caplog.text
+    assert "site home is left out of the plan: it sent nothing" in caplog.text
 
 
 def test_a_late_member_learns_that_it_was_left_out(

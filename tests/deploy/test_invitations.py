@@ -6,6 +6,7 @@ import shlex
 import shutil
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -13,11 +14,15 @@ import pytest
 
 from tests.support.community import Community, veilgrid
 from veilgrid.deploy.daily.messages import Request
+from veilgrid.deploy.daily.store import membership_changes
 from veilgrid.deploy.daily.transport import call_with_invitation, serve_requests
 from veilgrid.deploy.enrolment import make_request
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
+from veilgrid.deploy.members.leave import undone_leave_warnings
 from veilgrid.deploy.members.membership import invite_members
+from veilgrid.deploy.node.health import ProcessStatus, StatusRegistry
+from veilgrid.deploy.node.main import DailyRunner, RunOptions
 from veilgrid.deploy.preflight import check_files
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
@@ -152,6 +157,91 @@ def test_a_member_installs_nothing_from_another_operator(community: Community) -
     for length in range(0, len(token), 7):
         with pytest.raises(InputError, match="is incomplete"):
             decode_invitation(token[:length])
+
+
+def test_only_vacant_customer_connections_can_be_invited(community: Community) -> None:
+    with pytest.raises(InputError) as caught:
+        veilgrid("member", "invite", community.dso, "home-9", "station", "home-1")
+    unknown, junction, taken = caught.value.findings
+    assert unknown.problem == "does not exist in the network"
+    assert junction.problem == "is a junction bus, not a customer's connection"
+    assert taken.problem == "is not vacant: it belongs to anna-site"
+    assert unknown.advice == "vacant buses: home-2, home-3, home-4, home-5"
+
+
+def test_the_operators_first_commands_work_as_the_manual_has_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for number, name in enumerate(("coop", "third", "fourth"), 1):
+        veilgrid("join", name, "--role", "party", "--base-port", 47_000 + 100 * number)
+        shutil.copy(f"{name}/{name}.request", tmp_path)
+    page = (Path(__file__).parents[2] / "docs" / "operator.md").read_text()
+    *commands, last = re.findall(r"^    veilgrid (.*)$", page.split("\n## ")[1], re.MULTILINE)
+    output = "".join(veilgrid(*shlex.split(command)) for command in commands)
+    assert (len(commands), last, output.count("--invitation")) == (3, "up dso", 3)
+    assert "set surcharge_per_kwh, net of VAT" in output
+    assert "new certificates for coop-party, " in veilgrid("key", "rotate", "dso")
+    printed_keys = re.findall("[0-9a-f]{32}", veilgrid("join", "third", "dso/bundles/third.bundle"))
+    assert json.loads(veilgrid("key", "show", "third", "--json"))["sound"]
+    assert len(printed_keys) == 4
+    assert set(printed_keys) < set(veilgrid("key", "show", "third").split())
+
+
+def run_once(community: Community, node: str, planning_run: PlanningRun) -> ProcessStatus:
+    """Return the status of a process after a run in which it has no part."""
+    status_registry = StatusRegistry(node, "site")
+    options = RunOptions(wait_s=120, linger_s=0, keeps_serving=False, out=None)
+    DailyRunner(lambda: community.settings(node), options, status_registry, 1)._plan(planning_run)
+    return status_registry.status
+
+
+def test_new_and_former_members_are_healthy(
+    community: Community, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    today = PlanningRun(1.0, "2026-10-26")
+    community.open(today, ("site-1", "anna-site", "ben-site"))
+    veilgrid("join", community.home / "cleo", "--invitation", invite(community, "home-2", "cleo"))
+    status = run_once(community, "cleo-site", today)
+    assert (status.is_healthy, status.left_out, status.days_failed) == (True, {}, 0)
+    assert "it joined after gate closure" in status.warnings[0]
+    assert "has left" not in caplog.text
+
+    veilgrid("member", "leave", community.home / "cleo")
+    tomorrow = PlanningRun(time.time() + 1, "2026-10-27")
+    status = run_once(community, "cleo-site", tomorrow)
+    assert status.is_healthy
+    assert "cleo-site is no longer a member" in status.warnings[0]
+    with pytest.raises(InputError, match="has already left"):
+        veilgrid("member", "leave", community.home / "cleo")
+
+    # Only a run that closes after the leave may not list the member, until it joins again.
+    cleo = community.settings("cleo-site")
+    assert not undone_leave_warnings(cleo, today)
+    assert "repeat `veilgrid member leave`" in undone_leave_warnings(cleo, tomorrow)[0]
+    veilgrid("join", community.home / "cleo", "--invitation", invite(community, "home-2", "cleo"))
+    assert not undone_leave_warnings(cleo, tomorrow)
+    assert "cleo-site is no longer" in veilgrid("member", "remove", community.dso, "cleo")
+
+
+def test_a_new_community_begins_with_the_day_whose_gate_closed_last(community: Community) -> None:
+    """It starts after a re-plan of the 26th that follows the gate closure of the 27th."""
+    closure_s = datetime(2026, 10, 26, 14, tzinfo=UTC).timestamp()
+    replan = PlanningRun(closure_s, "2026-10-26", "14:00")
+    sites = ("site-1", "anna-site", "ben-site")
+    assert community.open(replan, sites).inputs.run_id == "2026-10-27"
+    assert community.open(replan, sites).inputs.run_id == "2026-10-27", "also after a restart"
+
+    # Later re-plans take place, and a change of members is reported once.
+    veilgrid("member", "remove", community.dso, "ben")
+    for hour, notices in ((15, ["ben-site has left"]), (16, [])):
+        replan = PlanningRun(closure_s + 3600 * (hour - 14), "2026-10-26", f"{hour}:00")
+        inputs = community.open(replan, sites[:2]).inputs
+        assert inputs.run_id == replan.run_id
+        assert membership_changes(community.settings("anna-site"), replan, inputs) == (notices, [])
+    tomorrow = PlanningRun(0.0, "2026-10-28")
+    assert membership_changes(community.settings("anna-site"), tomorrow, inputs) == ([], [])
 
 
 def test_the_next_tenant_of_a_bus_gets_an_account_of_its_own(community: Community) -> None:

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.sources import Source, read_source
+from veilgrid.deploy.daily.sources import InputsFile, Source, read_source, vat_warnings
 from veilgrid.deploy.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario
 
@@ -251,3 +251,9 @@ def test_the_openadr_exchange_conforms_to_the_specification(server: Server, tmp_
                 schemas[name].get("type"), str
             )
             validate(parse(text), schemas[name])
+
+
+def test_a_factor_that_repeats_the_vat_of_the_bill_is_reported() -> None:
+    gross = InputsFile(buy=Source(factor=1.19))
+    assert "looks like VAT" in vat_warnings(gross, 19.0)[0]
+    assert vat_warnings(gross, 0.0) == vat_warnings(InputsFile(), 19.0) == []

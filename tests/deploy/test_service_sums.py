@@ -34,7 +34,7 @@ class FixedOffers:
     def take_day_summand(self, plan: str) -> Summand | None:
         return self._summand() if self.plans.pop(plan, None) else None
 
-    def unsummed_plans(self) -> dict[str, int]:
+    def plans_without_sums(self) -> dict[str, int]:
         return dict(self.plans)
 
     def plans_without_envelopes(self) -> tuple[str, ...]:
@@ -94,6 +94,27 @@ def test_a_listed_member_that_sends_nothing_does_not_hide_the_others(service: Lo
     own.sums.clear()
     service.run(5)
     assert own.sums == []
+
+
+def test_the_operator_names_an_offline_member_and_the_others_learn_the_cause(
+    service: LossyService,
+) -> None:
+    (anna, *_), operator = service.offer(is_live=True), service.machines["operator"]
+    online = {*service.nodes(), "site-1"} - {"cara-site"}
+    operator.connected = lambda: online
+    service.run(2)
+    assert operator.status.warnings == {}
+    assert "from 3 site processes, but the operator counts 2" in anna.fallback_cause
+    service.now_s += 31
+    service.run(2)
+    assert operator.status.warnings["connections"] == "cara-site is offline"
+    assert anna.fallback_cause in operator.status.warnings["live_sums"]
+    online.add("cara-site")
+    service.run(3)
+    assert operator.status.warnings == {}
+    service.machines["anna-site"].connected = lambda: online - {"operator"}
+    service.machines["anna-site"].on_tick()
+    assert anna.fallback_cause == "the operator is offline"
 
 
 def test_a_former_member_is_no_current_site(service: LossyService) -> None:

@@ -17,6 +17,7 @@ from veilgrid.deploy.day_files import read_forecast_errors, snapshot_at_gate_clo
 from veilgrid.deploy.devices.agent import StoredPlans
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry
+from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.service.bills import Archive, load_local_readings
 from veilgrid.deploy.service.controller import Controller
@@ -236,11 +237,46 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}, "new": {"kw": -1, "kwh": 1}})
     assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
     assert status.warnings.keys() == {"live_sums", "day_ahead_sums", "forecast"}
+    controller.fallback_cause = "the operator is offline"
+    controller.step()
+    assert status.warnings["live_sums"].endswith("own meter; the operator is offline")
 
     assert controller.take_day_summand(str(DAY)).values.shape == (15, 25)
     restarted = Controller(site, lambda: now_s[0])
     restarted.step()
     assert restarted.take_day_summand(str(DAY)) is None
+
+
+def test_a_replan_starts_from_the_stored_energy_of_live_readings(site: Settings) -> None:
+    closed = bid(site)
+    scenario = open_scenario(closed.data_folder)
+    home = next(model for model in scenario.day().sites if model.name == "home-1")
+    base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(1).timestamp()
+    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+
+    def publish(kwh: float) -> None:
+        controller = Controller(site, lambda: now_s)
+        controller.step()
+        devices = {"roof-1": {"kw": 0}, "battery-1": {"kw": 0, "kwh": kwh}}
+        payload = json.dumps({"grid_kw": 0.4, "devices": devices}).encode()
+        assert not controller.on_reading("home-1", payload)
+
+    def shift_kwh(replan: PlanningRun) -> float:
+        """Return by how much the re-plan moves the balance of stored energy."""
+        settings = snapshot_at_gate_closure(site, replan, inputs_of(site, DAY))
+        day = fix_elapsed_intervals(settings, open_scenario(settings.data_folder).day(), base_mva)
+        fixed = next(model for model in day.sites if model.name == "home-1")
+        is_equality = home.row_lower == home.row_upper
+        return 1e3 * base_mva * np.sum(fixed.row_upper[is_equality] - home.row_upper[is_equality])
+
+    battery = next(device for device in scenario.devices if device.name == "battery-1")
+    planned_kwh = 1e3 * battery.energy_initial_mwh
+    publish(planned_kwh + 4)
+    replan = PlanningRun(now_s + 30, str(DAY), "01:00")
+    assert shift_kwh(replan) == pytest.approx(4, abs=0.01)
+    publish(planned_kwh + 2)
+    assert shift_kwh(replan) == pytest.approx(4, abs=0.01), "a restart bids the same"
+    assert shift_kwh(PlanningRun(now_s + 600, str(DAY), "01:10")) == pytest.approx(0, abs=1e-6)
 
 
 def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path) -> None:
@@ -267,7 +303,7 @@ def test_failing_live_sums_make_the_operator_unhealthy(folder: Path, tmp_path: P
         operator.on_tick()  # No party answers.
     assert "timed out" in board.status.service_failures["live_sums"]
     assert not board.status.is_healthy
-    metrics = {metric.name: metric.sample_count for metric in board.collect()}
+    metrics = {metric.name: metric.samples for metric in board.collect()}
     (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
     assert problem.labels == {"service": "live_sums", "severity": "failure"}
     assert (failed.labels, failed.value) == ({"result": "failed"}, 5)

@@ -22,7 +22,7 @@ from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.grid.lindistflow import Limits
 
 pytestmark = pytest.mark.slow
-DAY_ENDED = re.compile("the day has ended|converged: cost")
+DAY_ENDED = re.compile("planning has finished|converged: cost")
 
 
 class Nodes:
@@ -123,7 +123,7 @@ def test_a_day_from_files_resumes_after_kill_9_of_half_of_it(grid: Nodes, tmp_pa
         grid.start(node, *options)
     codes = grid.stop_after_the_day()
     assert codes == dict.fromkeys(codes, 0), grid.log("operator")
-    assert "the day resumes" in grid.log("operator")
+    assert "planning has resumed" in grid.log("operator")
     day = small_day()
     result = json.loads((tmp_path / "out" / "operator.json").read_text())
     optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
@@ -155,7 +155,7 @@ def test_a_sealed_day_from_files_resumes_after_kill_9_and_is_recorded(
     options = ("--once", "--linger", "2", "--out", str(tmp_path / "out"))
     for node in nodes:
         grid.start(node, *options)
-    grid.wait_for("site-1", "the day begins")
+    grid.wait_for("site-1", "planning has started")
     journal = grid.homes["site-1"] / "state" / "site-1" / "small.journal"
     # A site records that it takes part before it sends anything.
     grid.running["site-1"].wait_until(lambda: journal.stat().st_size >= 150)
@@ -166,7 +166,7 @@ def test_a_sealed_day_from_files_resumes_after_kill_9_and_is_recorded(
         grid.start(node, *options)
     codes = grid.exit_codes()
     assert codes == dict.fromkeys(codes, 0), grid.log("party-1")
-    assert "the day resumes" in grid.log("site-1")
+    assert "planning has resumed" in grid.log("site-1")
     devices: tuple[Any, ...] = small_scenario().devices
     bid_devices = (devices[0], replace(devices[1], cost_linear=30.0))
     day = replace(small_scenario(), devices=bid_devices).day()

@@ -160,7 +160,7 @@ def test_a_day_is_agreed_on_by_three_organisations_though_a_party_is_killed(
     for name in NAMES:
         crowd.start(name, 1)
     third = NAMES[2]
-    crowd.wait(lambda: "the day begins" in crowd.log(third))
+    crowd.wait(lambda: "planning has started" in crowd.log(third))
     crowd.kill(third, "third-party")
     crowd.wait(lambda: all(process.poll() is not None for process in crowd.running.values()))
     assert {process.returncode for process in crowd.running.values()} == {0}, crowd.log(third)
@@ -207,7 +207,7 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
             shutil.rmtree(crowd.home(name) / folder)
     late = _made(crowd.folder / "late")
     (late / "sitecustomize.py").write_text(AN_HOUR_BEHIND)
-    begun = "third-party: the day begins"
+    begun = "third-party: planning has started"
     with small_disk(crowd.home(third) / "state") as fill:
         for name in NAMES:
             crowd.start(name, DAYS, str(late) if name == coop else "")

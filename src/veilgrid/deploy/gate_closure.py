@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from veilgrid.errors import Finding
 
+RUN_ID: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
 _TIME: Final = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 
 
@@ -98,6 +99,21 @@ def next_run(schedule: ScheduleSettings, planning_run: PlanningRun) -> PlanningR
     return min(
         run for run in _runs_around(schedule, planning_run.gate_closure_s) if run > planning_run
     )
+
+
+def preceding_day_ahead_run(
+    schedule: ScheduleSettings, planning_run: PlanningRun
+) -> PlanningRun | None:
+    """Return the run for the next day if its gate closed before this re-plan; otherwise None."""
+    runs = _runs_around(schedule, planning_run.gate_closure_s)
+    return next((run for run in runs if run < planning_run and run.day > planning_run.day), None)
+
+
+def local_gate_closure(schedule: ScheduleSettings, run_id: str) -> str:
+    """Return the local gate closure of a run, such as 2026-06-01-1330, to sort runs by time."""
+    if len(run_id) > len("2026-06-01"):
+        return run_id
+    return f"{day_before(run_id)}-{schedule.gate_closure_time.replace(':', '')}"
 
 
 def day_before(day: str) -> str:

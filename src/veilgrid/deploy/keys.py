@@ -165,7 +165,7 @@ class KeyFolder:
             A process is a validator, which the ledger identifies by its key, or has remote keys.
         """
         selected = self._select(nodes)
-        remote = self._remote_processes()
+        remote = self.remote_processes()
         advice = "a validator with another key needs a new deployment"
         findings = [
             Finding(entry.node, "is a validator, which the ledger knows by its key", advice)
@@ -229,9 +229,23 @@ class KeyFolder:
             write_public(self.keys / f"{entry.node}.ca.pem", self._trusted_authorities())
         return [entry.node for entry in entries]
 
-    def states(self, now_s: float, nodes: Sequence[str] = ()) -> list[KeyState]:
-        """Check the key files of some processes, or of all if ``nodes`` is empty."""
-        return [self._state(entry, now_s) for entry in self._select(nodes)]
+    def states(
+        self, now_s: float, nodes: Sequence[str] = (), *, skips_other_hosts: bool = False
+    ) -> list[KeyState]:
+        """Check the key files of some processes, or of all if ``nodes`` is empty.
+
+        With ``skips_other_hosts``, nothing is checked for a process that has neither its settings
+        nor a signing key in this folder.
+        """
+
+        def is_skipped(node: str) -> bool:
+            paths = self.folder / "nodes" / f"{node}.toml", self.keys / f"{node}.seed"
+            return skips_other_hosts and not any(path.exists() for path in paths)
+
+        return [
+            self._state(entry, now_s, is_skipped=is_skipped(entry.node))
+            for entry in self._select(nodes)
+        ]
 
     # -- helpers ---------------------------------------------------------------------------------
 
@@ -249,7 +263,7 @@ class KeyFolder:
         return [entries[node] for node in names]
 
     def _issue(self, authority: Authority, entry: ProcessEntry, valid_days: float) -> None:
-        request = self._remote_processes().get(entry.node)
+        request = self.remote_processes().get(entry.node)
         if request is not None:  # Its key is on another host, so that key is certified again.
             certificate = authority.sign(
                 request.request.encode(),
@@ -271,7 +285,7 @@ class KeyFolder:
             trusted=self._trusted_authorities(),
         )
 
-    def _remote_processes(self) -> dict[str, RequestedProcess]:
+    def remote_processes(self) -> dict[str, RequestedProcess]:
         """Return the processes whose keys were generated on other hosts."""
         requests = approved_requests(self.folder)
         return {process.entry.node: process for r in requests for process in r.processes}
@@ -297,13 +311,15 @@ class KeyFolder:
         else:
             write_private(path, secret.reveal_to(path))
 
-    def _state(self, entry: ProcessEntry, now_s: float) -> KeyState:
+    def _state(self, entry: ProcessEntry, now_s: float, *, is_skipped: bool) -> KeyState:
         from veilgrid.attest.software import is_sealed
 
         problems, days_left, fingerprint = [], None, ""
         certificate = _read_certificate(self.keys / f"{entry.node}.pem")
-        is_remote = entry.node in self._remote_processes()
-        if is_remote and self.deployment().daily_inputs_port:
+        is_remote = is_skipped or entry.node in self.remote_processes()
+        if (is_skipped and certificate is None) or (
+            is_remote and self.deployment().daily_inputs_port
+        ):
             pass  # The member renews its certificate, so a copy here says nothing about it.
         elif certificate is None:
             problems.append("certificate is missing or unreadable")

@@ -26,6 +26,7 @@ from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     COMETBFT_PORT_OFFSET,
     DEPLOYMENT_FILE,
+    INPUTS_FILE,
     LEDGERS,
     SCHEMES,
     SERVICE_OFFSET,
@@ -225,6 +226,11 @@ def init(
         click.echo(json.dumps(_summary(folder, spec, processes) | {"remarks": warnings}))
     else:
         _show(folder, spec, processes)
+        if prices and community_price:
+            click.echo(
+                "plans and bills use the prices of --prices unchanged; if they are wholesale "
+                f"prices, set surcharge_per_kwh, net of VAT, in {folder / INPUTS_FILE}"
+            )
         if uses_mpc(scheme):
             _warn_small_groups(loaded)
     return 0

@@ -10,6 +10,7 @@ from veilgrid.deploy.enrolment import install_bundle, make_request, party_keys
 from veilgrid.deploy.member_data import unchanged_folder_notices
 from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation
+from veilgrid.deploy.members.leave import forget_leave
 from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
@@ -116,9 +117,11 @@ def join(
             click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
+    sites = [entry.node for entry in entries if entry.role == "site"]
+    forget_leave(folder, sites)
     _show_parties(folder, trusted)
     if mqtt:
-        _connect_devices(folder, [entry.node for entry in entries if entry.role == "site"], mqtt)
+        _connect_devices(folder, sites, mqtt)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
     _report(folder, entries, as_json=as_json)
     if not starts:
@@ -139,7 +142,7 @@ def _show_parties(folder: Path, before: dict[str, str]) -> None:
         click.echo("warning: this bundle has changed the parties or their keys", err=True)
     click.echo(
         "Your data stay private only if these parties are independent. "
-        "Compare each key with what its owner sees:",
+        "Compare each key with what `veilgrid key show DIR` prints for its owner:",
         err=True,
     )
     for node, key in after.items():

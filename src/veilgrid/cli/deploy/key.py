@@ -91,7 +91,11 @@ def rotate(
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Issue new TLS keys and certificates to each NODE, or to all processes."""
+    """Issue new TLS keys and certificates to each NODE, or to all processes.
+
+    Organisations that hold their own keys get only new certificates. Their bundles are packed
+    again, with the present deployment.toml, so this also distributes a change of that file.
+    """
     _check_days(valid_days)
     if signature and not nodes:
         advice = "a new signing key is a new identity: do it for one process at a time"
@@ -102,7 +106,11 @@ def rotate(
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))
     else:
-        click.echo(f"new keys and certificates for {', '.join(rotated)} in {keys.keys}")
+        remote = [node for node in rotated if node in keys.remote_processes()]
+        if local := [node for node in rotated if node not in remote]:
+            click.echo(f"new keys and certificates for {', '.join(local)} in {keys.keys}")
+        if remote:
+            click.echo(f"new certificates for {', '.join(remote)}, which keep their own keys")
         for path in bundles:
             click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")
         click.echo(
@@ -153,8 +161,11 @@ def show(
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """List the keys and certificates of the deployment in DIR, without showing any secret."""
-    states = KeyFolder(folder).states(time.time(), nodes)
+    """List the keys and certificates of the deployment in DIR, without showing any secret.
+
+    Only the files of this host's processes are checked. For the others, it lists the public key.
+    """
+    states = KeyFolder(folder).states(time.time(), nodes, skips_other_hosts=True)
     has_problem = any(state.problems for state in states)
     if as_json:
         click.echo(
@@ -250,15 +261,15 @@ def _show_states(states: list[KeyState]) -> None:
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
-    for name in ("process", "role", "address", "days left", "sealed", "signing key"):
+    for name in ("process", "role", "address", "days left", "sealed", "public signing key"):
         table.add_column(name, no_wrap=True)
     for state in states:
         days_left = "–" if state.days_left is None else f"{state.days_left:.1f}"
         sealed = "yes" if state.is_sealed else "no"
         table.add_row(
-            state.node, state.role, state.address, days_left, sealed, f"{state.verify_key[:16]}…"
+            state.node, state.role, state.address, days_left, sealed, state.verify_key[:32]
         )
-    Console().print(table)
+    Console(width=1000).print(table)  # A narrow terminal must not cut off the keys.
     for state in states:
         for problem in state.problems:
             click.echo(f"  - {state.node}: {problem}")

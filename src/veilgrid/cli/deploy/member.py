@@ -6,10 +6,9 @@ from pathlib import Path
 
 import click
 
-from veilgrid.deploy.daily.messages import Request
-from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
+from veilgrid.deploy.members.leave import leave_community
 from veilgrid.deploy.members.membership import (
     add_member,
     has_joined_before,
@@ -32,7 +31,7 @@ _JSON = click.option("--json", "as_json", is_flag=True, help="Print one JSON obj
 
 @click.group()
 def member() -> None:
-    """Change the members of a running deployment, from the next gate closure on."""
+    """Change the members of a running deployment, from the next planning run on."""
 
 
 @member.command()
@@ -89,7 +88,7 @@ def add(folder: Path, request: Path, as_json: bool) -> int:
     if as_json:
         click.echo(json.dumps({"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}))
     else:
-        click.echo(f"{entry.node} runs {', '.join(entry.buses)} from the next gate closure on")
+        click.echo(f"{entry.node} runs {', '.join(entry.buses)} from the next planning run on")
         click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` installs it")
     return 0
 
@@ -100,7 +99,7 @@ def add(folder: Path, request: Path, as_json: bool) -> int:
 @_SEED
 @_JSON
 def remove(folder: Path, node: str, as_json: bool) -> int:
-    """Remove the site process NODE; DIR is the operator's folder."""
+    """Remove NODE, which is a member's name or its site process; DIR is the operator's folder."""
     _report([remove_member(folder, node).node], as_json=as_json)
     return 0
 
@@ -113,8 +112,7 @@ def leave(folder: Path, as_json: bool) -> int:
     """Tell the operator that the sites of DIR leave the community. Your files stay as they are."""
     sites = _member_sites(folder)
     for settings in sites:
-        if error := call_operator(settings, Request(kind="leave")).error:
-            raise InputError([Finding(settings.me.node, f"cannot leave: {error}")])
+        leave_community(settings)
     _report([settings.me.node for settings in sites], as_json=as_json)
     return 0
 
@@ -150,7 +148,7 @@ def add_device_command(
     warnings = [str(warning) for warning in add_device(settings.owner_folder, cells)]
     for warning in warnings:
         click.echo(warning, err=True)
-    text = f"{device} takes part from the next gate closure on"
+    text = f"{device} takes part from the next planning run on"
     click.echo(json.dumps({"added": device, "remarks": warnings}) if as_json else text)
     return 0
 
@@ -169,5 +167,5 @@ def _member_sites(folder: Path) -> list[Settings]:
 
 
 def _report(nodes: list[str], *, as_json: bool) -> None:
-    text = f"{', '.join(nodes)} is no longer a member from the next gate closure on"
+    text = f"{', '.join(nodes)} is no longer a member from the next planning run on"
     click.echo(json.dumps({"removed": nodes}) if as_json else text)

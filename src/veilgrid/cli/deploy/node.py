@@ -14,6 +14,7 @@ from veilgrid.deploy.maintenance import background_maintenance, try_renewal
 from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
 
+_STATE_TEXTS = {"ended": "planning has finished", "failed": "planning has failed"}
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -181,15 +182,16 @@ def _health(address: str, as_json: bool) -> int:
         click.echo(json.dumps(status))
     else:
         day = f", {status['day']}" if status["day"] else ""
-        click.echo(f"{status['node']}: {status['state']}{day}")
+        state = _STATE_TEXTS.get(status["state"], status["state"])
+        click.echo(f"{status['node']}: {'healthy' if is_healthy else 'unhealthy'}; {state}{day}")
         for reason in status["missing"].values():
             click.echo(f"  - {reason}")
         for site, reason in status.get("left_out", {}).items():
             click.echo(f"  - site {site} is left out: {reason}")
         for service, problem in status.get("service_failures", {}).items():
-            click.echo(f"  - {service} has failed: {problem}")
+            click.echo(f"  - {service.replace('_', ' ')} has failed: {problem}")
         for service, problem in status.get("service_warnings", {}).items():
-            click.echo(f"  - warning about {service}: {problem}")
+            click.echo(f"  - warning about {service.replace('_', ' ')}: {problem}")
         for warning in status.get("warnings", ()):
             click.echo(f"  - warning: {warning}")
     return 0 if is_healthy else 1

@@ -19,7 +19,7 @@ from veilgrid.deploy.daily.store import (
 )
 from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.day_files import snapshot_at_gate_closure
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.gate_closure import PlanningRun, preceding_day_ahead_run
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.scenario.folders import open_scenario
@@ -31,10 +31,22 @@ _OPERATOR_TIMEOUTS: Final = 10
 _log = logging.getLogger("veilgrid.node")
 
 
+class MembershipEnded(SetupError):
+    """The operator reports that this process has left the community or was removed from it."""
+
+
 def fetch_daily_inputs(
     settings: Settings, planning_run: PlanningRun, pause: WaitCallback
 ) -> DailyInputs:
-    """Return the daily inputs of a run, after declaring this process's sites if it has any."""
+    """Return the daily inputs of a run, after declaring this process's sites if it has any.
+
+    If the operator plans the next day instead of a re-plan, the inputs are those of that day.
+
+    Raises
+    ------
+    MembershipEnded
+        This process is no longer a member.
+    """
     daily_inputs = load_record(settings, planning_run.run_id, DailyInputs)
     operator = next(entry.node for entry in settings.deployment.process if entry.role == "operator")
     timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.timeout_s
@@ -50,6 +62,15 @@ def fetch_daily_inputs(
                 break
             pause(_POLL_S, {operator: str(error)})
             continue
+        if response.has_left:
+            raise MembershipEnded(
+                f"{settings.node} is no longer a member; keep it running until its last statement "
+                "has arrived"
+            )
+        if response.plans_next_day and (
+            day_ahead_run := preceding_day_ahead_run(settings.deployment, planning_run)
+        ):
+            return fetch_daily_inputs(settings, day_ahead_run, pause)
         last_contact_s, inputs = time.monotonic(), response.inputs
         if (
             response.daily_inputs is not None

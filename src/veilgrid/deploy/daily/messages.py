@@ -97,13 +97,23 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The operator's response; it is empty until the inputs of the run have been collected."""
+    """The operator's response; it is empty until the inputs of the run have been collected.
+
+    Attributes
+    ----------
+    plans_next_day
+        The requested re-plan is replaced by the run for the next day, whose gate closed before it.
+    has_left
+        The sender is a former member.
+    """
 
     inputs: OperatorInputs | None = None
     daily_inputs: DailyInputs | None = msgspec.field(default=None, name="bulletin")
     certificate: bytes = b""
     bundle: bytes = b""
     error: str = ""
+    plans_next_day: bool = False
+    has_left: bool = False
 
 
 class SignedMessage(msgspec.Struct, frozen=True):

@@ -6,7 +6,6 @@ which is the public structure of its optimisation problem. It then publishes the
 
 import logging
 import math
-import re
 import threading
 import time
 from collections.abc import Callable
@@ -26,17 +25,20 @@ from veilgrid.deploy.daily.messages import (
     verify_message,
 )
 from veilgrid.deploy.daily.public_parameters import build_public_parameters, declared_shape
-from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file
+from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file, vat_warnings
 from veilgrid.deploy.daily.store import (
     announced_deployment,
     earlier_run_ids,
+    has_daily_inputs,
+    is_replaced,
     load_record,
+    mark_replaced,
     save_record,
 )
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.gate_closure import RUN_ID, PlanningRun, preceding_day_ahead_run
 from veilgrid.deploy.maintenance import reissue_certificate
 from veilgrid.deploy.members.invitations import SENDER_PREFIX, load_issued
-from veilgrid.deploy.members.membership import admit_invited, remove_member
+from veilgrid.deploy.members.membership import admit_invited, former_member_keys, remove_member
 from veilgrid.deploy.next_day import PUBLIC_SCENARIO_FOLDER
 from veilgrid.deploy.settings import INPUTS_FILE, ProcessEntry, Settings, parties_needed
 from veilgrid.errors import ConfigError, InputError, VeilgridError
@@ -45,7 +47,6 @@ from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 WaitCallback = Callable[[float, dict[str, str]], None]
 """Waits some seconds for the named processes, and raises when the run has to be abandoned."""
-_RUN_ID: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
 _RETRY_S: Final = 60.0
 _POLL_S: Final = 0.2
 _log = logging.getLogger("veilgrid.node")
@@ -76,6 +77,9 @@ class DailyInputsService:
         try:
             if (sender := claimed_sender(data)).startswith(SENDER_PREFIX):
                 response = _admit(settings, sender, data)
+            elif sender not in entries:
+                verify_message(data, Request, former_member_keys(settings.deployment_path.parent))
+                response = Response(error="it has already left the community", has_left=True)
             else:
                 keys = {node: entry.verify_key for node, entry in entries.items()}
                 sender, request = verify_message(data, Request, keys)
@@ -92,10 +96,12 @@ class DailyInputsService:
             return Response(certificate=reissue_certificate(settings, sender, request.certificate))
         if request.kind == "leave":
             remove_member(settings.deployment_path.parent, sender.node)
-            _log.warning("%s leaves the community at the next gate closure", sender.node)
+            _log.info("%s leaves the community with the next planning run", sender.node)
             return Response()
-        if not _RUN_ID.fullmatch(request.run_id):
+        if not RUN_ID.fullmatch(request.run_id):
             return Response(error="the request names no planning run")
+        if is_replaced(settings, request.run_id):
+            return Response(plans_next_day=True)
         if request.run_id == self._run_id:
             self._declarations_by_node[sender.node] = request.declaration
         return Response(
@@ -106,8 +112,17 @@ class DailyInputsService:
     def publish(
         self, planning_run: PlanningRun, pause: WaitCallback, *, retries: bool = True
     ) -> DailyInputs:
-        """Return the daily inputs of a run, after building and storing them if necessary."""
+        """Return the daily inputs of a run, after building and storing them if necessary.
+
+        A new community that starts after a re-plan has missed the gate closure of the next day. It
+        plans that day instead, and the inputs that are returned name that run.
+        """
         settings = self._read_settings()
+        if day_ahead_run := preceding_day_ahead_run(settings.deployment, planning_run):
+            if not has_daily_inputs(settings):
+                mark_replaced(settings, planning_run.run_id)
+            if is_replaced(settings, planning_run.run_id):
+                planning_run = day_ahead_run
         if (daily_inputs := load_record(settings, planning_run.run_id, DailyInputs)) is not None:
             return daily_inputs
         with self._lock:
@@ -216,6 +231,7 @@ def _collect_inputs(
                 InputsFile(),
                 [f"the operator's {INPUTS_FILE} is invalid and ignored"],
             )
+        problems += vat_warnings(config, settings.deployment.vat_percent)
         collector = InputCollector(config, folder, typical, history)
         inputs = collector.collect(planning_run, settings.deployment.zone, membership_text)
         remaining_s = started_s + 60.0 * config.retry_minutes - time.time()

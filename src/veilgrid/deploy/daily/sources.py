@@ -72,8 +72,9 @@ retry_minutes = 30
 
 [buy]
 source = {json.dumps(prices, ensure_ascii=False)}  # a file or URL; for a fixed tariff: fixed = true
-factor = 1.0  # price = factor * published price + surcharge_per_kwh
-surcharge_per_kwh = 0.0
+# Plans and bills use factor * published price + surcharge_per_kwh, which must be net of VAT.
+factor = 1.0
+surcharge_per_kwh = 0.0  # for a wholesale price: the supplier's margin, network fees and levies
 
 [sell]
 fixed = true  # the scenario's feed-in tariff; or a source, as above
@@ -92,6 +93,16 @@ def read_inputs_file(path: Path) -> InputsFile:
         return load(path.read_text(encoding="utf-8"), InputsFile, str(path))
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigError([Finding(str(path), f"cannot be read ({error})")]) from None
+
+
+def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
+    """Return a warning if the factor of the purchase price equals the VAT that bills add."""
+    if vat_percent <= 0.0 or abs(config.buy.factor - 1.0 - vat_percent / 100.0) > 1e-6:
+        return []
+    return [
+        f"the factor {config.buy.factor:g} of the buy prices looks like VAT, which bills add again "
+        f"(vat_percent = {vat_percent:g}); the operator's inputs.toml must give prices net of VAT"
+    ]
 
 
 def read_source(

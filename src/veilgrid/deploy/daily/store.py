@@ -9,6 +9,7 @@ import hashlib
 import json
 import re
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -16,7 +17,7 @@ import msgspec
 
 from veilgrid.config import load
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.gate_closure import RUN_ID, PlanningRun, local_gate_closure
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, set_toml_keys
 from veilgrid.deploy.settings import DEPLOYMENT_FILE, DeploymentFile, Settings, read_deployment
 from veilgrid.errors import ConfigError, SetupError
@@ -24,6 +25,7 @@ from veilgrid.pki import write_private
 
 DAILY_INPUTS_FOLDER: Final = "bulletins"
 _HISTORY_RUNS: Final = 200
+_REPLACED_RUN_FILE: Final = "replaced-run"
 T = TypeVar("T", OperatorInputs, DailyInputs)
 
 
@@ -47,6 +49,23 @@ def earlier_run_ids(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return the IDs of the most recent runs before the given one, oldest first."""
     names = sorted(path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
     return [name for name in names if name < planning_run.run_id][-_HISTORY_RUNS:]
+
+
+def has_daily_inputs(settings: Settings) -> bool:
+    """Return whether the complete daily inputs of any run are stored."""
+    folders = (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*")
+    return any(_path(settings, folder.name, DailyInputs).exists() for folder in folders)
+
+
+def mark_replaced(settings: Settings, run_id: str) -> None:
+    """Record that the operator plans the next day instead of this re-plan."""
+    _write(settings.state_folder / _REPLACED_RUN_FILE, run_id.encode())
+
+
+def is_replaced(settings: Settings, run_id: str) -> bool:
+    """Return whether the operator plans the next day instead of this re-plan."""
+    path = settings.state_folder / _REPLACED_RUN_FILE
+    return path.exists() and path.read_bytes() == run_id.encode()
 
 
 def announced_deployment(settings: Settings, inputs: OperatorInputs) -> DeploymentFile:
@@ -89,6 +108,8 @@ def membership_changes(
     )
     notices = [f"{node} has joined" for node in new if node not in old]
     notices += [f"{node} has left" for node in old if node not in new]
+    if settings.me.role == "site" and settings.node not in new:
+        notices = []  # It joined after gate closure, so its own list of members is the newer one.
     warnings = [
         f"the operator announces a new signing key for {node}; ask its owner whether that is right"
         for node, key in new.items()
@@ -97,9 +118,14 @@ def membership_changes(
     return notices, warnings
 
 
-def _previous_membership(settings: Settings, turn: PlanningRun) -> DeploymentFile:
+def _previous_membership(settings: Settings, planning_run: PlanningRun) -> DeploymentFile:
     """Return the membership of the last run whose inputs were accepted, or the installed one."""
-    for run_id in reversed(earlier_run_ids(settings, turn)):
+    # A re-plan of today may follow the run for tomorrow, so the order of the IDs is not enough.
+    closure_of = partial(local_gate_closure, settings.deployment)
+    names = (path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
+    closure = closure_of(planning_run.run_id)
+    run_ids = [name for name in names if RUN_ID.fullmatch(name) and closure_of(name) < closure]
+    for run_id in sorted(run_ids, key=closure_of, reverse=True):
         if (earlier := load_record(settings, run_id, DailyInputs)) is not None:
             with contextlib.suppress(ConfigError, SetupError):
                 return announced_deployment(settings, earlier.inputs)

@@ -247,7 +247,7 @@ class DeviceLink:
                 raise TransportError(problem)
             self._agent.log(problem)
         if is_first and not denied:
-            self._agent.log(f"{count} devices have their schedule at {where}")
+            self._agent.log(f"connected to the broker at {where}; device schedules: {count}")
         if is_first and not connection.is_v5:
             self._agent.log(
                 f"the broker at {where} lacks MQTT 5: it neither expires set-points nor reports "

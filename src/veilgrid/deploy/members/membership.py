@@ -1,4 +1,4 @@
-"""Add and remove members of a running deployment; changes apply from the next gate closure.
+"""Add and remove members of a running deployment; changes apply from the next planning run.
 
 A bus without a member is *vacant*. It belongs to the operator's own site process until a member
 takes it over. A new member receives a *bundle*: an archive with its certificate and configuration.
@@ -18,6 +18,7 @@ from veilgrid.deploy.enrolment import (
     REQUEST_SUFFIX,
     REQUESTS_FOLDER,
     SigningRequest,
+    approved_requests,
     decode_request,
     encode_request,
     pack_bundle,
@@ -86,6 +87,13 @@ def unused_name(folder: Path, bus: str) -> str:
 def has_joined_before(folder: Path, name: str) -> bool:
     """Return whether a present or former member has this name."""
     return is_valid_name(name) and (folder / REQUESTS_FOLDER / f"{name}{REQUEST_SUFFIX}").exists()
+
+
+def former_member_keys(folder: Path) -> dict[str, str]:
+    """Return the public signing keys of the processes that have left or were removed."""
+    present = {entry.node for entry in read_deployment(folder / DEPLOYMENT_FILE).process}
+    entries = (item.entry for request in approved_requests(folder) for item in request.processes)
+    return {entry.node: entry.verify_key for entry in entries if entry.node not in present}
 
 
 def _issue_invitation(
@@ -174,6 +182,8 @@ def add_member(folder: Path, request_path: Path) -> tuple[ProcessEntry, Path]:
 def remove_member(folder: Path, node: str) -> ProcessEntry:
     """Remove a site process from the membership file and return its entry; no data are deleted.
 
+    ``node`` is the name of the process, or that of its member.
+
     Raises
     ------
     InputError
@@ -183,9 +193,12 @@ def remove_member(folder: Path, node: str) -> ProcessEntry:
         operator_site = _operator_site_entry(folder, deployment)
         sites = [entry for entry in deployment.process if entry.role == "site"]
         members = {entry.node: entry for entry in sites if entry != operator_site}
+        if node not in members and f"{node}-site" in members:
+            node = f"{node}-site"
         if node not in members:
-            advice = f"members: {', '.join(members) or 'none'}"
-            raise InputError([Finding(node, "is not a member's site process", advice)])
+            names = (f"{name} at {', '.join(entry.buses)}" for name, entry in members.items())
+            problem, advice = "is not a member's site process", "; ".join(names) or "none"
+            raise InputError([Finding(node, problem, f"members: {advice}")])
         entries = _with_buses(
             deployment.process, operator_site, [*operator_site.buses, *members[node].buses]
         )
@@ -265,14 +278,32 @@ def _conflicts(
     if deployment.attested:
         advice = "set attested = false in deployment.toml on all hosts"
         yield Finding(name, "cannot provide the attestation evidence that is required", advice)
-    for bus in (bus for bus in buses if bus not in operator_site.buses):
-        yield Finding(
-            f"bus {bus}", "is not vacant", f"vacant buses: {', '.join(operator_site.buses)}"
-        )
+    yield from _bus_conflicts(folder, deployment, buses)
     if not buses or len(set(buses)) < len(buses):
         yield Finding(name, "names no bus, or the same bus twice")
     if set(operator_site.buses) <= set(buses):
         yield Finding(name, f"would leave {operator_site.node} without a bus")
+
+
+def _bus_conflicts(
+    folder: Path, deployment: DeploymentFile, buses: Sequence[str]
+) -> Iterator[Finding]:
+    """Yield an error for each bus that is not a vacant customer connection."""
+    network = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).network
+    kinds = {str(bus.name): bus.kind for bus in network.buses}
+    owners = {bus: entry.node for entry in deployment.process for bus in entry.buses}
+    operator_buses = _operator_site_entry(folder, deployment).buses
+    vacant = [bus for bus in operator_buses if kinds.get(bus) == "customer"]
+    for bus in buses:
+        if bus in vacant:
+            continue
+        if bus not in kinds:
+            problem = "does not exist in the network"
+        elif kinds[bus] != "customer":
+            problem = f"is a {kinds[bus]} bus, not a customer's connection"
+        else:
+            problem = f"is not vacant: it belongs to {owners.get(bus, 'no process')}"
+        yield Finding(f"bus {bus}", problem, f"vacant buses: {', '.join(vacant) or 'none'}")
 
 
 def _operator_site_entry(folder: Path, deployment: DeploymentFile) -> ProcessEntry:

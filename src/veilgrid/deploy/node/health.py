@@ -107,6 +107,10 @@ class StatusRegistry:
         else:
             self.update(state="failed", days_failed=status.days_failed + 1)
 
+    def record_absence(self, state: ProcessState, reason: str) -> None:
+        """Show why this process has no part in a run although nothing has failed."""
+        self.update(state=state, missing={}, left_out={}, warnings=(reason,))
+
     def record_result(self, line: bytes, time_s: float) -> None:
         """Publish and count one result of a committee."""
         self.result_lines.append(line)

@@ -9,6 +9,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.deploy.day_files import last_plan, read_measured_energy
+from veilgrid.deploy.devices.stored_energy import live_energy_mwh
 from veilgrid.deploy.settings import Settings
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
@@ -31,6 +32,8 @@ def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
         site["site"]: site["kept"] for site in last_plan(settings, planning_run.day, planning_run)
     }
     measured = read_measured_energy(settings.data_folder)
+    if settings.deployment.service_offset:
+        measured |= live_energy_mwh(settings, planning_run)
     elapsed_count = elapsed_interval_count(day.horizon, planning_run.replan_from)
 
     def earlier_plan(site: Site) -> Mapping[str, Any]:

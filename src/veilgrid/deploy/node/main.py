@@ -1,8 +1,8 @@
 """The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3].
 
 A *sealed* day is planned under MPC. The *daily inputs* are the prices, limit, members and public
-parameters that the operator publishes at each gate closure. A site that is excluded from a plan
-follows its *fallback*, which means that its devices run uncontrolled.
+parameters that the operator publishes at each gate closure. The devices of a site that is excluded
+from a plan keep an earlier plan of that day, or else run uncontrolled.
 """
 
 import contextlib
@@ -19,18 +19,25 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.daily.member import fetch_daily_inputs
+from veilgrid.deploy.daily.member import MembershipEnded, fetch_daily_inputs
+from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.operator import DailyInputsService, WaitCallback
-from veilgrid.deploy.daily.store import announced_deployment, membership_changes, settings_for_run
+from veilgrid.deploy.daily.store import (
+    announced_deployment,
+    has_daily_inputs,
+    membership_changes,
+    settings_for_run,
+)
 from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan, tariff_warnings
 from veilgrid.deploy.deployment_file import MPC_SCHEMES
-from veilgrid.deploy.gate_closure import PlanningRun, current_run, next_run
+from veilgrid.deploy.gate_closure import PlanningRun, current_run, next_run, preceding_day_ahead_run
+from veilgrid.deploy.members.leave import undone_leave_warnings
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.role_wiring import build_process_role
-from veilgrid.deploy.node.serve import ServeOptions, serve
+from veilgrid.deploy.node.serve import WAIT_WARNING_S, ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import (
     RunAborted,
@@ -46,6 +53,10 @@ from veilgrid.runtime.node import until_fatal
 from veilgrid.sealed.ledger.record import has_passed_power_flow
 
 _RETRY_S: Final = 5.0
+_RESTORE_WARNING: Final = (
+    "this folder appears to be restored from a backup; members who have joined, left or been "
+    "removed since then must do so again (docs/operator.md)"
+)
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -133,7 +144,7 @@ class DayRunner:
                 self._last_outcome.reason, ", ".join(self._last_outcome.culprits) or None
             )
         if not ended[0]:
-            _log.warning("stopped before the day had ended")
+            _log.warning("stopped before planning had finished")
         self._write(role, is_ended=ended[0])
         return 0 if ended[0] and is_usable_plan(self._last_outcome) else 1
 
@@ -144,7 +155,7 @@ class DayRunner:
             _log.info("step %d (%s): %s", outcome.step, outcome.kind, residual)
         elif protocol.is_abort(outcome):
             self._last_outcome = outcome
-            _log.error("the day has ended without a result: %s", outcome.reason)
+            _log.error("planning has ended without a result: %s", outcome.reason)
         elif protocol.is_result(outcome):
             self._last_outcome = outcome
             _log_end(outcome)
@@ -160,7 +171,7 @@ class DayRunner:
             excluded = {role.buses[int(bus)]: reason for bus, reason in reasons.items()}
         before = _by_site(self.settings, self.excluded)
         for site in sorted(excluded.keys() - before.keys()):
-            _log.warning("site %s is left out and follows its fallback: %s", site, excluded[site])
+            _log.warning("site %s is left out of the plan: %s", site, excluded[site])
         self.status_registry.update(left_out=excluded | before)
 
     def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
@@ -230,6 +241,8 @@ class DailyRunner:
 
             compile_storage_kernel()
         is_publisher = settings.deployment.daily_inputs_port and settings.me.role == "operator"
+        if is_publisher and _lacks_journals(settings):
+            _log.warning("%s", _RESTORE_WARNING)
         with (
             serve_requests(settings, self._service.respond)
             if is_publisher
@@ -260,7 +273,10 @@ class DailyRunner:
 
     def _await_gate_closure(self, upcoming: PlanningRun, failed_run: int | None) -> bool:
         """Wait for the next gate closure; return True if ``run`` is incremented for a retry."""
-        _log.info("%s is planned at its gate closure, in %s", upcoming.name, _time_until(upcoming))
+        if not self._stopped.is_set() and upcoming.gate_closure_s > time.time():
+            _log.info(
+                "the next planning run, %s, starts in %s", upcoming.name, _time_until(upcoming)
+            )
         while (
             remaining_s := upcoming.gate_closure_s - time.time()
         ) > 0 and not self._stopped.is_set():
@@ -275,11 +291,16 @@ class DailyRunner:
         """Repeat one planning run until it has ended or the next one is due."""
         end_s = next_run(self._read_settings().deployment, planning_run).gate_closure_s
         deadline_s = end_s
+        _log.info("the planning run %s is due", planning_run.name)
         if self._rehearsals:
             end_s, deadline_s = math.inf, time.time() + 2 * self._options.wait_s
         while True:
             try:
                 code, is_final = self._attempt(planning_run, end_s)
+            except MembershipEnded as notice:
+                _log.info("%s", notice)
+                self._status_registry.record_absence("ended", str(notice))
+                return 1
             except RunAborted as error:
                 _log.error("%s: %s", planning_run.name, error)
                 self._status_registry.update(
@@ -301,38 +322,28 @@ class DailyRunner:
     def _attempt(self, planning_run: PlanningRun, end_s: float) -> tuple[int, bool]:
         """Attempt a planning run; return the exit code, and whether that result is final."""
         settings, excluded_nodes = self._read_settings(), dict[str, str]()
-        out, inputs, key_warnings = (
-            self._output_folder(settings) / planning_run.run_id,
-            None,
-            list[str](),
-        )
+        output_folder, inputs, key_warnings = self._output_folder(settings), None, list[str]()
         self._status_registry.update(
             day=planning_run.name, state="waiting", left_out={}, warnings=()
         )
         if settings.deployment.daily_inputs_port:
-            pause = self._pause_until(end_s)
-            if settings.me.role == "operator":
-                daily_inputs = self._service.publish(
-                    planning_run, pause, retries=not self._rehearsals
-                )
-            else:
-                daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
+            planning_run, daily_inputs = self._exchange_inputs(settings, planning_run, end_s)
             inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.excluded)
             notices, key_warnings = membership_changes(settings, planning_run, inputs)
+            for notice in notices:
+                _log.info("%s: %s", planning_run.name, notice)
             # Changed keys are logged now, because the next run compares with these inputs even
             # if they are rejected below.
-            for notice in (*notices, *key_warnings):
-                _log.warning("%s: %s", planning_run.name, notice)
-            if all(
-                entry.node != settings.node
-                for entry in announced_deployment(settings, inputs).process
-            ):
-                excluded_nodes[settings.me.node] = "it was not a member at gate closure"
-            else:
-                settings = settings_for_run(settings, planning_run, daily_inputs)
-        warnings = (
-            tuple(tariff_warnings(settings, planning_run)) if inputs is None else inputs.warnings
-        )
+            for warning in key_warnings:
+                _log.warning("%s: %s", planning_run.name, warning)
+            announced = announced_deployment(settings, inputs).process
+            if all(entry.node != settings.node for entry in announced):
+                self._skip_as_new_member(planning_run)
+                return 1, True
+            warnings = (*inputs.warnings, *undone_leave_warnings(settings, planning_run))
+            settings = settings_for_run(settings, planning_run, daily_inputs)
+        else:
+            warnings = tuple(tariff_warnings(settings, planning_run))
         self._status_registry.update(
             warnings=(*warnings, *key_warnings),
             left_out=_by_site(settings, excluded_nodes),
@@ -341,9 +352,7 @@ class DailyRunner:
         for warning in warnings:
             _log.warning("%s: %s", planning_run.name, warning)
         for node, reason in excluded_nodes.items():
-            _log.warning(
-                "%s: %s is left out and follows its fallback: %s", planning_run.name, node, reason
-            )
+            _log.warning("%s: %s is left out of the plan: %s", planning_run.name, node, reason)
         if settings.me.node in excluded_nodes:
             self._status_registry.record_day_end(is_planned=False)
             self._write_exclusion(planning_run, excluded_nodes[settings.me.node])
@@ -353,7 +362,7 @@ class DailyRunner:
             wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,
             keeps_serving=not self._rehearsals,
-            out=out,
+            out=output_folder / planning_run.run_id,
         )
         day = DayRunner(
             settings,
@@ -369,18 +378,44 @@ class DailyRunner:
             self._stopped.set()
         return code, code not in (SetupError.exit_code, TransportError.exit_code)
 
+    def _exchange_inputs(
+        self, settings: Settings, planning_run: PlanningRun, end_s: float
+    ) -> tuple[PlanningRun, DailyInputs]:
+        """Publish or fetch the daily inputs; return them with the run to which they belong."""
+        pause = self._pause_until(end_s)
+        if settings.me.role == "operator":
+            daily_inputs = self._service.publish(planning_run, pause, retries=not self._rehearsals)
+        else:
+            daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
+        day_ahead_run = preceding_day_ahead_run(settings.deployment, planning_run)
+        if day_ahead_run and daily_inputs.inputs.run_id == day_ahead_run.run_id:
+            _log.info("the community begins with %s, whose gate closed last", day_ahead_run.name)
+            planning_run = day_ahead_run
+            self._status_registry.update(day=planning_run.name)
+        return planning_run, daily_inputs
+
+    def _skip_as_new_member(self, planning_run: PlanningRun) -> None:
+        """Report that a run's members were fixed before this process joined, which is no fault."""
+        reason = "it joined after gate closure and takes part from the next planning run on"
+        notice = f"this process is not in the plan of {planning_run.name}: {reason}"
+        _log.info("%s", notice)
+        self._status_registry.record_absence("waiting", notice)
+        self._write_exclusion(planning_run, reason)
+
     def _pause_until(self, end_s: float) -> WaitCallback:
         """Return a function that waits for the daily inputs until a deadline, and logs why."""
         if self._rehearsals:
             end_s = time.time() + self._options.wait_s
-        logged: set[str] = set()
+        logged: set[tuple[int, str]] = set()
+        warn_at_s = time.monotonic() + WAIT_WARNING_S
 
         def pause(seconds: float, waiting_for: dict[str, str]) -> None:
             missing = {name: f"{name}: {reason}" for name, reason in waiting_for.items()}
             self._status_registry.update(missing=missing)
-            if new_reasons := [reason for reason in missing.values() if reason not in logged]:
-                logged.update(new_reasons)
-                _log.warning("waiting for the day's inputs: %s", "; ".join(new_reasons))
+            level = logging.INFO if time.monotonic() < warn_at_s else logging.WARNING
+            if new_reasons := [text for text in missing.values() if (level, text) not in logged]:
+                logged.update((level, text) for text in new_reasons)
+                _log.log(level, "waiting for the daily inputs: %s", "; ".join(new_reasons))
             if self._stopped.wait(seconds) or time.time() >= end_s:
                 raise Unreachable(f"there are no daily inputs yet. {'; '.join(missing.values())}")
 
@@ -401,6 +436,11 @@ class DailyRunner:
             _log.error("%s cannot be written (%s)", path, error.strerror)
 
 
+def _lacks_journals(settings: Settings) -> bool:
+    """Return whether earlier runs are stored without their journals, which backups leave out."""
+    return has_daily_inputs(settings) and not any(settings.journal_path.parent.glob("*.journal"))
+
+
 def _by_site(settings: Settings, excluded_nodes: dict[str, str]) -> dict[str, str]:
     """Return the reason for each bus of the processes that are left out."""
     entries = [entry for entry in settings.deployment.process if entry.node in excluded_nodes]
@@ -419,7 +459,7 @@ def _notices(status_registry: StatusRegistry) -> dict[str, Any]:
 
 
 def _time_until(planning_run: PlanningRun) -> str:
-    minutes = max(round((planning_run.gate_closure_s - time.time()) / 60), 0)
+    minutes = math.ceil((planning_run.gate_closure_s - time.time()) / 60)
     return f"{minutes // 60} h {minutes % 60:02d} min"
 
 
@@ -462,7 +502,9 @@ def _log_end(outcome: Any) -> None:
         cost = "unknown" if outcome.cost is None else f"{outcome.cost:,.2f}"
         _log.info("%s: cost %s, %d iterations", outcome.status, cost, outcome.iterations)
         return
-    _log.info("the day has ended")
+    public_cost = (getattr(outcome, "public", {}).get("certificate") or {}).get("cost")
+    cost = "" if public_cost is None else f", total cost {public_cost:,.2f}"
+    _log.info("planning has finished: %s%s", _status(outcome), cost)
     absent = getattr(outcome, "public", {}).get("unrecorded")
     if absent:
         _log.warning("the ledger has no record of %s", ", ".join(absent))

@@ -30,6 +30,8 @@ _SAME_DAY_CHECK_S: Final = 3.0
 """The time for which a process whose day has ended checks whether its peers plan another day."""
 _SILENT_S: Final = 8.0
 """A peer that is silent for this time, four heartbeats, is reported as missing."""
+WAIT_WARNING_S: Final = 30.0
+"""Processes reach a run at different moments, so only a longer wait is logged as a warning."""
 _DAY_LENGTH_MAX: Final = 100
 _COMPACTION_INTERVAL_S: Final = 3600.0
 
@@ -81,7 +83,7 @@ class ProtocolSpec:
     has_ended: Callable[[Sequence[Any]], bool] = lambda _: False
     retain_records: Callable[[Sequence[Any]], Sequence[Any]] | None = None
     background_task: Callable[[NodeProcess], Coroutine[Any, Any, None]] | None = None
-    activity: str = "the day"
+    activity: str = "planning"
     state: ProcessState = "planning"
 
 
@@ -208,7 +210,7 @@ async def serve(
             if has_ended:
                 on_outcome(next(filter(protocol.is_result, records)))
             freeze_garbage_collector()
-            verb = "resumes" if node_process.record_count else "begins"
+            verb = "has resumed" if node_process.record_count else "has started"
             options.log(f"{protocol.activity} {verb}", False)
             if not progress.is_ended:
                 options.status_registry.update(state=protocol.state)
@@ -429,6 +431,7 @@ class PeerMonitor:
         self._settings, self._options = settings, options
         self._node_process, self._progress = node_process, progress
         self._reported_missing: dict[str, str] = {}
+        self._warn_at_s: dict[str, float] = {}
         self._reported_clocks: set[str] = set()
         self._rejected: set[str] = set()
         self._expires_s = options.status_registry.status.certificate_expires_s
@@ -461,7 +464,9 @@ class PeerMonitor:
             status_registry.update(missing={})
             return
         if time.time() >= self._options.until_s:
-            raise RunAborted("the next day begins", ", ".join(self._reported_missing) or None)
+            raise RunAborted(
+                "the next planning run is due", ", ".join(self._reported_missing) or None
+            )
         missing = _missing_reasons(self._settings, self._node_process)
         for node, seconds in self._node_process.idle_times_s.items():
             if seconds > _SILENT_S:
@@ -474,7 +479,8 @@ class PeerMonitor:
             or _without_numbers(reason) != _without_numbers(self._reported_missing[node])
         }
         if newly_missing:
-            log(f"waiting: {'; '.join(newly_missing.values())}", True)
+            log(f"waiting: {'; '.join(newly_missing.values())}", False)
+        self._warn_of_long_waits(missing)
         reconnected = [node for node in self._reported_missing if node not in missing]
         if reconnected:
             log(
@@ -482,6 +488,16 @@ class PeerMonitor:
                 False,
             )
         self._reported_missing = missing
+
+    def _warn_of_long_waits(self, missing: dict[str, str]) -> None:
+        now_s = time.monotonic()
+        self._warn_at_s = {
+            node: self._warn_at_s.get(node, now_s + WAIT_WARNING_S) for node in missing
+        }
+        if overdue := [node for node, due_s in self._warn_at_s.items() if due_s <= now_s]:
+            self._warn_at_s |= dict.fromkeys(overdue, math.inf)
+            reasons = "; ".join(missing[node] for node in overdue)
+            self._options.log(f"still missing after {WAIT_WARNING_S:g} s: {reasons}", True)
 
     def _check_evidence(self) -> None:
         """Report rejected evidence, and abort if too few parties remain to confirm a result."""

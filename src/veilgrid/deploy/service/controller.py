@@ -32,10 +32,17 @@ from veilgrid.control.realtime import (
 )
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
+from veilgrid.deploy.devices.stored_energy import StoredEnergyFile
 from veilgrid.deploy.service.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.deploy.service.meters import MeterHistory, MeterReading, parse_reading
 from veilgrid.deploy.service.planned_day import PlannedDay, load_planned_day
-from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS, ServiceStatus
+from veilgrid.deploy.service.status import (
+    DAY_SUMS,
+    ENVELOPES,
+    LIVE_SUMS,
+    WARNING_DELAY_S,
+    ServiceStatus,
+)
 from veilgrid.deploy.settings import Settings
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.forecast.profiles import HISTORY_DAYS
@@ -46,8 +53,6 @@ READING_AGE_MAX_S: Final = 15.0
 SUM_AGE_MAX_S: Final = 6.0
 SUMS_FOLDER: Final = "sums"
 _PLAN_SCAN_INTERVAL_S: Final = 0.9
-_WARNING_DELAY_S: Final = 30.0
-"""A site must have used a fallback for this long before it is reported."""
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -75,6 +80,8 @@ class Controller:
     ----------
     changed
         Is set when a reading or a sum has arrived, so that a step is worthwhile.
+    fallback_cause
+        The reason why no live sums arrive, as far as the site's service knows it.
     """
 
     def __init__(
@@ -82,7 +89,9 @@ class Controller:
     ) -> None:
         self._settings, self._clock, self._status = settings, clock, status or ServiceStatus()
         self.history, self.changed = MeterHistory(settings), threading.Event()
+        self.fallback_cause, self._stored_energy = "", StoredEnergyFile(settings)
         self._days: dict[tuple[Path, int], PlannedDay] = {}
+        self._loaded_s: dict[str, float] = {}
         self._scanned_s = -math.inf
         self._readings: dict[str, tuple[float, MeterReading]] = {}
         self._offers: tuple[float, dict[str, DemandCurve], Floats] = 0.0, {}, np.empty(0)
@@ -105,6 +114,7 @@ class Controller:
         self._readings[bus] = now_s, reading
         self.changed.set()
         self.history.add(bus, reading, now_s)
+        self._stored_energy.update(_stored_kwh(day.sites[bus].model, reading, day.base_kw), now_s)
         return ""
 
     def setpoints(self) -> dict[str, LiveSetpoint]:
@@ -255,14 +265,18 @@ class Controller:
                 _log.info("the control mode of %s is now %s", bus, mode)
         buses_by_mode: dict[str, list[str]] = {"plan": [], "self-consumption": [], "live": []}
         for bus, (mode, since_s) in self._modes.items():
-            if day is not None and now_s - since_s > _WARNING_DELAY_S:
+            if day is not None and now_s - since_s > WARNING_DELAY_S:
                 buses_by_mode[mode].append(bus)
         members = [] if day is None else day.members
         without_forecast = [bus for bus in members if day and not day.sites[bus].has_forecast]
-        without_sums = members if day and day.sums is None else []
+        # The sums and the envelopes are computed a few seconds after the plan.
+        is_new = day is not None and now_s - self._loaded_s[day.run_id] <= WARNING_DELAY_S
+        waiting = [] if is_new else members
+        without_sums = waiting if day and day.sums is None else []
         without_envelope = (
-            members if day and self._settings.deployment.risk and not day.envelopes else []
+            waiting if day and self._settings.deployment.risk and not day.envelopes else []
         )
+        cause = f"; {self.fallback_cause}" if self.fallback_cause else ""
         for service, buses, problem in (
             (
                 ENVELOPES,
@@ -277,7 +291,7 @@ class Controller:
             (
                 LIVE_SUMS,
                 buses_by_mode["self-consumption"],
-                "no sum arrives, so batteries follow the meter",
+                f"no live sum arrives, so batteries follow the site's own meter{cause}",
             ),
             (
                 DAY_SUMS,
@@ -304,7 +318,10 @@ class Controller:
             key = plan_path, plan_path.stat().st_mtime_ns
             day = self._days.get(key) or self._load_plan(plan_path, data_folder)
             days |= {key: day} if day.sites else {}
-        self._days = days
+        self._days, now_s = days, self._clock()
+        self._loaded_s = {
+            day.run_id: self._loaded_s.get(day.run_id, now_s) for day in days.values()
+        }
 
     def _load_plan(self, plan_path: Path, data_folder: Path) -> PlannedDay:
         day = load_planned_day(self._settings, plan_path, data_folder)
@@ -328,6 +345,18 @@ def _find_mismatch(model: SiteModel, reading: MeterReading, base_kw: float) -> s
                 f"has {stored_kwh:g} kWh for {store.device}, which holds {capacity_kwh:g} at most"
             )
     return ""
+
+
+def _stored_kwh(model: SiteModel, reading: MeterReading, base_kw: float) -> dict[str, float]:
+    """Return the energy of each stationary store, within its bounds so that a re-plan is feasible.
+
+    A charging session is left out, because a car that is late or absent could not catch up.
+    """
+    return {
+        store.device: float(np.clip(kwh, store.lower.min() * base_kw, store.upper.max() * base_kw))
+        for store in model.stores
+        if not store.has_window and (kwh := reading.devices[store.device].kwh) is not None
+    }
 
 
 def _with_reading(model: SiteModel, t: int, reading: MeterReading, base_kw: float) -> SiteModel:

@@ -16,7 +16,7 @@ from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Job, JobMessage, SumJob, job_id
-from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.deploy.service.status import OFFLINE, WARNING_DELAY_S, ServiceStatus
 from veilgrid.machine import (
     START,
     Compute,
@@ -75,6 +75,23 @@ class JobHost:
         self._started_s, self._issued_s = clock(), dict[str, float]()
         self._tick_count, self._last_seen = 0, dict[NodeId, int]()
         self._early_messages: dict[NodeId, deque[JobMessage]] = {}
+        self._offline_since_s: dict[str, float] = {}
+
+    def report_offline(self, expected: Collection[str]) -> None:
+        """Warn of those of the expected peers that have not been connected for some time."""
+        now_s, connected = self.clock(), self.connected()
+        self._offline_since_s = {
+            node: self._offline_since_s.get(node, now_s)
+            for node in sorted(expected)
+            if node not in connected
+        }
+        offline = [
+            node
+            for node, since_s in self._offline_since_s.items()
+            if now_s - since_s > WARNING_DELAY_S
+        ]
+        problem = f"{', '.join(offline)} {'is' if len(offline) == 1 else 'are'} offline"
+        self.status.set_warning(OFFLINE, problem if offline else "")
 
     def on_tick(self) -> list[Effect]:
         """Run the periodic work; this is called five times a second."""

@@ -5,6 +5,7 @@ their planned demand and forecast errors, once for each planning run.
 """
 
 import hashlib
+from typing import Literal
 
 import msgspec
 
@@ -80,7 +81,25 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     statements: dict[str, int] = {}
 
 
-Message = SumJob | BillJob | JobMessage | SumResult | SiteStatus | StatementDelivery
+class LiveSumShortage(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The operator's notice that too few sites or parties are available for a live sum."""
+
+    of: Literal["sites", "parties"]
+    available: int
+    needed: int
+
+    def __str__(self) -> str:
+        if self.of == "parties":
+            return f"{self.needed} parties are needed, but the operator reaches {self.available}"
+        return (
+            f"privacy requires fresh readings from {self.needed} site processes, but the operator "
+            f"counts {self.available}"
+        )
+
+
+Message = (
+    SumJob | BillJob | JobMessage | SumResult | SiteStatus | StatementDelivery | LiveSumShortage
+)
 
 
 def job_id(job: Job) -> bytes:

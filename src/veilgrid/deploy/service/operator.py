@@ -17,8 +17,14 @@ from veilgrid.deploy.service.bill_runs import OperatorBilling
 from veilgrid.deploy.service.bills import Archive
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import SUM_TIMEOUT_S, JobHost, job_kind
-from veilgrid.deploy.service.messages import Job, SiteStatus, SumJob, job_id
-from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS, ServiceStatus
+from veilgrid.deploy.service.messages import Job, LiveSumShortage, SiteStatus, SumJob, job_id
+from veilgrid.deploy.service.status import (
+    DAY_SUMS,
+    ENVELOPES,
+    LIVE_SUMS,
+    WARNING_DELAY_S,
+    ServiceStatus,
+)
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.session.coordinator import CommitteeReport, RoundCoordinator
 
@@ -42,6 +48,7 @@ class OperatorService(JobHost):
         self._billing = OperatorBilling(self, archive)
         self._statuses: dict[NodeId, SiteStatus] = {}
         self._last_live_sum_s = -math.inf
+        self._too_few_since_s = math.inf
         self._rotation = self._live_failures = 0
         self._sums_of_rotation: deque[bytes] = deque(maxlen=16)
         self._waiting_since_s: dict[tuple[str, int], float] = {}
@@ -79,7 +86,8 @@ class OperatorService(JobHost):
                 for node, status in self._statuses.items()
                 if status.is_live and node in current
             ]
-            effects += self._start_sum("", CURVE_LENGTH, sites)
+            effects += self._start_sum("", CURVE_LENGTH, sites) + self._report_shortage(sites)
+            self.report_offline([*current, *self.directory.parties])
         if "day" not in running:
             effects += self._start_day_sum(now_s)
         if "envelope" not in running:
@@ -146,6 +154,22 @@ class OperatorService(JobHost):
             timeout_ns=round(2e9 * max(self.settings.deployment.timeout_s, 45.0)),
         )
         return [*(Send(node, job) for node in (*chosen, *sites)), *self.start(job, machine)]
+
+    def _report_shortage(self, sites: list[NodeId]) -> list[Effect]:
+        """Tell the sites that are ready why there is no live sum, and warn if sites are lacking."""
+        now_s, needed = self.clock(), self.directory.group_size_min(sites)
+        is_too_few = 0 < len(sites) < needed
+        self._too_few_since_s = min(self._too_few_since_s, now_s) if is_too_few else math.inf
+        shortage = LiveSumShortage(of="sites", available=len(sites), needed=needed)
+        is_lasting = now_s - self._too_few_since_s > WARNING_DELAY_S
+        problem = f"batteries follow their own meters; {shortage}"
+        self.status.set_warning(LIVE_SUMS, problem if is_lasting else "")
+        if not is_too_few:
+            available = len(set(self.directory.parties) & set(self.connected()))
+            needed = 2 * self.directory.degree + 1
+            shortage = LiveSumShortage(of="parties", available=available, needed=needed)
+        is_short = shortage.available < shortage.needed
+        return [Send(site, shortage) for site in sites] if is_short else []
 
     def _start_day_sum(self, now_s: float) -> list[Effect]:
         """Start a plan's sums once all of its members are ready, or after a timeout.

@@ -31,7 +31,7 @@ from veilgrid.deploy.service.bills import (
 from veilgrid.deploy.service.controller import Controller, Summand
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
-from veilgrid.deploy.service.messages import SiteStatus, SumJob, SumResult, job_id
+from veilgrid.deploy.service.messages import LiveSumShortage, SiteStatus, SumJob, SumResult, job_id
 from veilgrid.deploy.service.periods import ended_periods, period_of_terms, site_rejection_reason
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import SetupError, VeilgridError
@@ -82,6 +82,9 @@ class SiteService(JobHost):
             self._complete_periods = tuple(
                 period.label for period in periods if has_complete_readings(self.settings, period)
             )
+        self.report_offline([self.directory.operator, *self.directory.parties])
+        if self.directory.operator not in self.connected():
+            self._controller.fallback_cause = "the operator is offline"
         records = self._records.by_label
         status = SiteStatus(
             is_live=self._controller.live_summand() is not None,
@@ -105,6 +108,8 @@ class SiteService(JobHost):
         try:
             if isinstance(message, SumResult):
                 self._on_result(sender, message)
+            elif isinstance(message, LiveSumShortage) and sender == self.directory.operator:
+                self._controller.fallback_cause = str(message)
             elif isinstance(message, StatementDelivery) and sender == self.directory.operator:
                 self._on_delivery(message)
             elif isinstance(message, SumJob) and self.accepts(sender, message):
@@ -126,6 +131,7 @@ class SiteService(JobHost):
             summand = controller.take_day_summand(job.plan)
         else:
             summand = controller.live_summand()
+            controller.fallback_cause = "the parties do not deliver the sums"
         if summand is None or not (job.is_envelope or summand.values.size == job.length):
             return []
         encoded, bound = encode_input(summand.values), self.input_bound(job, self.settings.node)

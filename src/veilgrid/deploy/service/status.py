@@ -9,6 +9,9 @@ from typing import Final
 LIVE_SUMS: Final = "live_sums"
 DAY_SUMS: Final = "day_ahead_sums"
 ENVELOPES: Final = "envelopes"
+OFFLINE: Final = "connections"
+WARNING_DELAY_S: Final = 30.0
+"""A fallback or a lost connection is reported only after this time, which covers a restart."""
 _log = logging.getLogger("veilgrid.node")
 
 
