@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from veilgrid.analytics.aggregate.confidence import DEFAULT_CONFIDENCE
 from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
@@ -176,5 +177,7 @@ def _fingerprint(
     ]
     rows.sort(key=lambda row: row[0])
     statistic = [spec.function, calibrated.level, spec.side, spec.count_min]
+    if spec.confidence != DEFAULT_CONFIDENCE:  # Stored hashes of the default stay valid.
+        statistic.append(spec.confidence)
     guarantee = [privacy.mode, privacy.epsilon, calibrated.plan.guarantee.delta, privacy.releases]
     return json.dumps([*statistic, *guarantee, rows]).encode()

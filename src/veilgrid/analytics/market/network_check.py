@@ -182,8 +182,13 @@ def _build_network_report(
         for zone_report in zone_reports
         if zone_report["volume"]
     )
+    # Every zone's report repeats the rows that were left out of the file.
+    rejected = list(zone_reports[0]["rejected"])
+    for zone_report in zone_reports[1:]:
+        rejected += [entry for entry in zone_report["rejected"] if entry not in rejected]
     report = {
         **zone_reports[0],
+        "rejected": rejected,
         "price": price / volume if volume else None,
         "volume": volume,
         "welfare": sum(zone_report["welfare"] for zone_report in zone_reports),

@@ -272,7 +272,7 @@ def _collect_flags(
         book,
         price,
         volume,
-        _counterfactual_prices(orders, quantised, rule),
+        _counterfactual_prices(orders, quantised, rule, outcome.sample_seed),
         sample_seed=outcome.sample_seed,
         is_strict=rule == TRADE_REDUCTION,
     )
@@ -314,7 +314,7 @@ def _list_trades(
 
 
 def _counterfactual_prices(
-    orders: Orders, quantised: QuantisedOrders, rule: str
+    orders: Orders, quantised: QuantisedOrders, rule: str, sample_seed: int
 ) -> dict[str, float | None]:
     """Return the price that would result if each high-priced seller bid the median."""
     suspects = find_high_sellers(orders.book)
@@ -322,7 +322,7 @@ def _counterfactual_prices(
         return {}
     book, multipliers = quantised.book, _multipliers(orders.weights)
     curves = SupplyDemandCurves(
-        quantised.ticks, cap_fixed_point(book) * multipliers, book.is_buy, rule
+        quantised.ticks, cap_fixed_point(book, sample_seed) * multipliers, book.is_buy, rule
     )
     rows: dict[str, list[int]] = {name: [] for name in suspects}
     for row in np.flatnonzero(~book.is_buy).tolist():
