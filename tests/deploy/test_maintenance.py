@@ -21,6 +21,7 @@ from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.maintenance import background_maintenance, prune
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import StatusRegistry
+from veilgrid.deploy.node.main import _lacks_journals
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
@@ -55,12 +56,17 @@ def test_a_backup_made_as_the_manual_says_restores_a_community(tmp_path: Path) -
     page = (ROOT / "docs" / "operator.md").read_text()
     backup, restore = re.findall(r"^    (.*tar .*)$", page, re.MULTILINE)
     community, first = Community(tmp_path), PlanningRun(0.0, "2026-06-01")
+    operator = community.settings("operator")
+    assert not _lacks_journals(operator)
     with serve_requests(community.settings("operator"), community.service.respond):
         bulletin = community.open(first, SITES)
+    operator.journal_path.with_name("day.journal").touch()
+    assert not _lacks_journals(operator)
     for name in ("dso", "anna"):
         subprocess.run(["sh", "-ec", backup.replace("DIR", name)], cwd=tmp_path, check=True)
         shutil.rmtree(tmp_path / name)
         subprocess.run(["sh", "-ec", restore.replace("DIR", name)], cwd=tmp_path, check=True)
+    assert _lacks_journals(operator), "the operator warns of what a restore loses"
     for node in ("operator", "party-1", "anna-site"):
         assert check_files(community.settings(node), time.time()) == []
     with serve_requests(community.settings("operator"), community.service.respond):

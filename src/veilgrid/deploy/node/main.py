@@ -344,13 +344,12 @@ class DailyRunner:
             settings = settings_for_run(settings, planning_run, daily_inputs)
         else:
             warnings = tuple(tariff_warnings(settings, planning_run))
-        self._status_registry.update(
-            warnings=(*warnings, *key_warnings),
-            left_out=_by_site(settings, excluded_nodes),
-            missing={},
-        )
         for warning in warnings:
             _log.warning("%s: %s", planning_run.name, warning)
+        warnings = (*warnings, *key_warnings)
+        self._status_registry.update(
+            warnings=warnings, left_out=_by_site(settings, excluded_nodes), missing={}
+        )
         for node, reason in excluded_nodes.items():
             _log.warning("%s: %s is left out of the plan: %s", planning_run.name, node, reason)
         if settings.me.node in excluded_nodes:
