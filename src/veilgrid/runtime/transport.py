@@ -415,6 +415,7 @@ class Endpoint:
     async def _admit_incoming(self, sock: socket.socket) -> None:
         try:
             timeout_s = self.limits.handshake_timeout_s
+            key_proof = self._key_proof
             secured = await tls_handshake(sock, self._server_context, timeout_s, is_server=True)
             try:
                 identity = identity_of(secured.getpeercert())
@@ -430,7 +431,7 @@ class Endpoint:
         except Unreachable as error:
             _log.info("an incoming connection was closed: %s", error)
             return
-        self._connect(secured, identity)
+        self._connect(secured, identity, key_proof)
 
     def _admit(self, identity: Identity) -> None:
         """Raise :class:`HandshakeFailed` unless the certificate's holder may connect."""
@@ -488,6 +489,7 @@ class Endpoint:
     async def _connect_to(self, peer: Peer) -> Connection:
         timeout_s = self.limits.handshake_timeout_s
         sock = await open_socket(peer.node, peer.host, peer.port, timeout_s)
+        key_proof = self._key_proof
         secured = await tls_handshake(sock, self._client_context, timeout_s, is_server=False)
         try:
             identity = identity_of(secured.getpeercert())
@@ -497,9 +499,10 @@ class Endpoint:
         except HandshakeFailed:
             secured.close()
             raise
-        return self._connect(secured, identity)
+        return self._connect(secured, identity, key_proof)
 
-    def _connect(self, sock: ssl.SSLSocket, identity: Identity) -> Connection:
+    def _connect(self, sock: ssl.SSLSocket, identity: Identity, key_proof: bytes) -> Connection:
+        """Send the hello; ``key_proof`` is of the handshake's key, which may have been rotated."""
         self.metrics.connections += 1
         connection = Connection(self, sock, identity)
         self._connections.add(connection)
@@ -510,7 +513,7 @@ class Endpoint:
             link.delivered,
             self._run,
             self.clock(),
-            self._key_proof,
+            key_proof,
         )
         connection.post(wire.HELLO, msgspec.msgpack.encode(hello))
         return connection
