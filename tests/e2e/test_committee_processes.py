@@ -144,6 +144,6 @@ def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     assert (apart.mode, together.mode) == (PROCESSES, "one process")
     assert 0 < apart.bytes_sent < 2 * together.bytes_sent
     seeded = Committee.fresh(3, 1, b"e2e", 7)
-    with pytest.raises(InputError, match="one process only"):
+    with pytest.raises(InputError, match="needs a single process"):
         secure_round(seeded, names, inputs, task, processes=True)
     assert "tests.support.committee_liars" not in sys.modules

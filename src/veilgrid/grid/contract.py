@@ -183,7 +183,7 @@ def _meter_block(site: Site, charges: Charges, horizon: Horizon, base_mva: float
 
     ``peak`` has one variable per interval: the running maximum of import above the earlier peak.
     """
-    low, high = (base_mva * peak_minus_import for peak_minus_import in _demand_range(site))
+    low, high = (base_mva * bound for bound in _demand_range(site))
     builder = BlockBuilder(horizon, base_mva)
     builder.add_variable("import", 0.0, np.clip(high, 0.0, charges.import_max_mw))
     builder.add_variable("export", 0.0, np.clip(-low, 0.0, charges.export_max_mw))

@@ -65,8 +65,6 @@ class OperatorArguments(msgspec.Struct, frozen=True, tag=True):
     public: bytes
     demand_p: bytes
     demand_q: bytes
-    voltage_min_pu: float | None
-    voltage_max_pu: float | None
 
 
 class SiteProcessArguments(msgspec.Struct, frozen=True, tag="GroupArguments"):
@@ -151,8 +149,6 @@ def operator_arguments(day: Day, limits: Limits, membership: LedgerMembership) -
         pack_public(PublicDay.of(day, limits)),
         encode_doubles(demand_p),
         encode_doubles(demand_q),
-        day.network.voltage_min_pu,
-        day.network.voltage_max_pu,
     )
 
 
@@ -268,10 +264,7 @@ def build_operator(
     )
     if demand_p is None or demand_q is None:
         raise ValueError("the public parameters must have one forecast for each bus and interval")
-    limits = arguments.voltage_min_pu, arguments.voltage_max_pu
-    forecasts = RegisteredForecasts(
-        demand_p=demand_p, demand_q=demand_q, voltage_min_pu=limits[0], voltage_max_pu=limits[1]
-    )
+    forecasts = RegisteredForecasts(demand_p=demand_p, demand_q=demand_q)
     membership = with_keys(arguments.membership, verify_keys)
     return Operator(me, membership, public, forecasts, signer, records)
 

@@ -95,14 +95,10 @@ class RegisteredForecasts:
     ----------
     demand_p, demand_q : (bus, interval), per-unit
         Forecasts of what happens without coordination.
-    voltage_min_pu, voltage_max_pu
-        The network's own limits, for the AC check.
     """
 
     demand_p: Floats
     demand_q: Floats
-    voltage_min_pu: float | None = None
-    voltage_max_pu: float | None = None
 
 
 class Operator:
@@ -633,11 +629,13 @@ class Operator:
         low, high = float(magnitude.min()), float(magnitude.max())
         is_rated = bool(np.isfinite(tree.rating_pu).any())
         loading = float(state.loading[:, state.is_converged].max()) if is_rated else None
-        bounds = self.forecasts.voltage_min_pu, self.forecasts.voltage_max_pu
+        # These limits are by bus, in per-unit of the tree's base.
+        lower, upper = self.public.public_parameters.voltage_limits
+        voltage = np.abs(state.voltage).T
         is_ac_passed = (
             bool(state.is_converged.all())
-            and (bounds[0] is None or low >= bounds[0] - 1e-6)
-            and (bounds[1] is None or high <= bounds[1] + 1e-6)
+            and (lower is None or bool((voltage >= lower - 1e-6).all()))
+            and (upper is None or bool((voltage <= upper + 1e-6).all()))
             and (loading is None or loading <= 1.0 + 1e-6)
         )
         return low, high, loading, is_ac_passed

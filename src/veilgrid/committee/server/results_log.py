@@ -74,7 +74,7 @@ def summarise_result(result: dict[str, Any]) -> str:
     """Summarise a result in one line."""
     prefix = f"round {result['round']}"
     if result.get("volume") == 0:
-        return f"{prefix}: nobody of {result['accepted']} sources trades"
+        return f"{prefix}: none of the {result['accepted']} sources trades"
     if result["value"] is None:
         return f"{prefix}: withheld: {withholding_reason(result)}"
     count = result["accepted"] + len(result["rejected"])

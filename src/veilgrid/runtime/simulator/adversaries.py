@@ -245,22 +245,22 @@ class Rushing:
 def tampered(rng: random.Random, message: Any) -> Any:
     """Return a copy of ``message`` in which one field, at any depth, is changed."""
     if isinstance(message, msgspec.Struct):
-        names = [name for name in message.__struct_fields__ if _is_mutable(getattr(message, name))]
+        names = [name for name in message.__struct_fields__ if _can_tamper(getattr(message, name))]
         if not names:
             return message
         name = rng.choice(names)
         return msgspec.structs.replace(
             message, **{name: _mutate_value(rng, getattr(message, name))}
         )
-    return _mutate_value(rng, message) if _is_mutable(message) else message
+    return _mutate_value(rng, message) if _can_tamper(message) else message
 
 
-def _is_mutable(value: Any) -> bool:
+def _can_tamper(value: Any) -> bool:
     """Return whether :func:`tampered` can make a changed copy of a value."""
     if isinstance(value, list | tuple | dict):
         return bool(value)
     if isinstance(value, msgspec.Struct):
-        return any(_is_mutable(getattr(value, name)) for name in value.__struct_fields__)
+        return any(_can_tamper(getattr(value, name)) for name in value.__struct_fields__)
     return isinstance(value, int | float | str | bytes | bytearray | memoryview)
 
 
@@ -284,7 +284,7 @@ def _mutate_value(rng: random.Random, value: Any) -> Any:
         case list() | tuple():
             index = rng.randrange(len(value))
             items = list(value)
-            if _is_mutable(items[index]):
+            if _can_tamper(items[index]):
                 items[index] = tampered(rng, items[index])
             else:
                 del items[index]

@@ -20,7 +20,7 @@ same without a coordinator, also with a ledger), ``masked`` (exchange ADMM on ra
 subproblems, whose linear cost is c') and ``sealed`` (exchange ADMM under MPC). Under ``neighbour``,
 a refusing site attacks the paper's consensus ADMM between adjacent buses. A site's *bid* is the
 optimisation problem to which it commits at gate closure. A site's *fallback* is its uncoordinated
-schedule, which it follows if it is excluded; some explanations call it the site's forecast.
+schedule, which it follows if it is excluded.
 """
 
 from collections.abc import Callable
@@ -380,7 +380,7 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
     if setting.is_gain(gain) and not is_identified:
         explanation = "its falsified iterates were accepted"
         return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
-    explanation += "; it is excluded and its forecast is used instead"
+    explanation += "; it is excluded and its fallback schedule is used instead"
     return setting.result(
         case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost, culprit=culprit
     )
@@ -428,8 +428,8 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
     if plan.status is not RunStatus.CONVERGED:
         return _report_stalled(setting, case, plan)
     explanation = {
-        "exchange": "identified as unresponsive; its registered forecast is used instead",
-    }.get(setting.scheme, "no bid arrives; its registered forecast is used instead")
+        "exchange": "identified as unresponsive; its fallback schedule is used instead",
+    }.get(setting.scheme, "no bid arrives; its fallback schedule is used instead")
     return _report_contained(setting, day.cost(plan.setpoints), explanation)
 
 

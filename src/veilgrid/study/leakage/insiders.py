@@ -266,7 +266,7 @@ def attack_with_other_parameters(
     if received is None:
         guess = np.zeros_like(target.truth)
     else:
-        guess = _subtract_seeds(received.submission.correction, [received.seeds], target)
+        guess = _remove_known_masks(received.submission.correction, [received.seeds], target)
     outcomes = [outcome for party in parties[1:] for outcome in run.outcomes[party.me]]
     culprits = {name for outcome in outcomes for name in getattr(outcome, "culprits", [])}
     method = "its own seeds and all messages after a mismatch of public parameters"
@@ -294,10 +294,12 @@ def attack_with_stolen_keys(
     correction = views.parties[0].mailbox(target.task).received[target.client].submission.correction
     role = f"{KEY_THIEF}, and of keys of the day" if with_ephemeral_keys else KEY_THIEF
     method = f"{len(seeds)} of {len(views.parties)} seed ciphertexts decrypted"
-    return score_against_baseline(target, role, _subtract_seeds(correction, seeds, target), method)
+    return score_against_baseline(
+        target, role, _remove_known_masks(correction, seeds, target), method
+    )
 
 
-def _subtract_seeds(
+def _remove_known_masks(
     correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target
 ) -> Floats:
     """Return the target's part of the correction plus the expansions of the known seeds.

@@ -245,7 +245,7 @@ def _attack_shares(
         ]
         guesses = {
             "a share taken as the value": observations[0],
-            "the input minus the expansion of the known seeds": observations[-1],
+            "the input masked by the unknown seeds": observations[-1],
         }
         if not is_self_predictable(target.truth):
             method = "least squares on shares, fitted to half of the truth"
