@@ -227,6 +227,11 @@ class OperatorBilling:
             is_past_startup = now_s - self._started_s > deployment.timeout_s
             late = record.site_nodes() - complete
             if late and not (now_s >= deadline_s and is_past_startup and versions):
+                if now_s >= deadline_s:
+                    return (
+                        f"The readings of {_format_nodes(late)} are overdue. They will be "
+                        "estimated once other members have reported theirs."
+                    )
                 deadline = datetime.fromtimestamp(deadline_s, zone)
                 return (
                     f"The readings of {_format_nodes(late)} are missing. From {deadline.day} "
