@@ -55,6 +55,21 @@ def test_a_site_that_falls_silent_midway_is_named(
     assert "site home is left out of the plan: it sent nothing" in caplog.text
 
 
+def test_a_members_ignored_file_is_a_warning_of_its_planning_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    community, registry = Community(tmp_path), StatusRegistry("anna", "site")
+    (community.settings("anna-site").owner_folder / "mine.csv").write_text("time,home-1\n")
+    turn = current_run(community.settings("operator").deployment, time.time())
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    monkeypatch.setattr("veilgrid.deploy.node.main.current_run", lambda *_: turn)
+    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", lambda _: 0)
+    with serve_requests(community.settings("operator"), community.service.respond):
+        community.open(turn, ("site-1", "anna-site", "ben-site"))
+        assert DailyRunner(lambda: community.settings("anna-site"), OPTIONS, registry, 1).run() == 0
+    assert "mine.csv: is not read" in registry.status.warnings[-1]
+
+
 def test_a_late_member_learns_that_it_was_left_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from tests.support.community import Community, veilgrid
 from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.day_files import data_warnings, snapshot_at_gate_closure
 from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.service.forecasts import open_member_history
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
@@ -75,6 +76,13 @@ def test_the_table_of_a_day_needs_only_the_own_bus(data: Path) -> None:
     (data / DAY / "load_p_kw.csv").write_text(LOAD.replace("0.8", "much"))
     with pytest.raises(InputError, match=f"{DAY}/load_p_kw.csv row 3, column home-2"):
         veilgrid("verify", "home-2")
+
+
+def test_the_history_needs_only_the_own_bus(data: Path) -> None:
+    history = shutil.copytree(data, data.parent / "copy").rename(data / "history")
+    (history / "load_p_kw.csv").write_text(LOAD)
+    scenario = open_member_history(read_settings(Path("home-2/nodes/home-2-site.toml")))
+    assert 1000 * scenario.load_p_mw.sum() == pytest.approx(17.7)
 
 
 def test_everything_that_is_ignored_has_a_warning(data: Path) -> None:

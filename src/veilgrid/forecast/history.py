@@ -148,12 +148,15 @@ def parse_date(value: str | date, option: str) -> date:
 
 
 def open_history(
-    source: str | Path | Scenario, forecasts: str | Path | None = None, days_ahead: int = 0
+    source: str | Path | Scenario,
+    forecasts: str | Path | None = None,
+    days_ahead: int = 0,
+    own_buses: tuple[str, ...] | None = None,
 ) -> History:
     """Read all days of a scenario folder, workbook or bundled scenario.
 
     ``forecasts`` is a folder of external forecasts. Prices are read for up to ``days_ahead`` days
-    after the last reading.
+    after the last reading. With ``own_buses``, only these buses need a load.
 
     Raises
     ------
@@ -167,7 +170,7 @@ def open_history(
         files = _read_files(path) if path else {}
         if not (files and path and (path.is_dir() or path.suffix.lower() == ".xlsx")):
             open_scenario(source)  # This reports what is wrong with the path.
-        recording = read_recording(files, days_ahead)
+        recording = read_recording(files, days_ahead, own_buses)
     scenario, external, diagnostics = recording.scenario, {}, Diagnostics()
     series = measured_series(scenario)
     if forecasts is not None:

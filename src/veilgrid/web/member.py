@@ -250,7 +250,8 @@ def member_view(
 def read_own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
     """Return a site process's own scenario, a typical day; None if its files are invalid."""
     folder = process.owner_folder if process.file.data else Path(process.scenario)
-    return host.try_read(folder, open_member_data)
+    buses = process.me.buses if process.file.data else None
+    return host.try_read(folder, lambda path: open_member_data(path, buses))
 
 
 def unmetered_buses(scenario: Scenario) -> set[str]:

@@ -29,7 +29,12 @@ from veilgrid.deploy.daily.store import (
     settings_for_run,
 )
 from veilgrid.deploy.daily.transport import serve_requests
-from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan, tariff_warnings
+from veilgrid.deploy.day_files import (
+    data_warnings,
+    snapshot_at_gate_closure,
+    store_plan,
+    tariff_warnings,
+)
 from veilgrid.deploy.deployment_file import MPC_SCHEMES
 from veilgrid.deploy.gate_closure import PlanningRun, current_run, next_run, preceding_day_ahead_run
 from veilgrid.deploy.members.leave import undone_leave_warnings
@@ -357,6 +362,7 @@ class DailyRunner:
             self._write_exclusion(planning_run, excluded_nodes[settings.me.node])
             return 1, True
         settings = snapshot_at_gate_closure(settings, planning_run, inputs)
+        self._status_registry.update(warnings=(*warnings, *data_warnings(settings)))
         options = RunOptions(
             wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,

@@ -86,7 +86,7 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
         )
         raise ConfigError([Finding(f"{settings.path}, key data", problem, "see docs/deploy.md 4")])
     folder = settings.data_folder
-    scenario = open_member_data(folder)
+    scenario = open_member_data(folder, settings.me.buses)
     day = scenario.day()
     findings = [
         Finding(str(folder), problem, "only your numbers may differ from the public parameters")

@@ -145,7 +145,9 @@ def open_member_history(settings: Settings) -> Scenario:
         The folder is invalid.
     """
     try:
-        return open_history(settings.owner_folder / HISTORY_FOLDER).scenario
+        return open_history(
+            settings.owner_folder / HISTORY_FOLDER, own_buses=settings.me.buses
+        ).scenario
     except InputError as error:
         errors = [replace(item, where=f"{HISTORY_FOLDER}/{item.where}") for item in error.findings]
         raise InputError(errors) from None
