@@ -284,7 +284,7 @@ def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
 
     monkeypatch.setattr(member, "call_operator", call_operator)
     shutil.rmtree(anna.state_folder / "bulletins" / str(DAYS[2]))
-    impatient = replace_field(anna, deployment=replace(anna.deployment, patience_s=0))
+    impatient = replace_field(anna, deployment=replace(anna.deployment, timeout_s=0))
     bulletin = member.fetch_daily_inputs(impatient, PlanningRun(0.0, str(DAYS[2])), lambda *_: None)
     assert bulletin.inputs.buy == pytest.approx(1e3 * buying_prices(DAYS[1]))
     assert objection_of(week, anna) == ""

@@ -69,7 +69,7 @@ def community_terms(net, key, shares=None, spans=None, **more):
 
 def expected_totals(terms, net):
     """Return the eight totals of each member in kWh and currency; NaN rows are missing members."""
-    present, missing = terms.presence(), np.isnan(net).all(axis=1)
+    present, missing = terms.membership_mask(), np.isnan(net).all(axis=1)
     net = np.where(present & ~missing[:, None], net, 0)
     average = net.clip(min=0).sum(axis=0) / np.maximum(present[~missing].sum(axis=0), 1)
     net[missing] = average * present[missing]

@@ -233,10 +233,10 @@ def _not_carried(deviant: Deviant, effect: Send, variant: str) -> list[Effect]:
     if variant == "silent":
         return []
     party, sealed = deviant.party, effect.message
-    inside = b"" if variant == "empty" else deviant.rng.randbytes(len(sealed.inside))
+    inside = b"" if variant == "empty" else deviant.rng.randbytes(len(sealed.ciphertext))
     if variant == "nonsense" and deviant.rng.random() < 0.5:
         data = deviant.rng.randbytes(100)
-        inside = SealedBox(PublicKey(sealed.box)).encrypt(data)
+        inside = SealedBox(PublicKey(sealed.encryption_key)).encrypt(data)
     text = _relay._signed_bytes(b"sealed", party.session, sealed, inside)
     return [
         Send(
