@@ -59,7 +59,7 @@ def test_a_development_policy_accepts_it_and_says_that_it_is_no_hardware(
     assert "hardware=False" in repr(provider)
     assert "not hardware" in NAME
     assert SoftwareProvider.hardware is False
-    assert caplog.text.count("hardware=False") >= 2
+    assert caplog.text.count("not hardware") >= 2
 
 
 def test_no_policy_accepts_it_that_was_not_told_to(provider: SoftwareProvider) -> None:

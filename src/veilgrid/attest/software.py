@@ -71,7 +71,7 @@ class SoftwareProvider:
         self._signer = Signer(Secret(_derive_key(root, b"quote")))
         self._has_quoted = False
         self.measurement = measure_package() if measurement is None else measurement
-        _log.warning("attestation by %s: hardware=False, for development only", NAME)
+        _log.warning("attestation is simulated in %s, which is for development only", NAME)
 
     @classmethod
     def create(cls, path: Path) -> "SoftwareProvider":
@@ -118,7 +118,7 @@ class SoftwareProvider:
         signature = self._signer.sign(DOMAIN, statement.signed)
         signed = msgspec.structs.replace(statement, signature=signature)
         level = logging.DEBUG if self._has_quoted else logging.WARNING
-        _log.log(level, "quoted by %s: hardware=False", NAME)
+        _log.log(level, "the attestation evidence of this process comes from %s", NAME)
         self._has_quoted = True
         return Evidence(kind="software", statement=msgspec.msgpack.encode(signed))
 

@@ -98,7 +98,7 @@ def appraise(
         contents = replace(contents, issued_s=challenged_s)
     problems = (*contents.problems, *_policy_problems(contents, policy, now_s, report_data))
     if warn_if_software and not problems and not claims.hardware:
-        _log.warning("accepted evidence of kind software: hardware=False, for development only")
+        _log.warning("accepted evidence from software (not hardware); use it for development only")
     return Appraisal(claims=claims, problems=problems, registers=contents.registers)
 
 

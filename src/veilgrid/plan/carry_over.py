@@ -195,7 +195,7 @@ def with_initial_energy(
             else:
                 carried.append((energy, initial))
         devices.append(updated)
-    if carried:
+    if any(energy != initial for energy, initial in carried):
         carried_kwh, file_kwh = (sum(energies) * 1000.0 for energies in zip(*carried, strict=True))
         subject = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
         problem = f"{subject} with the {carried_kwh:,.4g} kWh that {source}, not with the "
