@@ -1,7 +1,8 @@
-"""The HTML report of an aggregate: result, distribution, trimmed readings and weight history.
+"""The HTML report of a weighted statistic of meter readings, computed by multi-party computation.
 
-A *round* is one computation of the aggregate by the *committee*, the parties of the multi-party
-computation. A *source* is a meter or another provider of one reading.
+It shows the result, the distribution of the readings, the trimmed tails and the history of the
+weights. A *round* is one computation of the statistic by the *committee*, the computing parties. A
+*source* is a meter or another provider of one reading.
 """
 
 import json
@@ -35,11 +36,11 @@ def write_page(
     report
         The JSON object of ``veilgrid aggregate``.
     plan
-        The public parameters of the round.
+        The public parameters of the round: the encoding, bounds and weights of the readings.
     values : (source,)
         The readings from the local input table; the committee revealed none of them.
     weight_history
-        The number of each recorded round and each source's share of the weight in it.
+        The number of each recorded round and each source's fraction of the total weight in it.
     """
     charts = [
         chart
@@ -62,6 +63,7 @@ def write_page(
 
 
 def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the label and value of each key result in the page's header."""
     facts = [
         ("accepted", f"{report['accepted']}"),
         ("rejected", f"{len(report['rejected'])}"),
@@ -80,7 +82,12 @@ def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _plot_distribution(
     report: Mapping[str, Any], plan: RoundPlan, values: Sequence[float | None]
 ) -> Chart | None:
-    """Plot the weight per bin, the trimmed tails, and the result with its interval."""
+    """Plot the weight per bin, the trimmed tails, and the result with its interval.
+
+    If the sources have baselines (expected readings), the statistic is taken over the ratio of each
+    reading to that source's median at comparable times (``typical_readings``), so the ratios are
+    plotted.
+    """
     low, high = plan.lower / plan.scale, plan.upper / plan.scale
     typical_values = np.ones(len(low)) if plan.typical_readings is None else plan.typical_readings
     rows = [

@@ -1,7 +1,9 @@
 """Descriptions of the checks of a run: optimality, power flow, settlement and infeasibility.
 
-A summary is the JSON object of ``veilgrid run --json``. Its key ``gap_of_choices`` is the part of
-the optimality gap that is due to integer decisions, and ``lacking`` lists unserved demand.
+A *summary* is the JSON object of ``veilgrid run --json``. Its key ``gap_of_choices`` is the part of
+the optimality gap that is due to integer decisions, ``lacking`` lists unserved demand, and
+``findings`` the limits that are violated in the AC power flow. A *site* is the load and devices of
+one bus; its ``alone`` cost is what it pays if it optimises by itself.
 """
 
 import math
@@ -52,7 +54,7 @@ GAP_TOLERANCE = 1e-5
 
 
 def describe_certificate(summary: Mapping[str, Any]) -> Fact | None:
-    """Describe the optimality certificate."""
+    """Describe the optimality certificate: the duality gap and the largest constraint violation."""
     entry = get_object(summary, "certificate")
     if not entry:
         return None
@@ -81,7 +83,11 @@ def describe_certificate(summary: Mapping[str, Any]) -> Fact | None:
 def describe_ac_check(
     summary: Mapping[str, Any], low: float | None, high: float | None
 ) -> Fact | None:
-    """Describe whether the plan passed the AC power flow."""
+    """Describe whether the plan passed the AC power flow.
+
+    ``low`` and ``high`` are the voltage limits in per-unit, or ``None`` where there is no limit
+    that all buses share.
+    """
     entry = get_object(summary, "ac_check")
     if not entry:
         return None
@@ -135,7 +141,7 @@ def settlement_checks(
                 verdict="good" if is_rational else "bad",
             )
         )
-    if is_joint(summary.get("scheme")):
+    if is_joint(summary.get("scheme")):  # The planning method coordinates the sites.
         checks.append(_describe_make_whole(entry, currency))
     for key, value in entry.items():
         amount = as_number(value)
@@ -146,7 +152,11 @@ def settlement_checks(
 
 
 def _describe_make_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
-    """Describe the make-whole payments and the incentive for false bids under this rule."""
+    """Describe the make-whole payments and the incentive to misreport under this rule.
+
+    These payments compensate the sites that would otherwise pay more than on their own. A "false
+    bid" in the text is a site's misreport of its devices or costs.
+    """
     transfers = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
     received = [amount for amount in transfers if amount >= HALF_A_CENT]
     label = "Paid to sites that would lose"

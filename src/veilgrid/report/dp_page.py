@@ -1,8 +1,10 @@
 """The HTML report of a differentially private aggregate: its accuracy and the budget spent.
 
-The page may be published: it shows no reading and no noise-free value. In the JSON object, ``feed``
-is a running total under continual observation, with its releases in ``each``, and ``course`` is the
-budget's history as pairs of a release count and the cumulative epsilon.
+The page may be published: it shows no reading and no noise-free value. The aggregate is computed by
+the parties of a multi-party computation (the *committee*) from one reading of each meter (a
+*source*). In the JSON object, ``feed`` is a running total under continual observation, with its
+releases in ``each``, and ``course`` is the budget's history as pairs of a release count and the
+cumulative epsilon.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,8 @@
-"""The report of many feeders: the largest savings, binding limits and days without a plan."""
+"""The report of many feeders: the largest savings, binding limits and days without a plan.
+
+In the rows and the summary, ``cost_alone`` is the cost if every site optimises by itself,
+``saving`` is what planning together saves against it, and ``why`` is the reason for a failure.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -116,5 +120,6 @@ def _unplanned_days(summary: Mapping[str, Any]) -> list[dict[str, str]]:
 def _table(
     title: str, columns: list[str], rows: Sequence[tuple[str, ...]]
 ) -> tuple[str, list[str], Sequence[tuple[str, ...]]]:
+    """Return the title, columns and rows of a table, cut to :data:`TABLE_ROWS_MAX` rows."""
     suffix = f", the first {TABLE_ROWS_MAX} of {len(rows):,}" if len(rows) > TABLE_ROWS_MAX else ""
     return title + suffix, columns, rows[:TABLE_ROWS_MAX]

@@ -1,4 +1,9 @@
-"""Render a report as one self-contained HTML file, which needs no network and no other file."""
+"""Render a report as one self-contained HTML file, which needs no network and no other file.
+
+A *scheme* is the method by which the sites (the loads and devices of each bus) arrive at a plan,
+such as a central optimisation or ADMM. The stand-alone baseline lets each site optimise by itself;
+a *joint* scheme coordinates them.
+"""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -46,7 +51,7 @@ RUN_PLOTTERS = (
     plot_loading,
     plot_convergence,
 )
-"""The functions that plot a run: the plan and its value, the network, then convergence."""
+"""The functions that plot a run, in the page's order: dispatch and money, network, convergence."""
 COMPARED_METRICS = (
     ("saving", "saving against the stand-alone baseline (%)", 1.0),
     ("iterations", "iterations", 1.0),
@@ -75,8 +80,10 @@ def run_texts(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
     """Return the texts and tables of a run that the report and the dashboard show.
 
     The keys are also JSON keys of the dashboard. ``over`` is the line above the headline,
-    ``scheme_words`` describes the scheme, ``obstacles`` explains infeasibility and shortfalls,
-    ``remarks`` lists warnings, and ``exposed`` says which role saw which data.
+    ``scheme_words`` describes the scheme, ``facts`` lists the key results, ``verdicts`` the
+    optimality and AC power flow checks, and ``checks`` those of the settlement. ``obstacles``
+    explains infeasibility and unserved demand, ``remarks`` lists warnings, and ``exposed`` says
+    which role saw which data.
     """
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
     period = run_text.describe_period(horizon)
@@ -138,7 +145,11 @@ def render_compare(comparison: Mapping[str, Any]) -> str:
 
 
 def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the comparison table, with one row per scheme."""
+    """Return the comparison table, with one row per scheme.
+
+    ``how`` describes the scheme, ``ac`` says whether its plan passed the AC power flow check, and
+    ``seen_by`` names the role that sees a site's data.
+    """
     return [
         {
             "scheme": str(run.get("scheme")),

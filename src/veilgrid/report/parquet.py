@@ -4,7 +4,8 @@ days.parquet/<feeder>.parquet       one row per day: cost, saving and binding li
 <table>.parquet/<feeder>.parquet    the tables of all plans: buses, branches, devices, ...
 
 Each table begins with the columns ``feeder`` and ``day``. A feeder's ``days`` file is written last
-and holds a digest of its task, so that an interrupted run can skip the finished feeders.
+and holds a digest of its input files and planning options, so that a resumed run can skip the
+finished feeders.
 """
 
 import shutil
@@ -40,8 +41,9 @@ SCHEMA: Final = pa.schema(
 )
 """The columns of ``days``, which are the same for a feeder without any plan.
 
-``why`` is the reason for the status. ``is_certified`` and ``is_sound`` say whether the plan passed
-the optimality check and the AC power flow check.
+``why`` is the reason for the status, and ``cost_alone`` the cost if every site optimises by itself.
+``is_certified`` says whether the plan passed the optimality check, and ``is_sound`` whether it
+passed the AC power flow check. ``limits`` names the binding network limits.
 """
 
 _DIGEST_KEY: Final = b"veilgrid task"
@@ -57,7 +59,7 @@ class DataSet:
     feeders
         Names of all feeders that may be written.
     tables
-        Names of the tables besides ``read_days``.
+        Names of the tables besides ``days``.
     is_resumed
         Whether the results of an earlier run are kept instead of removed.
 
@@ -98,7 +100,7 @@ class DataSet:
             raise _not_writable(folder, error) from error
 
     def is_finished(self, feeder: str, digest: str) -> bool:
-        """Return whether the same task of this feeder was finished before."""
+        """Return whether this feeder has complete results for the inputs with this digest."""
         path = self._path(DAYS_TABLE, feeder)
         try:
             metadata = (pq.read_schema(path).metadata or {}) if path.is_file() else {}
@@ -113,7 +115,7 @@ class DataSet:
         days: Sequence[Mapping[str, Any]],
         tables: Mapping[str, pd.DataFrame],
     ) -> None:
-        """Write a feeder's tables, ``read_days`` last, replacing any earlier ones.
+        """Write a feeder's tables, ``days`` last, replacing any earlier ones.
 
         Raises
         ------

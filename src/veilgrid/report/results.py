@@ -6,9 +6,9 @@ scenario/            the scenario folder that was planned
 <table>.parquet      the six tables of :class:`veilgrid.plan.tables.Tables`
 <table>.csv          the small tables: substation, iterations, settlement
 devices.csv          each device's power and stored energy, in kW and kWh
-sites/<site>.csv     the same for each site, one row per interval
+sites/<site>.csv     the same for each bus with a load or device, one row per interval
 report.html          the HTML report
-ledger.json          the ledger export, if the scheme has a ledger
+ledger.json          the export of the pBFT ledger, if the planning method uses one
 """
 
 import errno
@@ -170,7 +170,8 @@ def read_run(path: Path) -> RunRecord:
     scenario = Scenario.read(path / SCENARIO_FOLDER, best_effort=True)  # It was planned already.
     starts = interval_starts(scenario.horizon)
     for name, table in tables.items():
-        # Parquet loses changes of the UTC offset, and devices of version 0.1 have no times.
+        # The start times are rebuilt: Parquet loses changes of the UTC offset, and the devices
+        # table that veilgrid 0.1 wrote has no such column.
         if START_COLUMN in COLUMNS[name] and (len(table) or START_COLUMN not in table):
             table[START_COLUMN] = starts.take(table["interval"].to_numpy())
         tables[name] = table[list(COLUMNS[name])]
@@ -182,7 +183,7 @@ def read_run(path: Path) -> RunRecord:
 
 
 def find_damaged_files(path: Path) -> list[Finding]:
-    """Read all files of a run folder and return those that are missing or were changed.
+    """Return an error for each file in the manifest that is missing or was changed.
 
     Raises
     ------

@@ -1,7 +1,9 @@
 """The HTML reports of the ``capacity`` and ``market`` commands.
 
-The *committee* is the set of parties of the multi-party computation, and a *round* is one market
-clearing. A *flag* marks a participant that is suspected of manipulation.
+Both results come from a multi-party computation, whose parties are the *committee*. ``capacity``
+computes the firm capacity of a fleet of devices at a given confidence level. ``market`` clears a
+double auction; a *round* is one clearing, and a *flag* marks a participant that is suspected of
+manipulation and gets a lower weight in the next round.
 """
 
 import json
@@ -29,7 +31,7 @@ LISTED_TRADES_MAX: Final = 200
 
 
 def write_page(out: Path, name: str, report: Mapping[str, Any], page: str) -> Path:
-    """Write the JSON object and the page into a folder; return the path of the page.
+    """Write ``report`` as ``<name>.json`` and ``page`` as ``report.html``; return the latter path.
 
     Raises
     ------
@@ -132,6 +134,8 @@ def render_market(
     """Render the JSON object of ``veilgrid market --json`` and the curves of its bids as a page.
 
     With several rounds, the curves are those of the last round.
+
+    ``is_buy``, ``prices`` and ``quantities`` have one entry per order.
     """
     rounds = report.get("rounds", [])
     last = rounds[-1] if rounds else report

@@ -1,4 +1,8 @@
-"""Descriptions of aggregate, capacity and market results, for the terminal and the HTML report."""
+"""Descriptions of aggregate, capacity and market results, for the terminal and the HTML report.
+
+``report`` is the JSON object of ``veilgrid aggregate`` (a statistic of meter readings), ``veilgrid
+capacity`` (the firm capacity of a fleet of devices) or ``veilgrid market`` (a double auction).
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -9,8 +13,9 @@ from veilgrid.analytics.capacity.query import SADDLEPOINT_DEVICES_MIN
 def recommended_commitment(report: Mapping[str, Any]) -> tuple[float, str]:
     """Return the power in kW that a fleet should commit to, and the basis of that value.
 
-    ``capacity_kw`` is exact for small fleets and accurate for large ones. In between it is only a
-    rough estimate, so the certified lower bound is recommended instead.
+    ``capacity_kw`` is exact for small fleets (method ``counts``), and a saddlepoint approximation
+    otherwise, which is accurate for large fleets. In between it is only a rough estimate, so the
+    guaranteed lower bound ``certified_kw`` is recommended instead.
     """
     confidence = f"{100 * report['confidence']:g} % confidence"
     estimate, bound = report["capacity_kw"], report["certified_kw"]
@@ -76,7 +81,11 @@ def describe_trade(trade: Mapping[str, Any], units: Mapping[str, str]) -> str:
 
 
 def describe_network(check: Mapping[str, Any]) -> str:
-    """State whether the network can carry the trades, with the local time of the interval."""
+    """State whether the network can carry the trades, with the local time of the interval.
+
+    ``check`` is the result of the power flow check. ``withheld`` says that the trades were
+    cancelled because of it, and ``findings`` lists the violated limits.
+    """
     if check["passed"]:
         low, high = check["vm_min_pu"], check["vm_max_pu"]
         verdict = f"carries the trades, voltages {low:.4f} to {high:.4f} pu"

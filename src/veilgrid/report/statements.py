@@ -1,7 +1,8 @@
-"""Members' billing statements and the operator's table of accounts as HTML and CSV.
+"""The billing statements of an energy community's members, and its accounts, as HTML and CSV.
 
-The sharing *key* is the rule that allocates the members' feed-in to their consumption. A billing
-period is *closed* once its bill has been archived; after that it can only be corrected.
+The accounts are the community operator's table of all members. The sharing *key* is the rule that
+allocates the members' feed-in to their consumption. A billing period is *closed* once its bill has
+been archived; after that it can only be corrected.
 """
 
 from collections.abc import Sequence
@@ -35,6 +36,7 @@ KEY_DESCRIPTIONS: Final = {
     "hybrid": "by each member's agreed share, and any rest in proportion to remaining demand",
     "repeated": "by each member's agreed share, repeatedly, until none was left or needed",
 }
+"""How each sharing key allocates the feed-in, as a phrase for the statements."""
 
 
 def save_bill(bill: Bill, folder: str | PathLike[str]) -> ClosedBill:
@@ -135,7 +137,11 @@ def accounts_html(bill: Bill) -> str:
 
 
 def statement_csv(statement: Statement, terms: BillingTerms) -> str:
-    """Return a statement with one row for each metered energy, line and sum."""
+    """Return a statement with one row for each metered energy, line and sum.
+
+    ``drawn`` is the energy imported at the member's meter, and ``total_alone`` is what the member
+    would pay without energy sharing.
+    """
     totals = statement.totals
     rows: list[Sequence[object]] = [
         ("drawn", f"{totals.drawn / MICRO:.6f}", "kWh", "", ""),

@@ -1,7 +1,10 @@
 """The summary of a planned day: the JSON object that ``veilgrid run --json`` prints.
 
-docs/cli.md describes the keys, whose spelling is fixed. ``lacking`` lists unserved demand,
-``remarks`` warnings, ``exposed`` which role sees which data, and ``opened`` the public outputs of
+docs/cli.md describes the keys, whose spelling is fixed. ``scheme`` is the planning method and
+``coordination`` its ADMM variant. ``alone`` refers to the baseline in which each site (the load and
+devices of one bus) optimises by itself. ``lacking`` lists unserved demand, ``remarks`` warnings,
+``findings`` the limits violated in the AC power flow, and ``replans`` earlier plans that failed
+that check. ``exposed`` says which role sees which data, and ``opened`` holds the public outputs of
 the multi-party computation. ``gap_of_choices`` is the optimality gap due to integer decisions.
 """
 
@@ -99,6 +102,7 @@ def _residual(last: float | None, certified: float | None) -> float | None:
 
 
 def _certificate(plan: DayPlan) -> Summary:
+    """Return the optimality certificate: its residuals, duality gap and lower bound."""
     certificate = plan.certificate
     if certificate is None:
         return {
@@ -145,6 +149,11 @@ def _no_settlement() -> Summary:
 
 
 def _settlement(plan: DayPlan) -> Summary:
+    """Return the payments and the congestion rent, converted from millionths to currency units.
+
+    ``alone`` says whether the baseline respects the network's limits or only follows the tariff.
+    ``rent_expected`` is the rent recomputed from the shadow prices, as a cross-check.
+    """
     settlement = plan.settlement
     if settlement is None:
         return _no_settlement()
@@ -169,7 +178,10 @@ def _settlement(plan: DayPlan) -> Summary:
 
 
 def obstacle_summary(obstacle: InfeasibleLimit) -> Summary:
-    """Return one entry of ``infeasible`` in ``run --json`` and ``attack --json``."""
+    """Describe a network limit that cannot be met, as an entry of the JSON key ``infeasible``.
+
+    Both ``run --json`` and ``attack --json`` have this key.
+    """
     fields = {
         "limit": obstacle.limit,
         "bus": obstacle.bus,

@@ -1,8 +1,10 @@
 """Plain-language descriptions of a run: its outcome, cost and savings.
 
-A summary is the JSON object of ``veilgrid run --json``. *Alone* is the stand-alone baseline, in
-which each site optimises by itself, and a *joint* scheme is any other. The key ``opened`` holds the
-public outputs of a multi-party computation.
+A *summary* is the JSON object of ``veilgrid run --json``. A *site* is the load and devices of one
+bus, and the *scheme* is the planning method. *Alone* is the stand-alone baseline, in which each
+site optimises by itself; a *joint* scheme coordinates the sites. The key ``opened`` holds the
+public outputs of a multi-party computation, among them ``fallback``, which is true if the sites
+found no common plan and each uses its fallback schedule.
 """
 
 import math
@@ -16,6 +18,7 @@ from veilgrid.plan.schemes import is_joint
 
 SCHEME_DESCRIPTIONS = {name: scheme.description for name, scheme in schemes.SCHEMES.items()}
 DATA_VISIBILITY = {name: scheme.seen_by for name, scheme in schemes.SCHEMES.items()}
+"""For each scheme, the role that sees a site's data."""
 RECOMMENDED_SCHEMES = schemes.RECOMMENDED_SCHEMES
 
 STATUS_DESCRIPTIONS = {

@@ -1,4 +1,9 @@
-"""The charts of a run other than the feeder diagram; each is ``None`` without data to show."""
+"""The charts of a run other than the feeder diagram; each is ``None`` without data to show.
+
+A *site* is the load and devices of one bus, and ``alone`` refers to the baseline in which each site
+optimises by itself. ``view.day`` is the dispatch problem of the planned horizon. Colours such as
+``@plan`` are names that the page resolves from its style sheet.
+"""
 
 import math
 from collections.abc import Sequence
@@ -36,6 +41,7 @@ from veilgrid.report.plots.style import (
 from veilgrid.report.units import SITE_UNITS, Units
 
 INJECTING = {"pv": "solar", "wind": "wind", "generator": "generators", "battery": "battery"}
+"""The legend's name for each kind of device that can feed in."""
 CONSUMING = {
     "flexible_load": "flexible load",
     "ev_charger": "vehicle charging",
@@ -97,6 +103,7 @@ def _power_hover_template(units: Units, name: str) -> str:
 def _area_trace(
     view: PlotData, group: str, name: str, colour: str, values: Floats
 ) -> dict[str, Any]:
+    """Return a filled trace in the stack ``group``, which is ``above`` or ``below`` zero."""
     opacity = "" if group == "above" else "/0.55"
     return step_line(
         view,
@@ -312,7 +319,7 @@ def plot_convergence(view: PlotData) -> Chart | None:
         return None
     currency = escape_label(view.day.currency)
     names = ("primal (pu)", f"dual ({currency}/pu)")
-    is_sealed = uses_mpc(view.scheme)
+    is_sealed = uses_mpc(view.scheme)  # ADMM ran under secure multi-party computation.
     if is_sealed:  # Residuals stay secret; only the step length and the duality gap are revealed.
         names = ("step length", f"gap ({currency})")
     chart_layout = layout(
@@ -378,7 +385,10 @@ def _decades_per_tick(values: Floats) -> int | None:
 
 
 def plot_savings(view: PlotData) -> Chart | None:
-    """Plot each site's saving against planning alone, sorted, without an empty substation bus."""
+    """Plot each site's saving against its stand-alone cost, largest first.
+
+    Buses without costs or payments are left out, and so is a substation without load or devices.
+    """
     table = view.tables.settlement
     empty_substation = passive_substation(view.day)
     active = table[(table[["payment", "cost", "cost_alone"]].abs() > NEGLIGIBLE_MONEY).any(axis=1)]

@@ -1,9 +1,12 @@
-"""The feeder diagram: a tree layout in which no buses or labels overlap.
+"""The voltage charts: the range of voltages over time, and the feeder drawn as a tree.
 
-Each bus is placed at its depth (the number of branches to the substation). The longest path through
-each subtree forms a straight row. The laterals that branch off it are packed above and below, the
-farthest from the substation first, each into the nearest row that is free over its whole length
-[after Reingold and Tilford 1981].
+The tree is laid out so that no buses or labels overlap. Each bus is placed at its depth (the number
+of branches to the substation). The longest path through each subtree forms a straight row. The
+laterals that branch off it are packed above and below, the farthest from the substation first, each
+into the nearest row that is free over its whole length [after Reingold and Tilford 1981].
+
+The charts compare the plan with operation without coordination (``uncontrolled`` in the names of
+columns and colours). ``view.day`` is the dispatch problem of the planned horizon.
 """
 
 from dataclasses import dataclass, field
@@ -279,6 +282,7 @@ def _excess(values: Floats, network: Network) -> Floats:
 
 
 def _limits_for_json(network: Network, side: int) -> list[float | None] | None:
+    """Return each bus's lower (``side`` 0) or upper (1) voltage limit; ``None`` if absent."""
     limits = network.voltage_limits_pu[side]
     return None if limits is None else json_numbers(limits)
 

@@ -20,6 +20,9 @@ from veilgrid.report.plots.style import MISSING_CODE, PlotData
 def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name: str) -> go.Figure:
     """Return one chart of a plan in the report's light colours.
 
+    ``day`` is the dispatch problem that was solved, ``tables`` are its results, and ``scheme``
+    names the planning method. ``name`` selects the chart, such as ``dispatch`` or ``prices``.
+
     Raises
     ------
     InputError

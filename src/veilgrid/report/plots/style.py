@@ -24,7 +24,9 @@ from veilgrid.report.units import Units
 MISSING_CODE = 65535
 """The 16-bit code of a missing value in a packed array."""
 LABELS_MAX = 20
+"""The maximum number of names on the axis of a bar chart."""
 ROW_LABELS_MAX = 8
+"""The maximum number of names on the axis of a heat map."""
 LABEL_LENGTH_MAX = 18
 CELLS_MAX = 80_000
 """The maximum size of a (bus, interval) array in the page; larger ones skip intervals."""
@@ -45,6 +47,7 @@ class Chart:
     figure
         ``data``, ``layout`` and, for the feeder, the data of its slider.
     height : px
+        Its height in the page.
     """
 
     name: str
@@ -60,13 +63,17 @@ class PlotData:
 
     Attributes
     ----------
+    day
+        The dispatch problem that was solved: its horizon, network and sites.
+    tables
+        The results of the run.
     times
         The starts of all intervals and the end of the last one, in local time. They include the
         UTC offset if daylight saving time changes within the horizon.
     zone
         The time zone of ``times``.
     scheme
-        The run's scheme; empty if it does not matter.
+        The name of the run's planning method; empty if it does not matter.
     """
 
     day: Day
