@@ -14,7 +14,8 @@ class ScenarioData:
     """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented.
 
     ``buy`` and ``sell`` are the import and export prices. ``remarks`` holds the reader's warnings.
-    ``own_buses`` is set if the files are those of one member, whose loads need only these columns.
+    ``own_buses`` is set if the files belong to one member of an energy community: it names that
+    member's buses, which are the only ones that need a load.
     """
 
     name: str

@@ -70,6 +70,7 @@ def unused_files(files: Iterable[str], standard_names: Sequence[str]) -> list[st
 
 
 def _suggest_spelling(name: str, standard_names: Sequence[str]) -> str:
+    """Suggest the standard name that a table's file name resembles; empty if there is none."""
     is_table = _EXTENSIONS.search(name) and not name.casefold().endswith(".json")
     # The name cop.csv is so short that it resembles unrelated ones, such as log.csv and costs.csv.
     return (
@@ -80,7 +81,7 @@ def _suggest_spelling(name: str, standard_names: Sequence[str]) -> str:
 
 
 def _match_file_name(name: str, standard_names: Sequence[str]) -> tuple[str, str] | None:
-    """Return the ``standard_names`` file that a name refers to, and the unit in the name."""
+    """Return the entry of ``standard_names`` that a file name refers to, and the unit in it."""
     extension = _EXTENSIONS.search(name)
     if extension is None or extension.end() < len(name) or not extension.start():
         return None

@@ -16,8 +16,8 @@ def open_scenario(
 ) -> Scenario:
     """Read the scenario in a folder or workbook, or the bundled one of that name.
 
-    With ``best_effort``, devices may require more energy than they can get. With ``own_buses``,
-    the folder is that of a community's member, and only these buses need a load.
+    With ``best_effort``, devices may require more energy than they can get. With ``own_buses``, the
+    folder belongs to one member of an energy community, and only these buses need a load.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""Move a typical day to a date, and apply the tables that were written for that date."""
+"""Move a template scenario to a date, and apply the tables that were written for that date."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,13 +20,13 @@ def move_to_date(typical: Scenario, day: str, zone: str, files: Mapping[str, byt
     Parameters
     ----------
     typical
-        The scenario of a typical day.
+        The template: the scenario of a representative day, whose tables apply by default.
     day
         The date, such as ``2026-06-01``.
     zone
         The time zone to use if the scenario has none. If empty, the scenario's offset is kept.
     files
-        The files of that date by name. Each table replaces the one of the typical day.
+        The files of that date by name. Each table replaces the template's.
 
     Raises
     ------

@@ -1,6 +1,9 @@
 """Read the files of a scenario folder into domain objects, collecting all errors at once.
 
-The draft (:class:`~veilgrid.scenario.partial.PartialScenario`) holds what has been read so far.
+The *draft* (:class:`~veilgrid.scenario.partial.PartialScenario`) holds what has been read so far. A
+*source* is one file of a time series table, with its reading options from ``scenario.toml``. A
+*member* is a customer of the energy community; a member's folder starts as a template from the
+community's operator, with placeholder tables for the member to fill.
 """
 
 import math
@@ -49,7 +52,7 @@ _PLACEHOLDERS = {
 }
 """The tables that a member's template has without content, and the form of their rows."""
 SHORTENED_FRACTION_MIN = 0.75
-"""A day is shortened to the end of its prices only if this share of it remains."""
+"""The horizon is shortened to the end of its prices only if this fraction of it remains."""
 
 
 def read_files(
@@ -59,6 +62,10 @@ def read_files(
     own_buses: tuple[str, ...] | None = None,
 ) -> tuple[dict[str, Any] | None, Diagnostics]:
     """Read a scenario from the contents of its files.
+
+    With ``best_effort``, devices may require more energy than they can get. With ``own_buses``, the
+    files are a member's, and only these buses need a load. If the tariff ends early and
+    ``interval_count`` is not set, the horizon may be shortened to the intervals that have prices.
 
     Returns
     -------

@@ -1,8 +1,9 @@
 """Scenarios without network data: a building or a community that is given by its members.
 
-Every member is connected to one common connection point by a lossless branch without a rating, so
-the rest of the program treats the scenario like any other. The members are listed in ``buses.csv``
-or, without that file, they are the columns of the load table.
+A member is one customer, such as a flat or a home. Every member is connected to one common
+connection point by a lossless branch without a rating, so the rest of the program treats the
+scenario like any other. The members are listed in ``buses.csv`` or, without that file, they are the
+columns of the load table. ``draft`` holds what has been read of the scenario so far.
 """
 
 import re
@@ -47,7 +48,7 @@ def _warn_of_misspelt_members(draft: PartialScenario, names: list[str]) -> None:
     """Warn if the setting ``columns`` adds a member whose name resembles that of another."""
 
     def numbering(name: str) -> list[str]:
-        # The members flat-1 and flat-2, or flat-a and flat-b, are neighbours and not misspellings.
+        # Names such as flat-1 and flat-2, or flat-a and flat-b, are not misspellings of each other.
         return re.findall(r"\d+|(?<![^\W_])[^\W_]$", name.casefold())
 
     mapped = [name for source in draft.sources.get(_LOADS, ()) for name in source.columns]

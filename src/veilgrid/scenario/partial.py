@@ -50,6 +50,7 @@ _PRICE_ALIASES: Final = {
 }
 """Common names of the columns of a tariff."""
 _SINGLE_MEMBER: Final = "home"
+"""The name of the member if the load table is one meter's export and no owner is known."""
 
 
 @dataclass
@@ -62,10 +63,22 @@ class PartialScenario:
         For each table of the format, the (first) file that holds it.
     is_best_effort
         True if devices may require more energy than they can get.
+    settings
+        The valid keys of ``scenario.toml``.
+    bus_lines
+        The row number of each bus in ``buses.csv``.
+    branches, branch_rows
+        Each branch with its row number in ``branches.csv``, and the rows by that number.
+    devices, devices_table
+        Each device's row with its parsed values, and the whole table of ``devices.csv``.
+    series
+        The devices' time series, by name (such as ``available_mw``) and device.
     alignments
         By file, the alignment of its rows with the intervals.
     sources, downloads
         The sections of the settings for each table, and the files that they name.
+    unused_files
+        The files that look like tables but have no standard name and that no section names.
     summed_columns
         By file and name, the columns whose sum is a series that has no column of that name.
     priced_intervals
@@ -97,7 +110,7 @@ class PartialScenario:
     def read_entity_table(
         self, file: str, required: Sequence[str], optional: Sequence[str] = ()
     ) -> Table | None:
-        """Read a table of entities, converting its values to the standard units."""
+        """Read a table with one row per bus, branch, device or contract, in the standard units."""
         if file not in self.files:
             return None
         # Line data ignore power_unit.
@@ -113,7 +126,7 @@ class PartialScenario:
         return read_table(self.files[file].name, self.files[file].data, schema, self.diagnostics)
 
     def download_advice(self, file: str) -> str:
-        """Return how to name an unused file as a missing table; empty if there is none."""
+        """Return advice on using an unread file as the missing table; empty if none is unread."""
         if not self.unused_files:
             return ""
         setting = f'file = "{self.unused_files[0]}" under {section_header(file)}'

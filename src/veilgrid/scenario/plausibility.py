@@ -1,6 +1,8 @@
 """Check that the numbers of a scenario are plausible, to catch wrong units such as kW for MW.
 
-A value is rejected only if no network could carry it. Merely unusual values get a warning.
+A value is rejected only if no network could carry it. Merely unusual values get a warning. Both are
+reported to ``draft``, the state of the scenario's reader. A site is the load and devices of one
+bus.
 """
 
 from typing import Any, Final
@@ -20,13 +22,17 @@ POWER_PER_KV = 8.0
 OHM_PER_KV = 5.0
 """The largest plausible impedance in Ohm per kV. Such a branch carries less than kV/10 MW."""
 RATING_PER_KV = 40.0
+"""The largest plausible branch rating in MVA per kV of nominal voltage."""
 CHARGING_PER_KV_SQUARED = 0.05
+"""The largest plausible line charging in Mvar per squared kV of nominal voltage."""
 PRICE_MAX = 50_000.0
 """A price in currency/MWh above every market's cap in the :data:`MAJOR_CURRENCIES`."""
 OTHER_CURRENCY_PRICE_MAX = 50_000_000.0
 MAJOR_CURRENCIES = ("EUR", "USD", "GBP", "CHF", "CNY", "AUD", "CAD", "DKK", "SEK", "NOK", "PLN")
 VOLTAGE_SQUARED_RANGE = (0.25, 2.25)
+"""The plausible squared voltages in per-unit under the loads alone, by LinDistFlow."""
 SPIKE_FACTOR = 300.0
+"""A load or price that exceeds the median of its series by this factor may be a typing error."""
 LOW_VOLTAGE_MAX_KV = 1.0
 LOW_VOLTAGE_MEAN_MW = 0.05
 LOW_VOLTAGE_PEAK_MW = 0.25
@@ -120,7 +126,7 @@ def _check_low_voltage_sizes(scenario_fields: dict[str, Any], draft: PartialScen
 
 
 def _check_peak_charges(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
-    """Warn that a peak charge is planned on means over intervals that are longer than a meter's."""
+    """Warn if a demand charge is planned on intervals longer than those of the load readings."""
     minutes, file = scenario_fields["horizon"].interval_minutes, draft.files["load_p_mw.csv"].name
     charged = [
         str(contract.bus) for contract in scenario_fields["contracts"] if contract.peak_price > 0.0
@@ -199,7 +205,7 @@ def _check_device(
 
 
 def _check_window(row: Row, horizon: Horizon, diagnostics: Diagnostics) -> None:
-    """Warn of a window given in intervals that may have been meant in hours."""
+    """Warn of a device's operating window that counts intervals but may be meant in hours."""
     texts = [row.cells.get(column, "") for column in ("window_start", "window_end")]
     if horizon.interval_minutes >= 60 or horizon.minutes < 1440 or not all(map(str.isdigit, texts)):
         return

@@ -1,8 +1,9 @@
 """Read all days of a scenario's tables, and note the gaps in the measured series.
 
-The standard reader runs twice: once to find the time span of the tables, and once over that span.
-
-A recording is a scenario whose horizon covers all these days.
+A *recording* is a scenario whose horizon covers all these days. The standard reader
+(:class:`~veilgrid.scenario.partial.PartialScenario`) runs twice: once to find the time span of the
+tables, and once over that span. A *source* is one file of a table with its reading options, and a
+*part* is a set of its rows with one time axis.
 """
 
 import math
@@ -53,7 +54,15 @@ Gaps = dict[tuple[str, str], NDArray[np.bool_]]
 
 @dataclass(frozen=True, kw_only=True)
 class Recording:
-    """A scenario over all days of its tables, in which missing readings are zero."""
+    """A scenario over all days of its tables, in which missing readings are zero.
+
+    Attributes
+    ----------
+    gaps
+        The intervals without a reading, for the series that have any.
+    files
+        The name of the file that holds each measured series, by table and column.
+    """
 
     scenario: Scenario
     gaps: Gaps = field(default_factory=dict, repr=False)
@@ -61,7 +70,10 @@ class Recording:
 
 
 class _Extent(NamedTuple):
-    """The time that a table covers, in minutes from the start of the scenario."""
+    """The time that a table covers, in minutes from the start of the scenario.
+
+    ``is_dated`` is false if its rows are only numbered.
+    """
 
     begin: float
     end: float

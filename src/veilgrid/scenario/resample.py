@@ -2,7 +2,8 @@
 
 A row applies from its time until the next row. A long row applies to several intervals, and an
 interval with several rows gets their time-weighted mean. Rows outside the horizon are not checked.
-Times are minutes after the start of the horizon.
+Times are minutes after the start of the horizon. The *role* of a time column is ``interval``,
+``date``, ``time`` or ``end``. A *sparse* table has a row only where its value changes.
 """
 
 import re
@@ -28,9 +29,7 @@ __all__ = ["TIME_COLUMNS", "RowAlignment", "TimeOptions", "align_rows", "read_va
 NUMBERED_ROW_MINUTES: Final = (1, 5, 10, 15, 20, 30, 60)
 """Lengths that numbered rows may have; rows with times may have any length."""
 DENSE_ROWS_PER_DAY: Final = 12
-"""With at least this many rows per day, uneven steps in a tariff are gaps rather than price
-changes.
-"""
+"""The number of rows per day from which uneven steps in a tariff are gaps, not price changes."""
 NIGHT_FRACTION: Final = 0.05
 """A forecast may omit the night if it begins and ends below this share of its peak."""
 _MINUTES_PER_DAY: Final = 1440.0
@@ -233,7 +232,7 @@ def _align_numbered_by_day(
     problem = f"counts periods of {length} minutes from {first_number:g} on each day"
     diagnostics.add_warning(f"{table.file} column {time_options.columns['interval']}", problem)
     rows = _sort_rows(midnights + (numbers - first_number) * length)
-    time_options.has_start_times = True  # The caller reads ``covered`` from this object.
+    time_options.has_start_times = True  # Not a copy: the caller reads covered_intervals from it.
     return _align_parsed_times(
         table, "date", days, rows, errors, horizon, time_options, diagnostics
     )
@@ -356,7 +355,11 @@ def _align_parsed_times(
 
 @dataclass(slots=True)
 class _Aligner:
-    """The alignment procedure for timestamped rows with a resolution of ``length`` minutes."""
+    """The alignment procedure for timestamped rows with a resolution of ``length`` minutes.
+
+    ``texts`` are the cells of the time column ``column``. ``are_ends`` is true if they give the end
+    of each row's period rather than its start.
+    """
 
     table: Table
     column: str
@@ -368,7 +371,10 @@ class _Aligner:
     are_ends: bool
 
     def align(self, rows: _TimedRows, *, may_be_uneven: bool) -> RowAlignment | None:
-        """Try equal-length rows, then uneven ones, and else report the first errors."""
+        """Align rows of equal length, or else of uneven length.
+
+        If both fail, the errors of the first attempt are reported.
+        """
         if not self._check_distinct(rows):
             return None
         is_sparse = (
@@ -403,7 +409,7 @@ class _Aligner:
         return alignment
 
     def _is_daily_profile(self, rows: _TimedRows) -> bool:
-        """Return whether a few times without a date mark the changes of a typical day.
+        """Return whether a few times without a date mark the changes of a daily profile.
 
         Evenly spaced rows of an hour or less are a series that was cut short instead.
         """
@@ -621,9 +627,10 @@ def _covers_horizon(times: Floats, horizon: Horizon) -> bool:
 
 
 def _are_ends(times: Floats, length: float, horizon: Horizon) -> bool:
-    """Return whether times are the ends of rows, because as starts they would lack the first one.
+    """Return whether the times mark the ends of their rows' periods rather than the starts.
 
-    A file that is longer than the horizon shows it by ending at midnight.
+    They do if only that reading covers the horizon. If both readings cover it, they do if the file
+    then spans whole days, from midnight to midnight.
     """
     first, last = float(times.min()), float(times.max())
     may_be_begins = first <= 0.0 and last + length >= horizon.minutes

@@ -72,7 +72,7 @@ class Scenario(ScenarioData):
     load_p_mw, load_q_mvar : (bus, interval), MW and Mvar
         The loads, in the network's bus order.
     buy, sell : (interval,), currency/MWh
-        Tariff at the substation.
+        The import and export prices at the substation.
     contracts
         The contracts of sites that have their own tariff, fees or a demand charge.
     remarks
@@ -89,8 +89,9 @@ class Scenario(ScenarioData):
     ) -> "Scenario":
         """Read a scenario folder. With ``best_effort``, devices may require more than they can get.
 
-        With ``own_buses``, the folder is a member's: only these buses need a load, and a table of
-        the member replaces the empty one of the operator's template.
+        With ``own_buses``, the folder belongs to one member of an energy community. Only these
+        buses then need a load, and a table that the member supplies replaces the placeholder in the
+        template from the community's operator.
 
         Raises
         ------
@@ -192,7 +193,10 @@ class Scenario(ScenarioData):
         )
 
     def day(self) -> Day:
-        """Convert the scenario to the per-unit model that the algorithms use."""
+        """Convert the scenario to the per-unit dispatch problem of its horizon.
+
+        The problem has one site per bus, which holds the load, devices and contract of that bus.
+        """
         network, horizon = self.network, self.horizon
         base, hours = network.base_mva, horizon.hours
         devices_at: dict[str, list[Device]] = {}

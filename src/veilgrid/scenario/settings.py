@@ -19,7 +19,11 @@ from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
 SECTIONS = "sections"
-"""Key under which the settings hold the sections that describe tables, each as a list."""
+"""The key under which :func:`read_settings` returns the TOML sections, such as ``[[load]]``.
+
+These sections say how the files of a time series are read. Each name maps to a list, because a
+section may occur several times.
+"""
 INTERVAL_COUNT_MAX = 100_000
 
 
@@ -60,6 +64,7 @@ TEXT_SETTINGS = {
     "power_unit": 'the default unit of powers, e.g. "kW"',
     "price_unit": 'the unit of all prices, e.g. "EUR/kWh"',
 }
+"""The settings that are strings, each with the advice shown if it is missing or invalid."""
 REQUIRED_TEXT_SETTINGS = ("name", "start", "currency")
 DEFAULTS = {"base_mva": 1.0, "slack_voltage_pu": 1.0}
 KEYS = (*TEXT_SETTINGS, *NUMBER_SETTINGS)

@@ -106,7 +106,7 @@ _PRICE_PROFILE: Final = (
     29,
     27,
 )
-"""Hourly profiles of a day, in per cent of a rated size."""
+"""The import price in ct/kWh. The other hourly profiles are in per cent of a rated size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,8 +119,8 @@ class Template:
         Rows of branches.csv: from, to, type, km. Without any, the scenario has no network.
     suggested_types
         Cable and transformer types that the README suggests.
-    devices
-        Rows of devices.csv.
+    columns, devices
+        The columns of devices.csv after ``device``, ``bus`` and ``kind``, and its rows.
     load_kw, available_kw, heat_kw
         Hourly series by bus or device.
     """

@@ -68,7 +68,8 @@ OFFSET_ADVICE: Final = "write times with their offset, as 2026-05-04T00:15+02:00
 class TimestampError:
     """An error that prevents timestamps from being aligned with a horizon.
 
-    ``positions`` holds the indices of the affected rows within the column.
+    It is returned, not raised. ``positions`` holds the indices of the affected rows within the
+    column.
     """
 
     positions: Sequence[int]
@@ -125,7 +126,7 @@ def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampErro
 
 
 def _without_jitter(minutes: Floats) -> Floats:
-    """Round times to whole minutes if the rows are several minutes apart, as loggers run late."""
+    """Round times to whole minutes if rows are minutes apart, to remove a logger's delay."""
     steps = np.diff(np.unique(minutes[np.isfinite(minutes)]))
     return np.round(minutes) if len(steps) and steps.min() >= 2.0 else minutes
 

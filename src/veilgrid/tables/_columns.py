@@ -1,6 +1,7 @@
 """Match the header of a table to known columns, in any spelling and with units.
 
-The stem of a header is its name without the unit: ``p_max`` for ``p_max_kw``.
+The *stem* of a header is its name without the unit: ``p_max`` for ``p_max_kw``. A *key* is a name
+reduced to its lower-case letters and digits, by which spellings are compared.
 """
 
 import re
@@ -35,7 +36,10 @@ _PRICE_UNIT_KINDS: Final = {
     "cost_quadratic": "price by power",
     "peak_price": "price of power",
 }
-"""The unit kinds of the price columns."""
+"""The kind of unit of each price column.
+
+``price`` is currency/MWh, ``price by power`` currency/MWh/MW and ``price of power`` currency/MW.
+"""
 MISSING_COLUMN_ADVICE: Final = {
     "sell": "add the export price, or write sell = 0 under [tariff] in scenario.toml"
 }
@@ -122,7 +126,7 @@ class TableSchema:
         return unit_of(self.file_units.get(column, common))
 
     def all_columns(self) -> tuple[str, ...]:
-        """Return the names of all columns, those of the format first."""
+        """Return the names of all columns: the required, optional and then entity columns."""
         return tuple(dict.fromkeys((*self.required, *self.optional, *self.entity_columns)))
 
 
@@ -342,8 +346,8 @@ class HeaderMatcher:
                 )
                 continue
             for match in matches:
-                # Two spellings of a standard column are duplicates, but an exact member name
-                # excludes others.
+                # Two spellings of a standard column are duplicates. For a bus or device, however,
+                # a header with its exact name excludes those that only resemble it.
                 if match.quality == EXACT or not {match.column} & exact & set(
                     self.schema.entity_columns
                 ):

@@ -1,4 +1,8 @@
-"""Convert the numbers of a table to a decimal point and to the units of the format."""
+"""Convert the numbers of a table to a decimal point and to the units that the caller expects.
+
+A number is *canonical* if it has no unit, no thousands separator and an unambiguous decimal point.
+A *mark* is a decimal point or a decimal comma.
+"""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -42,6 +46,10 @@ class NumericColumn:
         Columns without a fixed unit share one unit with the other columns of their group.
     hours
         The length of an interval, used to convert energy to average power.
+    accepts_any_unit
+        True if no ``target_unit`` was given.
+    noncanonical
+        The parsed form of each cell that is a number, but not a canonical one.
     """
 
     name: str
@@ -124,7 +132,11 @@ def _normalise_column(
     are_marks_observed: bool,
     examples: dict[str, tuple[str, str]],
 ) -> dict[str, str]:
-    """Return the canonical text of a column's cells, and add examples for warnings."""
+    """Return the canonical text of a column's cells, and add examples for warnings.
+
+    ``marks`` are the decimal marks to assume. ``are_marks_observed`` is true if cells of the file
+    show them, and false if they are only the default.
+    """
     scale = _factor(column.unit, column) or Decimal(1)
     canonical = [text for text in column.texts if is_canonical(text)]
     replacements = {text: _multiply(text, scale) for text in canonical} if scale != 1 else {}

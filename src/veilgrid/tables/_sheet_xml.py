@@ -1,4 +1,4 @@
-"""Find what the workbook library does not report, by scanning the XML of the sheets.
+"""Scan the XML of a workbook for details that the library python-calamine does not report.
 
 The library returns an empty cell for an error value or a formula that was never computed, and 0.02
 for what the user sees as 2 %. It also allocates the whole rectangle that a sheet spans.
@@ -40,7 +40,7 @@ class SheetDetails:
 
 
 def disambiguate_decimals(number: str) -> str:
-    """Add a fourth decimal to a number with three, which could be thousands in a text file."""
+    """Append a zero to a number with three decimals, so that 1.250 is not later read as 1250."""
     return f"{number}0" if re.fullmatch(r"-?\d+\.\d{3}", number) else number
 
 
@@ -116,7 +116,11 @@ def _scan_xlsx_sheet(
 
 
 def _corrected_text(cell: Element, percent_styles: Mapping[str, int], *, is_stale: bool) -> str:
-    """Return the text of a cell if the library would misreport it, and otherwise nothing."""
+    """Return the text of a cell if the library would misreport it, and otherwise nothing.
+
+    ``is_stale`` is true if the workbook asks for a recalculation, so that a stored result of 0 is
+    only a placeholder.
+    """
     parts = {part.tag.rpartition("}")[2]: part.text or "" for part in cell}
     kind, value = cell.get("t", "n"), parts.get("v")
     if kind == "e":

@@ -25,6 +25,7 @@ UNPACKED_ROWS_MAX: Final = 5_000_000
 UNPACKED_CELLS_MAX: Final = 50_000_000
 TOO_LARGE: Final = f"unpacks to more than {UNPACKED_MAX >> 20} MB"
 NOT_COMPUTED: Final = "a formula without its result"
+"""The text that stands in for a workbook's formula cell that has no stored result."""
 SPREADSHEET_ERROR: Final = re.compile(
     rf"#(N/?A|NV|(DIV/0|VALUE|WERT|REF|BEZUG|NUM|ZAHL|NULL|SPILL|CALC)!|NAME\?)|{NOT_COMPUTED}"
 )
@@ -44,6 +45,8 @@ class Sheet:
 
     Attributes
     ----------
+    name
+        The name of the sheet in a workbook, which is empty for a text file.
     separator
         The cell separator, which is empty for a workbook.
     """

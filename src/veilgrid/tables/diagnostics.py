@@ -11,6 +11,7 @@ from veilgrid.errors import Finding
 
 LISTED_NAMES_MAX = 6
 MERGE_THRESHOLD = 4
+"""The number of similar errors from which they are merged into one."""
 
 
 class Diagnostics:

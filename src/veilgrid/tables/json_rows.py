@@ -28,7 +28,8 @@ def is_json(text: str) -> bool:
 def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet | None:
     """Return the longest series of a JSON text, together with others of the same columns.
 
-    Where there are several such series, the column ``path`` tells them apart.
+    Series with "forecast" in their path are preferred. Where several series are returned, the
+    column ``path`` tells them apart.
     """
     if len(text) > SIZE_MAX:
         diagnostics.add_error(

@@ -1,4 +1,4 @@
-"""The one table reader: it turns files from any program into rows in the project's own format.
+"""Read CSV files and workbooks into rows with standard column names, units and number format.
 
 Bytes become text (:mod:`encoding`) and cells (:mod:`cells`), or the sheets of a workbook
 (:mod:`workbook`). The header is located and its columns are matched to known names
@@ -87,7 +87,7 @@ class Cells(Mapping[str, str]):
         self._texts, self._columns = texts, columns
 
     def __getitem__(self, column: str) -> str:
-        """Return a cell in its canonical form."""
+        """Return a cell, with a number converted to a decimal point and its column's unit."""
         position, replacements = self._columns[column]
         text = self._texts[position]
         return replacements.get(text, text)
@@ -324,7 +324,8 @@ def _without_comments(
 ) -> Iterator[NumberedRow]:
     """Leave out comments, code fences and repetitions of the header.
 
-    Rows that begin with ``#`` are comments unless there are no others (``has_comments``).
+    Rows that begin with ``#`` are comments if ``has_comments``. It is false if all rows begin that
+    way, in which case they are data.
     """
     for line, cells in body:
         first = cells[0]

@@ -74,9 +74,11 @@ class Unit:
     Attributes
     ----------
     kind
-        The kind of quantity. Only units of the same kind can be converted.
+        The kind of quantity. Only units of the same kind can be converted, except energy to power.
+        ``share`` is a dimensionless fraction. ``price`` is currency/MWh, ``price of power`` is
+        currency/MW, and ``price by power`` is currency/MWh/MW, the slope of a marginal cost.
     size
-        The size relative to the kind's base unit.
+        The size relative to the kind's base unit, such as MW, MWh or kV.
     currencies
         The possible currency codes. It is empty if the unit has no currency or leaves it open.
     """

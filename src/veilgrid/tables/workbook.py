@@ -103,7 +103,10 @@ def _rows(
 
 
 def _fill_merged(rows: dict[int, list[str]], lines: range, columns: range) -> None:
-    """Copy the value of merged cells into each of them; a text that spans columns is a title."""
+    """Copy the value of a merged range into its cells.
+
+    A number fills all of them. A text is taken as a title and fills only the first column.
+    """
     if lines.start not in rows or not columns:
         return
     text = rows[lines.start][columns.start]
@@ -115,7 +118,10 @@ def _fill_merged(rows: dict[int, list[str]], lines: range, columns: range) -> No
 
 
 def _as_text(value: Any) -> str:
-    """Write the value of a cell unambiguously. Times are rounded to seconds, as they drift."""
+    """Write the value of a cell unambiguously.
+
+    Times are rounded to seconds, because workbooks store them as inexact fractions of a day.
+    """
     if isinstance(value, str):
         return value
     if isinstance(value, float):

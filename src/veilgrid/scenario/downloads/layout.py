@@ -1,7 +1,8 @@
 """Find the series of members, devices or prices in a file, in wide or in long form.
 
 In wide form each series has a column; in long form a column names the series of each row. A member
-is a customer of the community, and a register is one counter of its meter.
+is a customer of the energy community, and a register is one counter of its meter.
+``raw_table.source`` holds the user's settings for the file, from ``scenario.toml``.
 
 The result is a list of parts. Each is a set of rows with one time axis, which keep their row
 numbers in the file.
@@ -29,7 +30,19 @@ _DESCRIPTIVE_COLUMNS_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A column of a file that is added to the series of ``name``, or subtracted from it."""
+    """A column of a file that is added to the series of ``name``, or subtracted from it.
+
+    Attributes
+    ----------
+    name
+        The member, device or price to which the series belongs.
+    position
+        The index of the column in the file.
+    sign
+        1 to add the column, -1 to subtract it.
+    unit
+        The unit of its values; empty if neither the file nor the settings state one.
+    """
 
     name: str
     position: int
@@ -39,7 +52,17 @@ class Term:
 
 @dataclass(frozen=True, slots=True)
 class TablePart:
-    """Rows that share one time axis. Without ``terms``, the header has the standard names."""
+    """Rows that share one time axis.
+
+    Attributes
+    ----------
+    terms
+        The columns to read. If empty, the header itself names the members, devices or prices.
+    is_cumulative
+        True if the values are meter readings that count up.
+    has_end_times
+        True if the time of a row marks the end of its period.
+    """
 
     rows: Sequence[NumberedRow] = field(repr=False)
     terms: Sequence[Term] = ()
@@ -146,6 +169,7 @@ def _without_other_commodities(raw_table: RawTable, rows: list[NumberedRow]) -> 
 def _first_auction(
     raw_table: RawTable, rows: list[NumberedRow], position: int
 ) -> list[NumberedRow]:
+    """Keep, for each time, the rows of the auction whose label sorts first."""
     pairs = list(zip(raw_table.time_labels(rows), raw_table.cells(rows, position), strict=True))
     first: dict[tuple[str, ...], str] = {}
     for time, auction in pairs:
@@ -163,7 +187,7 @@ def _first_auction(
 
 
 def _price_parts(raw_table: RawTable, rows: list[NumberedRow]) -> list[TablePart]:
-    """Return a tariff with its own columns, or one whose only price is read as ``buy``."""
+    """Return the part of a tariff file; a single market price is read as the column ``buy``."""
     if not _has_one_series(raw_table, rows):
         return []
     labels = raw_table.numeric_columns(rows)
@@ -271,7 +295,10 @@ def _series_parts(
     *,
     is_identified: bool = False,
 ) -> list[TablePart]:
-    """Return the parts whose sum is the series of one member or device."""
+    """Return the parts whose sum is the series of one member or device.
+
+    ``is_identified`` is true if the setting ``columns`` has already selected these rows.
+    """
     labels = raw_table.numeric_columns(rows)
     if raw_table.source.value:
         position = raw_table.require_column(raw_table.source.value, "value")
@@ -316,7 +343,10 @@ def _series_parts(
 def _split_by_meter_register(
     raw_table: RawTable, rows: list[NumberedRow], *, is_identified: bool = False
 ) -> list[list[NumberedRow]]:
-    """Keep the rows of a meter's import registers; registers that run in parallel are separate."""
+    """Keep the rows of a meter's import registers, in one list per register if times repeat.
+
+    The result is empty, and an error is reported, if a list still holds several series.
+    """
     groups = [rows]
     for position in (
         _distinguishing_columns(raw_table, rows) if raw_table.table == LOAD_FILE else ()
@@ -362,6 +392,7 @@ def _distinguishing_columns(raw_table: RawTable, rows: Sequence[NumberedRow]) ->
 
 
 def _has_one_series(raw_table: RawTable, rows: Sequence[NumberedRow]) -> bool:
+    """Return whether the rows form one series, and report an error if they form several."""
     for position in _distinguishing_columns(raw_table, rows)[:1]:
         values = list(dict.fromkeys(raw_table.cells(rows, position)))
         setting = f'write where = {{ "{raw_table.header[position]}" = "{values[0]}" }}'

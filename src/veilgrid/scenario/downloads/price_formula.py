@@ -21,7 +21,10 @@ UNUSUAL_PRICE_PER_KWH: Final = {
 
 @dataclass(frozen=True, slots=True)
 class PriceFormula:
-    """A linear function of the market price. Amounts are in currency/MWh, ``vat`` is a share."""
+    """An affine function of the market price.
+
+    ``markup`` and ``fees`` are in currency/MWh, and ``vat`` is a fraction such as 0.19.
+    """
 
     factor: float = 1.0
     markup: float = 0.0
@@ -36,7 +39,11 @@ class PriceFormula:
 def read_formula(
     where: str, raw: Any, settings: Mapping[str, Any], diagnostics: Diagnostics
 ) -> PriceFormula | None:
-    """Read ``"market"``, a fixed price, or a table with the keys of :class:`PriceFormula`."""
+    """Read ``"market"``, a fixed price, or a table with the keys of :class:`PriceFormula`.
+
+    ``where`` is the location for messages, and ``raw`` the value from ``scenario.toml``.
+    ``settings`` gives the currency and the default unit of prices.
+    """
     if raw == "market":
         return PriceFormula()
     values = {}

@@ -36,7 +36,11 @@ class RawTable:
     series_columns
         The columns, by position, whose header is the name of a member, a device or a price.
     key_columns
-        Columns that identify the member or device of a row.
+        The positions of the columns that identify the member or device of a row.
+    ignored
+        The positions of the columns that the settings exclude, or that only select rows.
+    time_columns
+        The columns that hold the dates and times.
     """
 
     def __init__(
@@ -92,7 +96,7 @@ class RawTable:
         """Locate the header: by known names, or else above the first rows with times."""
         header_index, (_, known_count) = self.matcher.find_header_row(rows)
         first_data_index = None
-        # In long form, the known names appear in the data rows.
+        # If a column names the series of each row, the known names appear in the data rows.
         if any(
             _has_time_of_day(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[header_index][1]
         ):

@@ -1,7 +1,9 @@
 """Read the files of one time series table and align their rows with the horizon.
 
-A part is a set of rows with one time axis. Its terms are the columns that are added to, or
-subtracted from, the series of a member or device.
+A *part* is a set of rows with one time axis. Its *terms* are the columns that are added to, or
+subtracted from, the series of a device or a member (a customer of the energy community). The *role*
+of a time column is ``interval``, ``date``, ``time`` or ``end``. ``raw_table.source`` holds the
+user's settings for the file, from ``scenario.toml``.
 """
 
 from collections.abc import Sequence
@@ -25,7 +27,11 @@ _UNUSED_PREFIX = "unused column "
 
 @dataclass(frozen=True, slots=True)
 class AlignedColumn:
-    """A numeric column and its row alignment. ``alignment`` is ``None`` after an error."""
+    """A numeric column of a table, with the mapping of the table's rows to the intervals.
+
+    ``alignment`` is ``None`` after an error. ``sign`` is -1 if the column is subtracted from its
+    series.
+    """
 
     table: Table
     alignment: RowAlignment | None
@@ -42,7 +48,8 @@ class ParsedPart:
     columns
         For a part with terms, each column with the member or device to whose series it belongs.
     covered_intervals
-        Number of intervals from the start of the horizon for which the part has rows.
+        If the rows end before the horizon does and the rest cannot be estimated, the number of
+        intervals that they cover; otherwise 0.
     """
 
     table: Table
@@ -193,7 +200,10 @@ def _with_canonical_headers(
 
 
 def _check_units(raw_table: RawTable, part: TablePart, schema: TableSchema) -> bool:
-    """Report powers whose unit is given neither by the file nor by its name nor by the settings."""
+    """Return whether all powers have a unit, and report an error if not.
+
+    The unit may come from the file's content, its name or the settings.
+    """
     if (
         not schema.entity_unit
         or "/" in schema.entity_unit

@@ -1,6 +1,7 @@
 """The sections of ``scenario.toml`` that map files and columns to tables, and price formulas.
 
-A section is named after its table, such as ``[tariff]`` or ``[[load]]``. All keys are optional.
+A section is named after its table, such as ``[tariff]`` or ``[[load]]``, and describes one
+*source*: a file that holds some or all of the table's time series. All keys are optional.
 """
 
 from collections.abc import Mapping, Sequence
@@ -32,22 +33,24 @@ class SourceOptions:
     time_zone
         Zone of times that have no offset.
     columns
-        For each member or device, the columns that are summed; a leading ``-`` subtracts one. In
-        long form the entries are the cells that identify its rows.
+        For each customer or device, the columns that are summed; a leading ``-`` subtracts one. If
+        a column names the series of each row (long form), the entries are the cells that identify
+        its rows.
     value, price
-        Column with the numbers of a table in long form; column with the market price.
+        ``value`` is the column with the numbers of a table in long form, and ``price`` the column
+        with the market price.
     unit
         Unit of the numbers.
     where
-        Only rows with these cells are read.
+        A row filter: for each column, the accepted cells.
     ignore
         Columns that are not read.
     cumulative
-        True if the numbers are cumulative meter readings.
+        True if the numbers are cumulative meter readings; ``None`` to detect it.
     missing
         The rule for times without a value, one of :data:`MISSING_RULES`.
     buy, sell
-        Formulas of the tariff.
+        The formulas that give the import and export prices from the market price.
     """
 
     file: str = ""

@@ -13,7 +13,7 @@ from veilgrid.tables.cells import NumberedRow
 from veilgrid.tables.encoding import fold_name
 
 TIME_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
-"""The roles that a time column can have."""
+"""The roles of time columns: a row's interval number, date, start time and end time."""
 TIME_ALIASES: Final = {
     "interval": (
         *("period", "hour", "quarter", "slot", "mtu", "stunde", "viertelstunde", "intervall"),
@@ -83,7 +83,7 @@ class TimeColumns:
 
 
 def split_words(label: str) -> str:
-    """Return a header in lower case with spaces between its words: ``PeriodEnd`` is two."""
+    """Return a header as lower-case words: ``PeriodEnd`` becomes ``period end``."""
     return re.sub(r"[\W_]+", " ", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", label)).casefold().strip()
 
 
@@ -103,8 +103,8 @@ def find_time_columns(
 ) -> TimeColumns:
     """Assign roles to columns by their names and their cells.
 
-    Columns in ``reserved`` belong to members or devices. ``configured`` has the roles that the
-    settings give; if there are any, no others are assigned.
+    The columns in ``reserved`` hold data or are ignored, and are not considered. ``configured`` has
+    the roles that the settings give; if there are any, no others are assigned.
     """
     candidates: dict[str, list[int]] = {}
     redundant = set()
@@ -222,7 +222,7 @@ def unknown_zone(label: str) -> str:
 def zone_of_file(
     titles: Sequence[NumberedRow], header: Sequence[str], sample: Sequence[NumberedRow]
 ) -> tuple[tzinfo, str] | None:
-    """Return a zone that a title row or a column of its own states, with the text that does."""
+    """Return the time zone in a title row or a time zone column, with the text that names it."""
     texts = [" ".join(cells) for _, cells in titles]
     texts = [text for text in texts if _ZONE_LABEL.search(text)]
     for position, label in enumerate(header):

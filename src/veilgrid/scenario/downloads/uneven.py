@@ -1,6 +1,7 @@
 """The durations of irregularly spaced rows, and their overlap with the intervals.
 
-All times are minutes after the start of the horizon.
+All times are minutes after the start of the horizon. A *step* is the time from one row to the next,
+and a *run* is a sequence of equal steps.
 """
 
 from typing import Final
@@ -41,7 +42,10 @@ def durations(times: Floats) -> Floats:
 
 
 def overlaps(begins: Floats, ends: Floats, step: float, count: int) -> sparse.csr_matrix:
-    """Return the minutes that each row shares with each interval, (interval, row)."""
+    """Return the minutes that each row shares with each interval, (interval, row).
+
+    The horizon has ``count`` intervals of ``step`` minutes.
+    """
     first = np.clip(np.floor(begins / step), 0, count).astype(np.int64)
     stop = np.clip(np.ceil(ends / step), first, count).astype(np.int64)
     sizes = stop - first

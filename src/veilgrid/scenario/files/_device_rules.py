@@ -1,4 +1,9 @@
-"""The columns of ``devices.csv`` for windows, phases and shared equipment, and ``cop.csv``."""
+"""The columns of ``devices.csv`` for windows, phases and shared equipment, and ``cop.csv``.
+
+A *window* is the time span in which a device may run, such as the stay of a car at its charger. A
+*site* is the devices of one bus, which may share an inverter or a charger. ``draft`` holds what has
+been read of the scenario so far.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -79,8 +84,8 @@ def convert_bidirectional_charger(
 ) -> None:
     """Turn the values of an ``ev_charger`` that can discharge into those of a battery.
 
-    Without ``energy_initial_mwh`` the content of the car's battery is unknown. Energy is then
-    counted from its arrival, so that the car feeds back only what it has charged since.
+    Without ``energy_initial_mwh``, the energy stored in the car at its arrival is unknown. Energy
+    is then counted from the arrival, so that the car feeds back only what it has charged since.
     """
     required, location = (
         values.pop("energy_required_mwh", 0.0),
@@ -156,6 +161,7 @@ def _report_inverter(
     site_devices: Sequence[Device],
     diagnostics: Diagnostics,
 ) -> None:
+    """Warn where it had to be assumed which devices (``members``) are behind an inverter."""
     unstated = [device.name for device in site_devices if getattr(device, "inverter", None) == ""]
     if members and members[0].name in unstated:
         problem = f"inverter {name} is taken as the hybrid inverter of "
@@ -172,6 +178,7 @@ def _report_inverter(
 def _report_cut_window(
     location: str, device: Any, horizon: Horizon, diagnostics: Diagnostics
 ) -> None:
+    """Warn if a device's daily window reaches beyond the start or the end of the horizon."""
     windows: Sequence[Window] = device.windows(horizon)
     if any(window.length_before or window.length_after for window in windows):
         is_on_off = isinstance(device, FlexibleLoad) and device.is_on_off

@@ -1,4 +1,7 @@
-"""The reader and writer of ``branches.csv``."""
+"""The reader and writer of ``branches.csv``.
+
+``draft`` holds what has been read of the scenario so far, and collects the errors.
+"""
 
 import math
 from dataclasses import replace
@@ -151,7 +154,10 @@ def _infer_nominal_voltages(draft: PartialScenario, table: Table) -> dict[str, f
 def _branch_parameters(
     table: Table, row: Row, kilovolt: float, draft: PartialScenario, *, is_ideal: bool
 ) -> dict[str, float]:
-    """Return the per-unit data of a branch, given directly, in Ohm, per km or by its type."""
+    """Return the per-unit data of a branch, given directly, in Ohm, per km or by its type.
+
+    ``is_ideal`` is true if the table has no impedance columns, so that all impedances are zero.
+    """
     diagnostics, stated = draft.diagnostics, {}
     for column in (*BRANCH_COLUMNS[2:], *PHYSICAL_COLUMNS[:-1], *CURRENT_RATING_COLUMNS):
         if row.cells.get(column, ""):

@@ -1,4 +1,7 @@
-"""The reader and writer of ``buses.csv``."""
+"""The reader and writer of ``buses.csv``.
+
+``draft`` holds what has been read of the scenario so far, and collects the errors.
+"""
 
 from veilgrid.grid.network import BUS_KINDS, VOLTAGE_RANGE_PU, Branch, Bus, BusId, Network
 from veilgrid.scenario.content import ScenarioData
@@ -133,7 +136,7 @@ def _check_slack(draft: PartialScenario, table: Table, first_line: dict[str, int
 def build_network(
     draft: PartialScenario, buses: list[Bus], branches: list[tuple[int, Branch]]
 ) -> Network:
-    """Build the network from the buses, branches and settings."""
+    """Build the network from the settings, the buses, and the branches with their row numbers."""
     names = ("base_mva", "base_kv", "slack_bus", "slack_voltage_pu")
     optional = ("voltage_min_pu", "voltage_max_pu", "voltage_margin_pu")
     options = {key: draft.settings[key] for key in names}

@@ -1,4 +1,9 @@
-"""The reader and writer of ``contracts.csv`` and of the sites' price and limit time series."""
+"""The reader and writer of ``contracts.csv`` and of the sites' price and limit time series.
+
+A contract holds the terms of one site's (one bus's) grid connection: its own import and export
+prices (``buy`` and ``sell``), fees, demand charge (``peak_price``) and connection limits. ``draft``
+holds what has been read of the scenario so far, and collects the errors.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -31,6 +36,7 @@ CONTRACT_COLUMNS = (
     *("bus", *PRICES, "peak_price"),
     *("peak_reached_mw", "import_max_mw", "export_max_mw"),
 )
+"""The standard columns. ``peak_reached_mw`` is the peak of the billing period so far."""
 PRICE_MIN, PEAK_PRICE_MIN = 1.0, 20.0
 """In a major currency, lower prices per MWh and per MW were probably meant per kWh and per kW.
 """
@@ -39,7 +45,7 @@ PHASE_COLUMNS = ("phase", "fuse_a")
 LIMIT_FILES = {"import_max_mw.csv": "import_limits_mw", "export_max_mw.csv": "export_limits_mw"}
 """The files of connection limits by interval, and the field of a contract that each fills."""
 ENVELOPE_FILE = "operating_envelope_mw.csv"
-"""Another name for the export limits."""
+"""The file of an operating envelope, which is read as export limits."""
 CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENVELOPE_FILE)
 
 

@@ -1,4 +1,8 @@
-"""The reader and writer of ``devices.csv``."""
+"""The reader and writer of ``devices.csv``.
+
+``draft`` holds what has been read of the scenario so far, and collects the errors. A device's
+*window* is the time span in which it may run, such as the stay of a car at its charger.
+"""
 
 import dataclasses
 from functools import cache
@@ -83,6 +87,7 @@ SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
 OPTIONAL_DEVICE_FILES = (COP_FILE,)
 YES_OR_NO = {"1": True, "yes": True, "true": True, "0": False, "no": False, "false": False}
 SERIES_OF_KIND = {"pv": "available_mw", "wind": "available_mw", "heat_pump": "heat_mw"}
+"""The time series that a kind of device needs, as the name of its field and of its file."""
 
 
 @cache

@@ -1,4 +1,8 @@
-"""The readers and writers of the time series: loads, forecasts, heat demand and the tariff."""
+"""The readers and writers of the time series: loads, forecasts, heat demand and the tariff.
+
+``draft`` holds what has been read of the scenario so far, and collects the errors. Its ``sources``
+are the user's settings for reading each file, from ``scenario.toml``.
+"""
 
 from collections.abc import Sequence
 from math import isfinite
@@ -32,7 +36,8 @@ LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 def read_loads(draft: PartialScenario, file: str) -> Floats | None:
     """Read the loads of all buses, (bus, interval).
 
-    Only customers need a column, and in a member's folder only the member's own.
+    Only buses of kind ``customer`` need a column. If the folder belongs to one member of an energy
+    community, only that member's buses (``draft.own_buses``) do.
     """
     if file == "load_q_mvar.csv" and file not in draft.files:
         return None

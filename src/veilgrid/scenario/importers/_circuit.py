@@ -36,6 +36,10 @@ class PiBranch:
 
     Attributes
     ----------
+    names
+        The labels of the net's elements that it represents; several if they are parallel.
+    start, end
+        The nodes at its ends.
     ratio
         The no-load ratio of the start voltage to the end voltage, both in per-unit.
     series_admittance

@@ -9,9 +9,9 @@ from veilgrid.scenario.importers._circuit import all_elements, number_in
 from veilgrid.tables.reader import Diagnostics, format_names
 
 LEGACY_PWL_TABLE = "piecewise_linear_cost"
-"""A table of pandapower 1.x that cannot be converted.
+"""The table of piecewise linear costs in pandapower 1.x, which pandapower cannot convert.
 
-It is kept under a name with an underscore.
+When a net is read, the table is renamed with a leading underscore, so that conversion skips it.
 """
 
 SUPPORTED_ELEMENTS = ("gen", "sgen", "ext_grid")
@@ -33,7 +33,8 @@ class CostTable:
     Attributes
     ----------
     default_cost
-        The default cost of generators without one. If ``None``, they keep their output in the net.
+        The marginal cost in currency/MWh of generators that have none in the net. If ``None``, such
+        generators are fixed at the output that they have in the net.
     """
 
     by_element: dict[tuple[str, int], MarginalCost] = field(default_factory=dict)
@@ -86,7 +87,7 @@ def read_costs(net: Any, default_cost: float | None, diagnostics: Diagnostics) -
 
 
 def _mean_slope(segments: np.ndarray) -> float:
-    """Return the mean price at positive power of segments (from MW, to MW, currency/MWh)."""
+    """Return the mean price over positive power; each segment is (from MW, to MW, price)."""
     widths = np.maximum(segments[:, 1], 0.0) - np.maximum(segments[:, 0], 0.0)
     widths = np.where(np.isfinite(widths), widths, 0.0)
     return float(np.average(segments[:, 2], weights=widths if widths.sum() > 0.0 else None))

@@ -15,6 +15,7 @@ from veilgrid.scenario.importers._network import ImportedNetwork, is_slack
 from veilgrid.tables.reader import Diagnostics, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
+"""Time series (interval,) by pandapower table and column, and then by element index."""
 
 KIND_PREFIXES = {
     "pv": ("pv", "photovolt", "solar"),
@@ -52,6 +53,7 @@ SIMPLIFICATIONS = {
     "ward": "becomes a constant load and a shunt",
     "xward": "its voltage source becomes a constant load at the net's operating point",
 }
+"""The warning for each table whose elements a scenario can represent only approximately."""
 
 
 class ElementConverter:
@@ -106,7 +108,11 @@ class ElementConverter:
         return devices
 
     def _add_residual_power(self) -> list[Device]:
-        """Add the buses' fixed residual power to the loads, and any surplus as a generator."""
+        """Add the buses' fixed residual power to the loads, and any surplus as a generator.
+
+        Residual power is what a bus consumes in pandapower's power flow beyond its own elements,
+        mainly the flow on branches that were removed to open a loop.
+        """
         devices: list[Device] = []
         for number, (bus, power) in enumerate(self.imported.residual_power.items()):
             row = self.row_of[bus]
@@ -163,7 +169,7 @@ class ElementConverter:
         )
 
     def _convert_ward(self, element: "_Element", _costs: CostTable) -> list[Device]:
-        """Add the constant part of a ward; its impedance is a shunt of the network."""
+        """Add the constant power of a Ward equivalent; its impedance is a shunt of the network."""
         voltage_squared = (
             number_in({"v": self.net.res_bus["vm_pu"].at[element.row["bus"]]}, "v", 1.0) ** 2
         )

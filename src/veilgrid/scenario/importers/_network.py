@@ -314,7 +314,7 @@ def _clip_negative_impedance(
 ) -> PiBranch:
     """Clip a negative impedance, as in a three-winding transformer, and adjust the ratio.
 
-    The new ratio leaves the net's current power flow unchanged.
+    The new ratio leaves the power flow at the net's operating point unchanged.
     """
     impedance = 1.0 / pi_branch.series_admittance
     if min(impedance.real, impedance.imag) >= 0.0:
@@ -456,6 +456,7 @@ def _build_network(
 ) -> ImportedNetwork:
     """Build the network of one substation."""
     reached = [island.root, *(pi_branch.end for pi_branch in island.branches)]
+    # The buses of the net that are merged into each node.
     members: dict[int, list[int]] = {node: [] for node in reached}
     for bus, node in sorted(circuit.node_of.items()):
         if node in members:
@@ -526,7 +527,10 @@ def _voltage_limits(net: Any, members: list[int]) -> tuple[float | None, float |
 
 
 def _most_common_limit(limits: list[float | None]) -> float | None:
-    """Return the most common limit, or ``None`` if a bus has none, as cells cannot unset it."""
+    """Return the most common limit as the network's default, or ``None`` if a bus has no limit.
+
+    An empty cell in ``buses.csv`` means the default, so it cannot exempt a bus from one.
+    """
     if not limits or None in limits:
         return None
     return Counter(limits).most_common(1)[0][0]

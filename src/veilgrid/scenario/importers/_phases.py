@@ -17,7 +17,11 @@ from veilgrid.tables.reader import Diagnostics, format_names
 def with_phases(
     scenario: Scenario, net: Any, bus_of: Mapping[int, BusId], diagnostics: Diagnostics
 ) -> Scenario:
-    """Put loads and generators on their phase where the net has them on a single one."""
+    """Put loads and generators on their phase where the net has them on a single one.
+
+    ``bus_of`` maps the net's buses to the scenario's. The phase of a load is stored in the grid
+    connection contract of its bus.
+    """
     load_phases: dict[BusId, set[str]] = {}
     for table in ("asymmetric_load", "load", "motor", "ward", "xward"):
         for _, row in active_elements(net, table):
@@ -61,7 +65,7 @@ def _phases_of(row: dict[str, Any]) -> set[str]:
 def _with_zero_sequence(
     network: Network, net: Any, bus_of: Mapping[int, BusId], diagnostics: Diagnostics
 ) -> Network:
-    """Derive each branch's zero-sequence impedance from its element's sequence ratio."""
+    """Give each branch the ratio of zero- to positive-sequence impedance of its element."""
     ratios: list[tuple[frozenset[BusId | None], complex]] = []
     for _, row in active_elements(net, "line"):
         zero, positive = (
@@ -95,6 +99,9 @@ def _with_zero_sequence(
 
 
 def _short_circuit(row: dict[str, Any], sequence: str) -> complex:
-    """Return a transformer's short-circuit impedance in per cent; NaN if it is not stated."""
+    """Return a transformer's short-circuit impedance in per cent; NaN if it is not stated.
+
+    ``sequence`` is ``"0"`` for the zero sequence and empty for the positive sequence.
+    """
     total, real = (number_in(row, f"{key}{sequence}_percent", math.nan) for key in ("vk", "vkr"))
     return complex(real, math.sqrt(max(total**2 - real**2, 0.0)))

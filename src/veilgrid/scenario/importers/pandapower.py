@@ -1,6 +1,6 @@
 """A scenario from a pandapower net, with time series where they are given.
 
-This needs the extra ``pandapower``, whose power flow defines the electrical model of the net.
+This needs the optional package ``pandapower``, whose power flow defines the net's electrical model.
 """
 
 import importlib
@@ -23,6 +23,7 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Diagnostics
 
 FLAT_BUY, FLAT_SELL = 100.0, 50.0
+"""The import and export prices in currency/MWh if neither the options nor the net give any."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,10 +35,12 @@ class ImportOptions:
     profiles : (table, column) -> element index -> (interval,), MW or Mvar
         Time series of ``load``, ``sgen`` and ``gen``; elements without one stay constant.
     buy, sell : (interval,) or one number for all, currency/MWh
-        The tariff. If ``None``, the price of the net's external grid or a default is used.
+        The import and export prices. If either is ``None``, both are replaced by the price of the
+        net's external grid, or else by defaults.
     generator_cost : currency/MWh, None = such generators run as in the net
         The cost of generators that have none in the net.
     state_of_charge : in [0, 1], None = the net's ``soc_percent``
+        The state of charge at which all batteries start, and the least at which they end.
     """
 
     name: str

@@ -29,8 +29,9 @@ FILES: Final = {
 """The net's table, column and unit for each file of a profile folder."""
 
 SINGLE_TABLE_KEY: Final = "profiles"
-"""The key of a single table with any name, which holds the active power of loads and static
-generators.
+"""The key under which a single file with a non-standard name is read.
+
+Such a file holds the active power of both loads and static generators.
 """
 
 MINUTES_PER_DAY: Final = 24 * 60
@@ -71,6 +72,7 @@ def read_profiles(
     horizon = _horizon(net, tables, time_zone, diagnostics)
     profiles: dict[tuple[str, str], dict[int, Floats]] = {}
     if horizon is not None:
+        # The scenario reader's state, used here only to parse and resample the tables.
         draft = PartialScenario(tables, diagnostics, horizon=horizon)
         for file in tables:
             _read_table(draft, file, _columns(net, file), profiles)
