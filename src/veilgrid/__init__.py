@@ -88,7 +88,7 @@ _kernel_cache.choose()
 
 
 def __getattr__(name: str) -> object:
-    """Load a public name from where it lives."""
+    """Import a public name from its module on first use."""
     if name not in _HOMES:
         raise AttributeError(f"module 'veilgrid' has no attribute {name!r}")
     value: object = getattr(importlib.import_module(_HOMES[name]), name)

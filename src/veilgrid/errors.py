@@ -102,7 +102,7 @@ class FrameTooLarge(TransportError):
 
 
 class JournalCorrupt(VeilgridError):
-    """A journal record does not match its checksum."""
+    """A record of a journal (write-ahead log) does not match its checksum."""
 
     exit_code = 4
 

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Secret(Generic[T]):
-    """A wrapper for a share, a mask, a key or a site's private data.
+    """A wrapper for a secret share, a random mask, a key or a participant's private data.
 
     Its ``repr`` shows only the type, and it cannot be pickled or encoded. The value is accessible
     only through :meth:`reveal_to`, which is easy to search for.
@@ -73,7 +73,7 @@ class SystemRandomness:
 
 
 class SeededRandomness:
-    """Reproducible bytes for simulations and tests. The process driver rejects it."""
+    """Reproducible bytes for simulations and tests. Real processes reject it."""
 
     is_deterministic = True
 

@@ -40,9 +40,9 @@ def with_attestation(
     me
         The name of the process.
     agreement
-        The ledger's configuration, which holds the process's public key.
+        The ledger's membership, which lists the validators and holds the process's public key.
     provider
-        The source of this process's evidence.
+        The provider of this process's attestation evidence.
     policy
         The policy file of a validator, which is reloaded when it changes.
     """

@@ -1,9 +1,10 @@
 """The snapshot of a process's data that is taken at each gate closure, and its stored plans.
 
-A process's scenario folder holds the typical day. Files in ``DAY/`` inside it, such as
-``2026-06-01/load_p_mw.csv``, replace those with the same name on that day. ``energy.csv`` there
-(device, energy_mwh) gives the stored energy of batteries and heat stores at the start of the plan.
-Devices that it does not list start with their final energy in the last plan.
+A process's scenario folder holds the *typical day*, which is the undated default for every day.
+Files in ``DAY/`` inside it, such as ``2026-06-01/load_p_mw.csv``, replace those with the same name
+on that day. ``energy.csv`` there (device, energy_mwh) gives the stored energy of batteries and heat
+stores at the start of the plan. Devices that it does not list start with their final energy in the
+last plan.
 """
 
 import hashlib
@@ -69,7 +70,8 @@ def snapshot_at_gate_closure(
 ) -> Settings:
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
-    ``inputs`` are the operator's daily inputs; they replace the horizon and the tariff.
+    ``inputs`` are what the community's operator publishes for this run; they replace the horizon
+    and the tariff.
 
     Raises
     ------
@@ -123,7 +125,7 @@ def snapshot_at_gate_closure(
 
 
 def data_warnings(settings: Settings) -> list[str]:
-    """Return the warnings about a member's files, from the snapshot of a planning run."""
+    """Return the warnings about a community member's files, from a planning run's snapshot."""
     folder = settings.snapshot_folder
     if folder is None or not (folder / _WARNINGS_FILE).is_file():
         return []
@@ -237,7 +239,7 @@ def _prepare_bid(
     planning_run: PlanningRun,
     inputs: OperatorInputs | None,
 ) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
-    """Return the scenario to submit, the measured energies in MWh, and the forecast errors."""
+    """Return the scenario to plan with (the bid), measured energies in MWh and forecast errors."""
     day_folder = data_folder / planning_run.day
     files = _files_in(day_folder)
     errors: dict[str, Floats] = {}
@@ -316,7 +318,8 @@ def fixed_parameter_horizons(
 ) -> tuple[Horizon, Horizon] | None:
     """Return the horizon of fixed public parameters on an ordinary day and on the day of a run.
 
-    Parties know only the number of intervals, so everybody assumes one day from midnight.
+    The public parameters of the MPC are fixed if the operator publishes no daily inputs. The MPC
+    parties then know only the number of intervals, so everybody assumes one day from midnight.
     """
     if _DAY_MINUTES % count or settings.deployment.daily_inputs_port:
         return None
@@ -364,7 +367,7 @@ def reports_folder(settings: Settings) -> Path:
 
 
 def read_forecast_errors(folder: Path) -> dict[str, Floats]:
-    """Return the error samples of the buses whose bid was a forecast, from a run's snapshot."""
+    """Return the error samples of the buses that were planned with a forecast, from a snapshot."""
     path = folder / _FORECAST_ERRORS_FILE
     samples = json.loads(path.read_bytes()) if path.exists() else {}
     return {bus: np.array(values) for bus, values in samples.items()}

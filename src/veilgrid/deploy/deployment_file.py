@@ -2,11 +2,13 @@
 
 A deployment has one of three schemes. ``sealed`` plans each day under MPC. ``masked`` outsources
 randomly transformed subproblems to untrusted workers, whose solutions a ledger verifies.
-``committee`` is a long-running MPC service that computes statistics.
+``committee`` is a long-running MPC service that computes statistics of the readings that meters,
+called *sources*, submit. A *site* is the load and the devices at one bus, and its owner is a
+*member* of the energy community.
 
 Some keys of the file have older names: ``register`` is the file of public parameters, ``closes``
-the time of gate closure, ``patience_s`` the timeout, and ``bulletin_port`` the port for daily
-inputs.
+the time of gate closure, ``patience_s`` the timeout, ``bulletin_port`` the port for daily inputs
+(prices, limits and membership), and ``hosted_members`` the field ``operator_run_members``.
 """
 
 import re
@@ -39,7 +41,7 @@ COMETBFT_PORT_OFFSET: Final = 500
 DAILY_INPUTS_PORT_OFFSET: Final = 250
 """Default offset of the port for daily inputs from the operator's own port."""
 SERVICE_OFFSET: Final = 750
-"""Default offset of a process's port for live sums and billing from its port for planning."""
+"""Default offset of a process's port for real-time control and billing from its planning port."""
 GROUP_SIZE_MIN: Final = 3
 FORMAT: Final = 1
 DEPLOYMENT_FILE: Final = "deployment.toml"
@@ -67,7 +69,7 @@ class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
     buses
         For a site process: the sites that it runs.
     source_port
-        For a coordinator: the port to which sources connect.
+        For a committee's coordinator: the port to which meters connect to submit readings.
     """
 
     node: str
@@ -85,8 +87,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     Attributes
     ----------
     scenario
-        A bundled day, or a folder relative to this file. It is unused if there is a file of public
-        parameters. A committee has none.
+        A bundled scenario, or a folder relative to this file. It is unused if there is a file of
+        public parameters. A committee has none.
     gate_closure_time
         The local time of the daily gate closure, such as 12:00. If empty, one day is planned.
     zone
@@ -113,11 +115,11 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     run
         The number of the run. Everybody increments it to plan the same day again.
     attested
-        Whether evidence is required [attestation 8] of sites, workers and validators in a masked
-        day, and of parties, sites and validators in a sealed one.
+        Whether attestation evidence is required [attestation 8] of sites, workers and validators in
+        a masked day, and of parties, sites and validators in a sealed one.
     timeout_s
-        The timeout of the parties for sites and for each other; three times as long for a lost
-        party. It must be longer than a process takes to restart.
+        The time for which an MPC party waits for a site or for another party. It waits three times
+        as long for a lost party to return. It must be longer than a process takes to restart.
     service_offset
         The operator and the parties serve real-time control and billing this far above their own
         ports; 0 turns both off.
@@ -126,16 +128,18 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     member_power_max_kw
         The largest import or export for each bus that a member may put into a sum.
     absent_reserve_kw
-        The import or export for which the network limits keep a margin at each excluded bus.
+        The import or export for which the network limits keep a margin at each bus that is excluded
+        from a plan.
     risk
         The accepted fraction of intervals that violate a network limit; 0 turns operating envelopes
         off.
     community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
-        The billing rules, written as the options of ``veilgrid bill``.
+        The billing rules, written as the options of ``veilgrid bill``. The sharing key is the rule
+        that allocates feed-in to consumers; its value ``repeated`` is water-filling.
     billing_period, billing_wait_hours
         What one bill covers, and how long after its end it waits for missing readings.
     changing_sources
-        Whether a committee's parties accept the sources that the coordinator adds and removes.
+        Whether a committee's parties accept the meters that the coordinator adds and removes.
     operator_run_members
         The buses of members that run no process of their own: the operator runs their sites, and
         they are billed.

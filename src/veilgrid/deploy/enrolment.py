@@ -115,7 +115,8 @@ def make_request(
     organisation
         The prefix of its processes' names.
     roles, buses
-        There is one process for each role, and one site process for all ``buses``.
+        There is one process for each role, and one *site process*, which plans the devices at all
+        ``buses``.
     host, base_port
         The address at which the others reach it. The processes use consecutive ports.
 
@@ -262,7 +263,7 @@ def install_bundle(
     folder, bundle
         The member's folder, and the bundle's path or contents.
     requires_sealed
-        Reject a bundle for any scheme but ``sealed``.
+        Reject a bundle for any scheme but ``sealed``, which plans under MPC.
     accepts_weaker_privacy
         Install the bundle even if it protects the member's data less than the installed one.
 
@@ -369,7 +370,7 @@ def _check_node_file(node: str, content: bytes, where: str) -> None:
 
 
 def party_keys(folder: Path) -> dict[str, str]:
-    """Return the signing keys of the parties that a folder trusts; empty before it has joined."""
+    """Return the public keys of the MPC parties that a folder trusts; empty before it joins."""
     if not (folder / DEPLOYMENT_FILE).is_file():
         return {}
     processes = read_deployment(folder / DEPLOYMENT_FILE).process

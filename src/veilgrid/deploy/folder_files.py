@@ -1,4 +1,7 @@
-"""The text of the files in a deployment folder, and the atomic creation of such a folder."""
+"""The text of the files in a deployment folder, and the atomic creation of such a folder.
+
+In the generated README, *bids* are the sites' private data: devices, costs and loads.
+"""
 
 import json
 from collections.abc import Callable, Sequence
@@ -60,6 +63,7 @@ def entry_text(entry: ProcessEntry) -> str:
     if entry.buses:
         lines.append(f"buses = {json.dumps(entry.buses, ensure_ascii=False)}")
     if entry.source_port is not None:
+        # This is the port to which meters connect to submit their readings.
         lines.append(f"source_port = {entry.source_port}")
     return "\n".join(lines) + "\n"
 
@@ -84,7 +88,9 @@ def node_text(file: NodeFile) -> str:
         f"{key} = {toml_string(getattr(file, key))}" for key in string_keys if getattr(file, key)
     ]
     if file.software_root:
+        # The software root is the key that signs attestation evidence in development.
         lines.append(f"software_root = {toml_string(file.software_root)}  # not hardware")
+        # "sealed" says whether the secret keys are encrypted at rest under that root key.
         lines.append(f"sealed = {'true' if file.sealed else 'false'}")
     return "\n".join(lines) + "\n"
 

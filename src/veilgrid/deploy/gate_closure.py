@@ -17,7 +17,7 @@ _TIME: Final = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 
 
 class ScheduleSettings(Protocol):
-    """The schedule keys of :class:`~veilgrid.deploy.settings.DeploymentFile`."""
+    """The schedule of a membership file, in which ``closes`` is the time of gate closure."""
 
     @property
     def gate_closure_time(self) -> str:

@@ -1,7 +1,8 @@
 """Generate, replace and inspect the keys in a deployment folder [deploy 6].
 
 Each process has a TLS key with a certificate, a signing key (``NODE.seed``) and a key for its
-journal. *Sealed* keys are encrypted at rest under the root key of software attestation.
+journal (write-ahead log). *Sealed* keys are encrypted at rest under the root key of software
+attestation.
 """
 
 import os
@@ -80,7 +81,7 @@ class KeyFolder:
 
     @classmethod
     def open(cls, folder: Path) -> "KeyFolder":
-        """Return the keys of an existing deployment; sealed ones are opened with its root."""
+        """Return the keys of an existing deployment; its root key decrypts the sealed ones."""
         if not (folder / DEPLOYMENT_FILE).is_file():
             advice = "`veilgrid init` makes such a folder"
             raise InputError([Finding(str(folder), f"holds no {DEPLOYMENT_FILE}", advice)])

@@ -15,7 +15,7 @@ from veilgrid.pki import Authority, has_same_key, validity_of, write_mounted
 
 JOURNAL_RETENTION_DAYS: Final = 14
 BILLING_RETENTION_DAYS: Final = 100
-"""Daily inputs hold the prices and members of a billing period, which corrections need too."""
+"""Stored daily inputs hold a billing period's prices and members, which corrected bills need."""
 HISTORY_RETENTION_DAYS: Final = 400
 """Plans and their data are needed to settle meter readings, which may come months later."""
 _DAY_S: Final = 86_400.0
@@ -27,7 +27,7 @@ _log = logging.getLogger("veilgrid.node")
 def renew_certificate(settings: Settings, now_s: float) -> bool:
     """Renew a certificate in the last third of its lifetime or after it; return whether it was.
 
-    It is signed here if this folder holds the authority's key, and otherwise by the operator.
+    It is signed here if this folder holds the CA's key, and otherwise by the community's operator.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""A member's data folder, which only the member may change [deploy 4].
+"""The data folder of a community member, which only the member may change [deploy 4].
 
 ``sites/NODE/`` starts as a template from the operator. As soon as the member has changed or added
 anything in it, no command writes there again: newer templates go to ``sites/NODE.offered/``, and
@@ -30,7 +30,7 @@ _ROUTINE_NOTE: Final = re.compile(
     "has times without a date|each holds until the next one|minutes, held for|which are averaged"
     f"|their time-weighted mean|has no rows for the night|{_TEMPLATE_NOTE}"
 )
-"""Warnings that only describe how an input was read in full."""
+"""Matches the warnings that only say how an input was interpreted, with nothing left out."""
 
 
 def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
@@ -68,7 +68,8 @@ def newer_template_folder(data_folder: Path) -> Path:
 def open_member_data(data_folder: Path, buses: tuple[str, ...] | None = None) -> "Scenario":
     """Read a member's folder, with the name, horizon and tariff of the newest template.
 
-    ``buses`` are the member's own, which alone need a load. Without them, every customer does.
+    ``buses`` are the member's own buses, and only they need a load. With None, every customer bus
+    needs one.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""Write another day into an existing deployment, keeping its keys and processes [deploy 5]."""
+"""Switch a deployment to another day's scenario, keeping its keys and processes [deploy 5]."""
 
 import hashlib
 import re
@@ -25,7 +25,7 @@ PUBLIC_PARAMETERS_FILE: Final = "register.day"
 PUBLIC_SCENARIO_FOLDER: Final = "public"
 """The operator's scenario folder without any device or load: network, horizon and tariff."""
 QUERIES_FILE: Final = "committee.toml"
-"""The file with the queries and data sources of a long-running MPC service (a *committee*)."""
+"""The file with the queries and meters of a long-running MPC service (a *committee*)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,13 +37,14 @@ class NextDay:
     scenario
         Its name or path, as written in the membership file.
     buses
-        All its sites.
+        The names of all its buses.
     encoded_parameters
         The encoded public parameters; empty unless the day is planned under MPC.
     scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
     inputs_text
-        The text of a new ``inputs_text.toml``, which turns daily inputs on; empty changes nothing.
+        The text of a new ``inputs.toml``, with which the operator publishes prices and limits every
+        day (the *daily inputs*). If it is empty, that setting does not change.
     """
 
     scenario: str
@@ -76,6 +77,7 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
         raise InputError(findings)
     keys = {"scenario": toml_string(day.scenario), "run": str(deployment.run + 1)}
     if day.encoded_parameters:
+        # The key "register" names the file of public parameters.
         digest = hashlib.sha256(day.encoded_parameters).hexdigest()
         keys |= {
             "register": toml_string(PUBLIC_PARAMETERS_FILE),
@@ -87,6 +89,7 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
             day.encoded_parameters and deployment.gate_closure_time and operator and operator.port
         ):
             raise InputError([Finding("--prices", "needs a sealed deployment with --closes")])
+        # The key "bulletin_port" is the port on which the operator serves the daily inputs.
         keys["bulletin_port"] = str(operator.port + DAILY_INPUTS_PORT_OFFSET)
     if day.inputs_text and (folder / INPUTS_FILE).exists():
         raise InputError([Finding("--prices", f"{folder / INPUTS_FILE} exists already", "edit it")])

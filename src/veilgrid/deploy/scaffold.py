@@ -1,4 +1,9 @@
-"""Create the folder of a new deployment, with its members, keys and policy [deploy 2]."""
+"""Create the folder of a new deployment, with its processes, keys and policy [deploy 2].
+
+In the generated ``deployment.toml``, the key ``register`` names the file of public parameters,
+``closes`` is the time of gate closure, and ``bulletin_port`` is the port on which the operator
+publishes each day's prices and limits.
+"""
 
 import hashlib
 import json
@@ -58,13 +63,14 @@ class DeploymentSpec:
     Attributes
     ----------
     buses
-        All sites of the scenario, in its order.
+        The names of all buses of the scenario, in its order.
     counts
         The number of processes of each role whose keys are generated here.
     base_port
         The port of the first process that listens; the others use the following ports.
     is_software_accepted
-        Whether the policy accepts software evidence, which is for development only.
+        Whether the attestation policy accepts evidence that is signed in software, which is for
+        development only.
     software_root
         The root key of software attestation, which is created if missing. None puts it next to
         the keys. It is unused if software evidence is not accepted and no key is sealed.
@@ -74,13 +80,14 @@ class DeploymentSpec:
         ``masked`` (workers solve transformed subproblems) or ``sealed`` (MPC). If it is empty, the
         roles of the processes decide.
     encoded_parameters
-        The public parameters of a sealed day. If empty, every process reads the whole scenario.
+        The public parameters of the MPC. If empty, every process reads the whole scenario.
     scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
     requests
         The request files of organisations with their own keys; their processes add to ``counts``.
     inputs_text
-        The text of ``inputs_text.toml``; empty if every day is planned with the same parameters.
+        The text of ``inputs.toml``, which names the daily price feeds; empty if every day is
+        planned with the same parameters.
     services
         The keys of ``deployment.toml`` that turn real-time control and billing on, with their
         values.

@@ -111,7 +111,7 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
         The folder with ``NODE.pem``, ``NODE.key``, ``NODE.ca.pem``, ``NODE.seed`` and
         ``NODE.journal-key``.
     state
-        The folder for journals and the audit log, which is created at the start.
+        The folder for journals (write-ahead logs) and the audit log, which is created at the start.
     attestation
         The policy against which the evidence of other processes is checked.
     listen_host
@@ -161,7 +161,8 @@ class Settings:
     snapshot_folder
         The snapshot of the scenario at that run's gate closure; None for the configured folder.
     revision
-        For a committee: the encoded changes of its sources, which all its processes must share.
+        For a committee: the encoded changes to its list of meters, which all its processes must
+        share.
     """
 
     path: Path
@@ -343,7 +344,7 @@ class Settings:
         return self.software_provider() if self.file.sealed else None
 
     def hardware_provider(self) -> HardwareProvider | None:
-        """Return the source of hardware evidence, or None if the node's file configures none."""
+        """Return the provider of hardware evidence, or None if the node's file configures none."""
         hardware = self.file.hardware
         return None if hardware is None else HardwareProvider(hardware, self.path.parent)
 

@@ -51,7 +51,7 @@ __all__ = [
 ]
 
 STATE_AGE_MAX: Final = timedelta(hours=24)
-"""A state that was measured longer before or after the start of the plan is not used."""
+"""A stored energy is not used if it was measured further than this from the plan's start."""
 _STATE_AGE_WITHOUT_WARNING: Final = timedelta(hours=1)
 _ROUNDING_ALLOWANCE: Final = 1.01
 """Reports may exceed a limit by this factor, as devices round."""

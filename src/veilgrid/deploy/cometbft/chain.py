@@ -47,7 +47,7 @@ _decode_request = msgspec.msgpack.Decoder(Request).decode
 def chain_id_of(genesis: Configuration, day: str = "") -> str:
     """Return the chain id in CometBFT's votes; it has 41 of at most 50 characters.
 
-    Each day has its own chain, so that no vote of one day counts on another.
+    Each planned day has its own chain, so that no vote of one day counts on another.
     """
     digest = digest_of("day", genesis.digest() + day.encode()) if day else genesis.digest()
     return f"veilgrid-{digest.hex()[:32]}"
@@ -70,7 +70,7 @@ class AbciApplication:
     verify
         The ed25519 verification function. A test may pass a cheaper one.
     day
-        The day that the chain records in a deployment.
+        In a deployment, the name of the day whose planning the chain records.
     on_ordered
         Called with each decided batch.
     """

@@ -42,6 +42,8 @@ def with_cometbft(
 ) -> ProtocolSpec:
     """Return a validator's protocol with a CometBFT engine as its background task.
 
+    ``agreement`` is the ledger's membership: its validators, its clients and their keys.
+
     Raises
     ------
     SetupError

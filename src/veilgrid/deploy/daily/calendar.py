@@ -1,4 +1,7 @@
-"""Move a typical day's scenario to a date, keeping wall-clock times across DST changes."""
+"""Move a typical day's scenario to a date, keeping wall-clock times across DST changes.
+
+The *typical day* is a scenario's undated default profiles and tariff.
+"""
 
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace

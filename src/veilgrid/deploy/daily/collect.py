@@ -19,14 +19,15 @@ _PRICE_RATIO_MAX: Final = 50.0
 
 
 class InputCollector:
-    """Reads the sources of one planning run.
+    """Reads the data sources (files, URLs or OpenADR) of one planning run's prices and limit.
 
     Parameters
     ----------
     folder
         Paths in ``config`` are relative to it.
     typical
-        The public part of the scenario: network, horizon and typical tariff.
+        The operator's undated template scenario, the *typical day*: network, horizon and default
+        tariff.
     history
         Inputs of earlier runs, oldest first.
 

@@ -102,7 +102,7 @@ def parse_timestamp(text: str) -> float:
 
 def parse_duration_s(text: str) -> float:
     """Return the seconds of an ISO 8601 duration; ``P9999Y`` stands for no end."""
-    import pandas as pd  # Too large for a site process, which never reads a feed.
+    import pandas as pd  # It is too large to load in the processes that never read a feed.
 
     if text.startswith("P9999Y"):
         return math.inf

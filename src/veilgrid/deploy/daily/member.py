@@ -1,4 +1,9 @@
-"""A member's side of the daily inputs: fetch them, declare devices, get the public parameters."""
+"""A member's side of the daily inputs: fetch them, declare devices, get the public parameters.
+
+The *daily inputs* are the prices, network limit, membership and MPC parameters that the operator of
+the community publishes for each planning run. A member *declares* its sites by sending the public
+structure of their optimisation problems, from which the operator builds those parameters.
+"""
 
 import logging
 import time
@@ -40,7 +45,8 @@ def fetch_daily_inputs(
 ) -> DailyInputs:
     """Return the daily inputs of a run, after declaring this process's sites if it has any.
 
-    If the operator plans the next day instead of a re-plan, the inputs are those of that day.
+    If the operator replaces a requested re-plan by the run for the next day, the inputs are those
+    of that day.
 
     Raises
     ------

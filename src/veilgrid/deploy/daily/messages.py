@@ -6,7 +6,8 @@
    publishes them together with its own inputs as the :class:`DailyInputs`.
 
 File names and configuration keys call these daily inputs the *bulletin*, and the public parameters
-the *register*.
+the *register*. In encoded messages, ``turn`` is the ID of the run and ``directory`` the text of the
+membership file.
 """
 
 from typing import Final, Literal, TypeVar
@@ -32,6 +33,7 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
     membership_text
         Text of the membership file at gate closure.
     buy, sell : (interval,), currency/MWh
+        The tariff's prices for import and export.
     limit_mw : (interval,)
         Limit on the power flow through the substation; inf where there is none.
     estimated
@@ -85,6 +87,10 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     Attributes
     ----------
+    kind
+        ``day`` asks for the daily inputs of ``run_id``, and ``renew`` for a new certificate.
+    certificate
+        To renew: the sender's present certificate, in PEM.
     application
         To join: the contents of the member's request file.
     """
@@ -101,6 +107,8 @@ class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     Attributes
     ----------
+    bundle
+        For a member that joins: the archive with its certificate and configuration.
     plans_next_day
         The requested re-plan is replaced by the run for the next day, whose gate closed before it.
     has_left

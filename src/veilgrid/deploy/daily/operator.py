@@ -57,7 +57,7 @@ class DailyInputsService:
 
     Parameters
     ----------
-    read
+    read_settings
         Returns the current settings, so that a change of membership applies without a restart.
     clock
         Measures the timeout for declarations, in seconds.
@@ -136,6 +136,7 @@ class DailyInputsService:
             settings.read_public_parameters(), str(settings.public_parameters_path)
         )
         sites = [site for declaration in declarations for site in declaration.sites]
+        # The "typical" day is the undated template scenario with the network and default tariff.
         typical = open_scenario(settings.deployment_path.parent / PUBLIC_SCENARIO_FOLDER)
         processes = announced_deployment(settings, inputs).process
         absent = [bus for entry in processes if entry.node in excluded for bus in entry.buses]
@@ -152,7 +153,10 @@ class DailyInputsService:
     def _collect_declarations(
         self, settings: Settings, inputs: OperatorInputs, pause: WaitCallback
     ) -> tuple[list[Declaration], dict[str, str]]:
-        """Wait for the declarations; the timeout starts once a plan is possible at all."""
+        """Wait for the declarations; return the valid ones and the reason for each exclusion.
+
+        The timeout starts once a flexible site and enough MPC parties have reported.
+        """
         deployment = announced_deployment(settings, inputs)
         sites = [entry for entry in deployment.process if entry.role == "site"]
         parties = {entry.node for entry in deployment.process if entry.role == "party"}
@@ -212,7 +216,7 @@ def _exclusion_reason(
 def _collect_inputs(
     settings: Settings, planning_run: PlanningRun, pause: WaitCallback, *, retries: bool
 ) -> OperatorInputs:
-    """Read the sources until they are complete or the time for retries is over."""
+    """Read the price and limit feeds until they are complete or the time for retries is over."""
     folder = settings.deployment_path.parent
     membership_text = settings.deployment_path.read_text(encoding="utf-8")
     typical = open_scenario(folder / PUBLIC_SCENARIO_FOLDER)

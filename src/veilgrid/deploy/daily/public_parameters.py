@@ -1,7 +1,8 @@
 """Build a planning run's public parameters from the operator's inputs and the declarations.
 
-A member's *declaration* holds the sparsity pattern (`Shape`) of each of its sites' optimisation
-problems and a coarse range of power, but no coefficients.
+The public parameters are the data that every MPC party knows. A community member's *declaration*
+holds the sparsity pattern (`ProblemShape`) of each of its sites' optimisation problems and a coarse
+range of power, but no coefficients.
 """
 
 import math
@@ -67,6 +68,7 @@ def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
         intervals, columns, signs = arrays.pop("inject_p").reshape(3, -1)
         rows, variables = site.sizes["row_count"], site.sizes["variable_count"]
         bounds = {"rows": rows, "reactive_rows": interval_count}
+        # "curved" holds the indices of the variables that have a quadratic cost.
         bounds |= dict.fromkeys(("columns", "reactive_columns", "curved"), variables)
         is_valid = (
             site.sizes["interval_count"] == interval_count
@@ -106,6 +108,9 @@ def build_public_parameters(
     reserve_kw: Mapping[str, float] | None = None,
 ) -> PublicParametersFile:
     """Return the public parameters of a run; a bus without a declaration has no devices in them.
+
+    ``typical`` is the operator's undated template scenario, which supplies the network.
+    ``base_parameters`` are the public parameters that were installed with the deployment.
 
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
     in for the site's devices, which the operator does not know. The network limits keep room for

@@ -37,7 +37,25 @@ _OPENADR_PAYLOAD_TYPES: Final = {
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The source of one quantity; docs/operator.md describes the keys."""
+    """The data source of the buying price, the selling price or the limit; see docs/operator.md.
+
+    Attributes
+    ----------
+    source
+        A file or a URL; with ``openadr``, the base URL of an OpenADR 3 server.
+    fixed
+        Without a ``source``, use the scenario's tariff and do not warn.
+    unit
+        The unit of the values. It overrides that of a feed, but not one that a table states.
+    factor, surcharge_per_kwh
+        Each value is multiplied by the factor, and the surcharge is then added to prices.
+    token_file, authority
+        The files with an access token and with the server's CA certificate.
+    client_id, client_secret_file, token_url
+        The OAuth 2 client credentials for OpenADR.
+    program, targets
+        The OpenADR program, and the targets that address this community.
+    """
 
     source: str = ""
     fixed: bool = False
@@ -114,6 +132,8 @@ def read_source(
     warn: Callable[[str], None] = lambda _: None,
 ) -> Floats:
     """Return a quantity by interval: currency/MWh with NaN for gaps, or MW with inf for no limit.
+
+    ``typical`` is the operator's undated template scenario, which supplies the currency.
 
     A plan has one limit for both directions. If an OpenADR server gives different limits for import
     and export, the lower one applies, and ``warn`` receives a message.

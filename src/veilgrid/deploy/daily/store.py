@@ -1,7 +1,8 @@
 """Persist the daily inputs of each planning run, so that a restarted process resumes the same run.
 
-File names and configuration keys call the daily inputs the *bulletin*, and the public parameters of
-the secure computation the *register*.
+The *daily inputs* are the prices, network limit, membership and public parameters that the operator
+publishes for each run. File names and configuration keys call them the *bulletin*, and the public
+parameters of the secure computation the *register*.
 """
 
 import contextlib
@@ -74,7 +75,7 @@ def announced_deployment(settings: Settings, inputs: OperatorInputs) -> Deployme
     Raises
     ------
     SetupError
-        The parties, the threshold or something else on which privacy depends has changed.
+        The MPC parties, the threshold or something else on which privacy depends has changed.
     """
     announced = load(inputs.membership_text, DeploymentFile, f"the operator's {DEPLOYMENT_FILE}")
 

@@ -1,6 +1,9 @@
 """One signed request and one signed response over TLS, between a process and the operator.
 
 The client presents no certificate, because its own may have expired; its signature identifies it.
+
+The operator's server publishes the *daily inputs* (each planning run's prices, limit and
+membership), renews certificates, and lets members of the community join and leave.
 """
 
 import contextlib

@@ -44,8 +44,10 @@ class DeviceAgent:
 
     Parameters
     ----------
+    plans
+        Returns the schedules of the devices.
     reports
-        The folder in which reports are stored.
+        The folder for the devices' reports of stored energy and forecasts.
     log
         Receives a log line about each report.
     signals

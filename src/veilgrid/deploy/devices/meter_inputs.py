@@ -36,7 +36,7 @@ class MeterValue:
     Attributes
     ----------
     where
-        The source, for messages.
+        The file, URL or topic that was read, for messages.
     problem
         The reason why there is no value; otherwise empty.
     age_s
@@ -66,7 +66,7 @@ class IntervalMeter:
         self._time_s, self._reading = -1, MeterValue("")
 
     def __call__(self, announcement: RoundOffer) -> float | None:
-        """Return the reading for a round of aggregation that the coordinator has announced."""
+        """Return the reading for a round of secure aggregation; ``announcement`` starts it."""
         return self.reading_at(
             announcement.announcement.time_s,
             max(announcement.every_s, announcement.hold_s // _STALE_INTERVALS),

@@ -34,7 +34,7 @@ BROKER_TIMEOUT_S: Final = 15.0
 """The timeout for the broker's responses."""
 _POLL_S: Final = 0.1
 _REFRESH_S: Final = 1.0
-"""Plans are read this often. Live set-points are compared at every poll."""
+"""Plans are read this often. The real-time (live) set-points are compared at every poll."""
 _RETRY_S: Final = 1.0
 _UNSUPPORTED_VERSION: Final = 132
 
@@ -136,7 +136,7 @@ class DeviceLink:
     name
         Identifies this agent among others on the same broker.
     report
-        Receives each new problem with the connection, and an empty text when it has ended.
+        Receives each new problem with the connection, and an empty text when the problem is over.
     """
 
     def __init__(

@@ -42,7 +42,8 @@ class LiveSetpoint(NamedTuple):
     """The real-time controller's instruction, which replaces the planned power until it expires.
 
     ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
-    ``contributors`` is the number of site processes whose flexibility was aggregated for it, or 0.
+    A ``live`` set-point balances the whole community, and ``contributors`` is then the number of
+    members' processes whose flexibility was aggregated for it; otherwise it is 0.
     """
 
     mode: str
@@ -64,7 +65,13 @@ class Schedule:
     power_kw, stored_kwh : (interval,)
         Feed-in is positive. ``stored_kwh`` is empty for a device that stores no energy.
     capacity_kwh
-        0 for a device that stores no energy.
+        The storage capacity; 0 for a device that stores no energy.
+    starts, minutes
+        The start times of the intervals, and their common length.
+    has_forecast
+        Whether the device accepts a forecast of its available power.
+    live
+        The real-time set-point that overrides the planned power, if there is one.
     """
 
     device: str

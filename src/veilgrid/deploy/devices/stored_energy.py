@@ -45,7 +45,8 @@ class StoredEnergyFile:
 def live_energy_mwh(settings: Settings, planning_run: PlanningRun) -> dict[str, float]:
     """Return the stored energy by device at a run's gate closure.
 
-    The first call copies it into the run's snapshot, so that a restarted process bids the same.
+    The first call copies it into the run's snapshot of the data, so that a restarted process plans
+    with the same values.
 
     Raises
     ------

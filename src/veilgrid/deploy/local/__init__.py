@@ -1,1 +1,1 @@
-"""Run one day with a process per role on a single host."""
+"""Plan one day with each participant in its own process on a single host."""

@@ -1,7 +1,9 @@
 """Run a day of the ``masked`` scheme with every role in a local process [masked 11].
 
 In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
-validators of a ledger verify the solutions. A *step* is one such verified iteration.
+validators of a ledger verify the solutions. A *step* is one such round of verified solutions:
+usually an ADMM iteration, but it may also be a check of the optimality gap. The variable
+``agreement`` holds the ledger's membership: the participants, their roles and their keys.
 """
 
 import tempfile
@@ -67,7 +69,7 @@ class _ProcessArguments(msgspec.Struct, frozen=True):
 def _specs(
     day: Day, agreement: LedgerMembership, attestation_folder: Path
 ) -> Iterator[ProcessSpec]:
-    """Yield the process of each role; none receives another site's bid."""
+    """Yield the process of each role; none receives another site's optimisation problem."""
     day, limits = fix_run_time_and_conditional_decisions(day), Limits.of(day.network)
     root, policy, measurement = create_software_attestation(attestation_folder)
     for node, role in roles_of(agreement).items():
@@ -100,7 +102,7 @@ def build_process(
 
 
 class MaskedProcesses:
-    """A masked day that is running in separate processes."""
+    """The running processes that plan one day with the ``masked`` scheme."""
 
     def __init__(self, deployment: Deployment, agreement: LedgerMembership) -> None:
         self.deployment, self.agreement = deployment, agreement
@@ -117,7 +119,7 @@ class MaskedProcesses:
 
     @property
     def result(self) -> DayResult | None:
-        """The result of the day; None until it has ended."""
+        """The result of planning; None until it has ended."""
         ended = [outcome for outcome in self._outcomes() if isinstance(outcome, DayResult)]
         return ended[-1] if ended else None
 
@@ -133,7 +135,7 @@ class MaskedProcesses:
         return self.deployment.seconds(NodeId(self.agreement.operator))
 
     def wait(self, timeout_s: float, on_step: Callable[[StepEnded], None] | None = None) -> bool:
-        """Wait for the end of the day; return False on timeout or if the operator exited."""
+        """Wait for the end of planning; return False on timeout or if the operator exited."""
 
         def is_over() -> bool:
             steps = self.steps
@@ -163,7 +165,7 @@ def running_processes(
     start_timeout_s: float = 120.0,
     on_exit: Callable[[ProcessExit], None] = lambda _: None,
 ) -> Iterator[MaskedProcesses]:
-    """Start the processes of a day, keep them running, and stop each by its pid on exit.
+    """Start the processes that plan a day, keep them running, and stop each by its pid on exit.
 
     Attestation evidence is signed in software with a temporary root key, not by hardware.
     """

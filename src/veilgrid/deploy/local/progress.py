@@ -2,6 +2,9 @@
 
 A party reports only public outputs. Sites report their final ADMM states, from which the next day
 is warm-started. These are as secret as their data and go only to the process that supplied it.
+
+A site's *bid* is its secret-shared optimisation problem, to which it commits before the first
+iteration. A *group* is the sites of one process.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,7 +30,7 @@ class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
 
 
 class IterationReport(msgspec.Struct, frozen=True, tag="Iterated"):
-    """The public outputs of one iteration; cost and gap are in the public unit of prices."""
+    """The public outputs of one iteration; cost and gap are multiples of the price unit."""
 
     iteration: int
     cost: float
@@ -36,7 +39,7 @@ class IterationReport(msgspec.Struct, frozen=True, tag="Iterated"):
 
 
 class FinalState(msgspec.Struct, frozen=True, tag="Stood"):
-    """The ADMM states of a process's sites when the plan was final. Secret."""
+    """The secret ADMM states of a process's sites when the plan was final."""
 
     last_states: AdmmStates
 

@@ -3,6 +3,9 @@
 The folder ``DIR.unfinished``, next to the results folder, holds a key and journals encrypted under
 it, all readable only by their owner. One journal has the keys of all participants, and each process
 has one for its own records. The folder is removed once the results are written.
+
+A site's *bid* is its secret-shared optimisation problem. A run can resume once all MPC parties have
+journalled the bids, to which the sites have committed.
 """
 
 import hashlib
@@ -101,15 +104,15 @@ class UnfinishedDay:
 
     @property
     def uses_processes(self) -> bool:
-        """True if the day runs in separate processes; a resumed day keeps its original mode."""
+        """True if participants are separate processes; a resumed run keeps its original mode."""
         return self.header.site_processes > 0
 
     def resume_state(self) -> RunState:
-        """Return the state with which the day resumes in this process."""
+        """Return the state with which planning resumes in this process."""
         return self.header.run_state(self.records, self._persist)
 
     def process_solver(self) -> ProcessSolver:
-        """Return the driver that resumes the day in separate processes."""
+        """Return the solver that resumes planning in separate processes."""
         participants = Participants(
             keys=self.header.keys(),
             name=self.header.day,
@@ -157,7 +160,7 @@ def open_journals(
     is_by_processes: bool,
     is_alone_in_network: bool = False,
 ) -> Iterator[UnfinishedDay]:
-    """Open or create the journals of a sealed day, and log whether it resumes.
+    """Open or create the journals of a run, and log whether it resumes.
 
     ``is_by_processes`` is true if the participants run as separate processes.
     ``is_alone_in_network`` is true if the stand-alone baseline respects the network limits; the
@@ -191,7 +194,7 @@ def open_journals(
                 log(f"{scenario.name} starts from the beginning: {reason}")
             for path in folder.glob(f"*{_SUFFIX}"):
                 path.unlink()
-            count = len(scenario.network.buses)
+            count = len(scenario.network.buses)  # Every bus gets keys.
             processes = SITE_PROCESSES if is_by_processes else 0
             header = DayStartRecord.generate(digest, count, randomness, site_processes=processes)
             records = {}
@@ -241,13 +244,13 @@ def _load_or_create_key(folder: Path) -> Secret[bytes]:
 
 
 def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, Secret[bytes]]:
-    """Return a machine's journal path and its key, which reveals no other machine's key."""
+    """Return a participant's journal path and its key, which reveals no other journal's key."""
     node_key = hashlib.blake2b(node.encode(), key=key.reveal_to("keys of journals"), digest_size=32)
     return folder / f"{node}{_SUFFIX}", Secret(node_key.digest())
 
 
 def _read_records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
-    """Return the records in each machine's journal."""
+    """Return the records in each participant's journal."""
     by_node: dict[NodeId, Sequence[Any]] = {}
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
         node = NodeId(path.name.removesuffix(_SUFFIX))

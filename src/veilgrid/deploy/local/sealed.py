@@ -3,6 +3,10 @@
 The sites share a few processes, each of which receives only its own sites' data. The settlement
 agent, which learns only the payments, is another process. The supervising process holds all data,
 distributes it, and collects each site's private outputs.
+
+A *sealed day* is one such planning run. A site's *bid* is its secret-shared optimisation problem,
+to which it commits before the first iteration. In the code, a *group* is a process that runs sites,
+and the *agreement* is the list of participants with their public keys.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -75,7 +79,7 @@ class Participants:
     Attributes
     ----------
     keys, name
-        All keys and the day's name.
+        The keys of all participants, and the unique name of the run.
     degree
         The number of parties that may collude without learning anything.
     site_processes
@@ -259,7 +263,7 @@ class SealedDay:
 
     @property
     def operator_outcome(self) -> AgentOutcome | AbortNotice:
-        """The settlement agent's outcome of the day."""
+        """The outcome of the settlement agent, whose process has the role ``operator``."""
         outcome = self._final_outcomes[AGENT_NODE]
         invariant(isinstance(outcome, AgentOutcome | AbortNotice), "the operator has no sites")
         return outcome  # type: ignore[no-any-return]
@@ -345,14 +349,16 @@ class ProcessSolver:
     log
         Called with progress messages for the user.
     participants
-        The keys and the name of the day; ``None`` generates fresh ones.
+        The keys and the name of the run; ``None`` generates fresh ones.
     journals
         The location of each process's journal; with ``None``, no journal outlives the day.
     on_committed
         Called with the number of committed bids once all parties have journalled them.
 
-    The given participants and journals apply only to the first day that is planned. A further one,
-    which follows if the first had no plan, gets fresh keys and keeps no journals.
+    Notes
+    -----
+    The given participants and journals apply only to the first call. A further call, which follows
+    if the first found no plan, gets fresh keys and keeps no journals.
     """
 
     log: Callable[[str], None]

@@ -1,4 +1,4 @@
-"""Check a member's files before gate closure, by reading them as a planning run does."""
+"""Check a community member's files before gate closure, by reading them as planning does."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -76,7 +76,7 @@ def _days_to_check(data_folder: Path, today: date) -> list[str]:
 
 
 def _read(settings: Settings, day: str) -> Scenario:
-    """Read one day. An error that the typical day does not have is located in the day's folder."""
+    """Read one day. An error that the undated files do not have is located in the day's folder."""
     open_member_data(settings.owner_folder, settings.me.buses)
     try:
         return read_day(settings, settings.owner_folder, PlanningRun(0.0, day), None)

@@ -53,6 +53,7 @@ class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
     verify_key
         The public key of the invitation, in hexadecimal.
     expires_s : seconds since 1970
+        The time after which it can no longer be used.
     status_port
         The port on the member's host for its health check and metrics.
     used_by

@@ -18,7 +18,8 @@ def join_with_invitation(
 ) -> list[ProcessEntry]:
     """Generate keys in a folder, have the operator admit them, and return the new process.
 
-    The call may be repeated, after a failure or a success; it then uses the same keys.
+    The call may be repeated, after a failure or a success; it then uses the same keys. Only a
+    deployment that plans under MPC (scheme ``sealed``) is accepted.
 
     Raises
     ------

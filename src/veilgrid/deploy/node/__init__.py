@@ -1,1 +1,1 @@
-"""One process of a deployment, running day after day."""
+"""One process of a deployment, which takes part in planning one day after another."""

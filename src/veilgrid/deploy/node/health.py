@@ -1,9 +1,11 @@
 """The status of a running process, and the HTTP server for health checks and metrics.
 
-``GET /health`` responds with 200 while no peer is missing, and otherwise with 503 and the reasons.
+``GET /health`` responds with 200 while no peer is missing and neither the last planning run nor a
+service has failed, and otherwise with 503 and the reasons.
 ``GET /metrics`` is for Prometheus. Neither reveals data that the process works on. ``GET /figures``
 returns the latest signed results of a committee (a long-running MPC service for statistics), one
-per line. The route, JSON keys and metrics call such a result a *figure*.
+per line. The route, JSON keys and metrics call such a result a *figure*, its query a *question*,
+and a planning run a *day*.
 """
 
 import http.client
@@ -34,12 +36,16 @@ class ProcessStatus:
 
     Attributes
     ----------
+    day
+        The name of the present planning run.
     missing
         The peers that it waits for, each with the reason.
     clocks_ahead_s
         The offset of each connected peer's clock from this host's.
+    days_ended, days_failed
+        The number of planning runs since the start that have ended with and without a result.
     ended_s : seconds since 1970
-        The time at which the last day ended with a result; 0 before the first.
+        The time at which the last planning run ended with a result; 0 before the first.
     figures, intervals_failed
         The number of a committee's results since the start, and of intervals without a result.
     figure_s : seconds since 1970
@@ -80,7 +86,7 @@ class ProcessStatus:
 
     @property
     def is_healthy(self) -> bool:
-        """True if no peer is missing, and neither the last day nor a service has failed."""
+        """True if no peer is missing, and neither the last run nor a service has failed."""
         return not self.missing and not self.service_failures and self.state != "failed"
 
 
@@ -99,7 +105,7 @@ class StatusRegistry:
             self.status = replace(self.status, **changes)
 
     def record_day_end(self, *, is_planned: bool) -> None:
-        """Count a day that is over."""
+        """Count a planning run that is over."""
         status = self.status
         if is_planned:
             days = status.days_ended + 1

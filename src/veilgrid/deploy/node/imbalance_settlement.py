@@ -36,7 +36,7 @@ from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated
 
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0
-"""The factor by which a reading may exceed the sites' largest planned power, or 2.5 kW."""
+"""A reading may be this many times the larger of 2.5 kW and the sites' highest planned power."""
 _OWED_NOTE: Final = (
     "A site owes its payment plus its deviation_payment; a negative sum is a credit."
 )
@@ -51,7 +51,7 @@ _log = logging.getLogger("veilgrid.node")
 def settling_in_background(
     read_settings: Callable[[], Settings], folder_of: Callable[[Settings], Path]
 ) -> Iterator[None]:
-    """Settle new readings every few seconds, also while the process plans or serves a day."""
+    """Settle new readings every few seconds, also while the process takes part in planning."""
     stop = threading.Event()
 
     def poll() -> None:

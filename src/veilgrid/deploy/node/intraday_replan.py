@@ -113,7 +113,7 @@ def fix_site_intervals(
             [earlier_plan[name][:elapsed_count], getattr(site, name)[elapsed_count:]]
         )
 
-    # A grid rule applies only to the remaining intervals.
+    # A conditional bound, which models a grid rule, applies only to the remaining intervals.
     is_remaining = np.arange(site.interval_count) >= elapsed_count
     conditions = tuple(
         rule._replace(

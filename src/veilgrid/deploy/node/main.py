@@ -1,8 +1,9 @@
 """The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3].
 
-A *sealed* day is planned under MPC. The *daily inputs* are the prices, limit, members and public
-parameters that the operator publishes at each gate closure. The devices of a site that is excluded
-from a plan keep an earlier plan of that day, or else run uncontrolled.
+A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. The
+*daily inputs* are the prices, limit, members and public parameters that the operator publishes at
+each gate closure. The devices of a site that is excluded from a plan keep an earlier plan of that
+day, or else run uncontrolled.
 """
 
 import contextlib
@@ -74,7 +75,7 @@ class RunOptions:
     wait_s
         The time to wait for the peers.
     linger_s
-        The time for which it keeps serving its peers after the day has ended.
+        The time for which it keeps serving its peers after the run has ended.
     keeps_serving
         If True, it keeps serving until it is stopped.
     out
@@ -89,10 +90,14 @@ class RunOptions:
 
 @dataclass(slots=True)
 class DayRunner:
-    """One day of one process, whose outcome is logged, written and turned into an exit code.
+    """One process's part in one planning run; it logs and writes the outcome.
 
     Attributes
     ----------
+    until_s : seconds since 1970
+        The start of the next run, at which this one is ended in any case.
+    stop, is_stopped
+        The event that requests a stop, and whether a signal has stopped the run.
     excluded
         Site processes that the operator has excluded from this run, each with the reason.
     result
@@ -116,7 +121,7 @@ class DayRunner:
         Raises
         ------
         RunAborted
-            The day has ended without a result.
+            The run has ended without a result.
         """
         role = build_process_role(self.settings)
         ended = [False]
@@ -180,7 +185,7 @@ class DayRunner:
         self.status_registry.update(left_out=excluded | before)
 
     def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
-        """Write the plan as soon as it is agreed on, and again if the end has added to it."""
+        """Write the plan as soon as it is agreed on, and again if it has changed by the end."""
         sites = role.read_plans() if is_ended else []
         # The key "kept" holds the solution vector, which only re-planning and control need.
         plans = [{key: value for key, value in site.items() if key != "kept"} for site in sites]
@@ -211,10 +216,10 @@ class DailyRunner:
 
     Parameters
     ----------
-    read
+    read_settings
         Returns the settings. It is called before each planning run, so edited files take effect.
     options
-        The options of each day; ``stays`` is ignored.
+        The options of each run; ``keeps_serving`` is ignored.
     rehearsals
         If positive, plan this many days without waiting for gate closures, and then exit.
     """
@@ -277,7 +282,7 @@ class DailyRunner:
         return self._options.out or settings.deployment_path.parent / "plans"
 
     def _await_gate_closure(self, upcoming: PlanningRun, failed_run: int | None) -> bool:
-        """Wait for the next gate closure; return True if ``run`` is incremented for a retry."""
+        """Wait for the next gate closure; return True if the user increments ``run`` to retry."""
         if not self._stopped.is_set() and upcoming.gate_closure_s > time.time():
             _log.info(
                 "the next planning run, %s, starts in %s", upcoming.name, _time_until(upcoming)
@@ -477,6 +482,7 @@ def is_usable_plan(outcome: Any) -> bool:
 
 def _passes_ac_check(outcome: Any) -> bool:
     """Return whether the plan of a sealed day, if there is one, passes the AC power flow."""
+    # The "certificate" holds the results of the final checks of feasibility and optimality.
     certificate = getattr(outcome, "public", {}).get("certificate")
     return not certificate or has_passed_power_flow(certificate.get("electrical", {}))
 

@@ -1,7 +1,8 @@
 """Build each role of the ``masked`` scheme from the files of a deployment [deploy 3].
 
 In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
-validators of a ledger verify the solutions.
+validators of a ledger verify the solutions. The variable ``agreement`` holds the ledger's
+membership: the participants, their roles and their keys.
 """
 
 from collections.abc import Sequence
@@ -69,7 +70,7 @@ def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessR
 
 
 def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
-    """Read the plans of a process's sites from its edge devices."""
+    """Read the plans of a process's sites from their local agents (the *edge devices*)."""
     view = machine.ledger.view
     payments = dict(view.settlement.payments) if view.settlement is not None else {}
     plans = []

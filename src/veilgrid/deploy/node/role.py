@@ -1,6 +1,8 @@
 """Membership checks, day names and site plans, which all coordination schemes share [deploy 3].
 
-A *sealed* day is one that is planned under MPC.
+A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. The
+*agreement* is the ledger's membership. A bus's *edge device* is the local agent that plans the load
+and devices there, which make up a *site*.
 """
 
 import hashlib
@@ -169,8 +171,8 @@ def site_plan_json(
 ) -> dict[str, Any]:
     """Return one site's plan as a JSON object; ``x`` (variable,) is None if it is not known.
 
-    The key ``kept`` is internal. It holds the solution vector and the load, which the process needs
-    to plan the rest of the day again.
+    ``cost_alone`` is the site's cost without coordination. The key ``kept`` is internal. It holds
+    the solution vector and the load, which the process needs to plan the rest of the day again.
     """
     plan: dict[str, Any] = {
         "site": str(site.name),

@@ -1,4 +1,8 @@
-"""Build a process's role for one day, according to the coordination scheme of its deployment."""
+"""Build a process's role for one day, according to the coordination scheme of its deployment.
+
+The scheme ``sealed`` plans under MPC. The scheme ``masked`` outsources randomly transformed
+subproblems to untrusted workers.
+"""
 
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.masked_roles import build_masked_role

@@ -2,6 +2,10 @@
 
 Parties, sites and the settlement agent come from the factories that a local run uses. This module
 supplies their arguments from the folder's files, and adds the ledger and attestation if configured.
+
+A *sealed day* is one planning run, and its *agreement* is the list of participants with their
+public keys. A *group* is the sites of one process. The *settlement agent* collects and pays out the
+sites' payments, and runs in the operator's process.
 """
 
 import time
@@ -232,7 +236,7 @@ def _build_party(
     party = assembly.build_party(
         settings.node, arguments, records, SystemRandomness(), signer, party_keys
     )
-    if isinstance(party, EliminationParty):
+    if isinstance(party, EliminationParty):  # Of four parties, three compute and one stands by.
         party.last_standby = read_standby_party(settings)
     return party
 
@@ -255,7 +259,7 @@ def _build_sites(
 def _operator_role(
     settings: Settings, inputs: SealedInputs, agreement: Agreement, ledger: LedgerMembership | None
 ) -> ProcessRole:
-    """Return the role of the operator, which receives all payments and proposes the record."""
+    """Return the role of the operator, which learns all payments and has them recorded."""
     signer, me = settings.signer(), settings.node
     machines: list[SettlingOperator | SettlementAgent] = []
     arguments = assembly.AgentArguments(

@@ -1,4 +1,8 @@
-"""Run the state machine of one process, from opening its journal to shutdown [deploy 3]."""
+"""Run the state machine of one process, from opening its journal to shutdown [deploy 3].
+
+The journal is the process's write-ahead log. Names and messages call one run of a protocol a *day*,
+because most runs plan one day; the run of a long-running service never ends.
+"""
 
 import asyncio
 import contextlib
@@ -27,7 +31,7 @@ from veilgrid.sealed.attestation import AdmissionGate
 _POLL_S: Final = 0.1
 _MONITOR_INTERVAL_S: Final = 0.5
 _SAME_DAY_CHECK_S: Final = 3.0
-"""The time for which a process whose day has ended checks whether its peers plan another day."""
+"""The time for which a process whose run has ended checks whether its peers are in another."""
 _SILENT_S: Final = 8.0
 """A peer that is silent for this time, four heartbeats, is reported as missing."""
 WAIT_WARNING_S: Final = 30.0
@@ -38,12 +42,12 @@ _COMPACTION_INTERVAL_S: Final = 3600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProtocolSpec:
-    """The protocol that one process of a deployment runs on one day.
+    """The protocol that one process of a deployment executes in one run.
 
     Attributes
     ----------
     day
-        The name of the day, which also names its journal.
+        The name of the run, which also names its journal.
     messages, records
         The unions of its message types and of its journal's record types.
     build
@@ -51,18 +55,18 @@ class ProtocolSpec:
     peer_roles
         The roles of the processes that it connects to.
     quorum
-        A role, and the number of its processes without which the day cannot have a result.
+        A role, and the number of its processes without which the run cannot have a result.
     required_roles
         The roles of which all processes must be connected at the first start.
     is_result
-        Returns whether an outcome is this process's result of the day.
+        Returns whether an outcome is this process's result of the run.
     is_abort
-        Returns whether an outcome reports that the day ended without a result.
+        Returns whether an outcome reports that the run ended without a result.
     has_ended
-        Returns whether the records show that the day has ended, so that no peer is awaited.
+        Returns whether the records show that the run has ended, so that no peer is awaited.
     retain_records
         Returns the records that are still needed. The journal is compacted to them at the start and
-        every hour. None for a day that ends, whose journal needs no compaction.
+        every hour. It is None for a finite run, whose journal needs no compaction.
     background_task
         A background task that may post events to the machine. Its exceptions end the process.
     activity
@@ -96,15 +100,15 @@ class ServeOptions:
     wait_s
         The time to wait for the peers.
     linger_s
-        The time for which it keeps serving after the day has ended, so that peers learn the result.
+        The time for which it keeps serving after the run has ended, so that peers learn the result.
     keeps_serving
-        If True and the day has a result, it keeps serving until it is stopped.
+        If True and the run has a result, it keeps serving until it is stopped.
     until_s : seconds since 1970
-        The start of the next day, at which this one is ended in any case.
+        The start of the next run, at which this one is ended in any case.
     grace_s
-        The time to wait for the remaining peers once those that the day needs are connected.
+        The time to wait for the remaining peers once those that the run needs are connected.
     excluded
-        Processes that do not take part in this day.
+        Processes that do not take part in this run.
     log
         Called with a log message, and whether it is a warning.
     on_outcome
@@ -112,7 +116,7 @@ class ServeOptions:
     status_registry
         The status that monitoring reads.
     is_stopped
-        Returns whether a stop signal has arrived while the day was being prepared.
+        Returns whether a stop signal has arrived while the run was being prepared.
     """
 
     wait_s: float
@@ -129,7 +133,7 @@ class ServeOptions:
 
 @dataclass(slots=True)
 class _Progress:
-    """The progress of a process through its day."""
+    """The progress of a process through its run."""
 
     machine: Machine | None = None
     is_ended: bool = False
@@ -139,7 +143,7 @@ class _Progress:
 
 
 def journal_path(settings: Settings, day: str) -> Path:
-    """Return the file of a day's journal."""
+    """Return the file of a run's journal."""
     file_stem = re.sub(r"[^A-Za-z0-9._-]+", "_", day)[:80]
     return settings.journal_path.parent / f"{file_stem}.journal"
 
@@ -152,16 +156,16 @@ async def serve(
     Returns
     -------
     tuple
-        Whether the day ended, and whether a signal has stopped the process.
+        Whether the run ended, and whether a signal has stopped the process.
 
     Raises
     ------
     SetupError
         A key cannot be read, the port is taken, or the journal is in use.
     TransportError
-        Too few peers could be reached in time, or they plan a different day.
+        Too few peers could be reached in time, or they are in a different run.
     RunAborted
-        Too few parties have valid attestation evidence for the day to have a result.
+        Too few MPC parties have valid attestation evidence for the run to have a result.
     """
     progress, machines = _Progress(), list[Machine]()
 
@@ -239,7 +243,7 @@ async def serve(
 
 
 def _open_journal(settings: Settings, protocol: ProtocolSpec) -> tuple[Journal, Sequence[Any]]:
-    """Open the journal of a day; return it and the records that are still needed."""
+    """Open the journal of a run; return it and the records that are still needed."""
     settings.journal_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     path = journal_path(settings, protocol.day)
     journal = Journal.open(path, Codec(protocol.records), settings.journal_key())
@@ -312,7 +316,7 @@ async def _run_with(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") ->
 
 
 async def _stop_when_due(node_process: NodeProcess, progress: _Progress) -> None:
-    """Stop the machine on a signal, or when its time of serving after the day is over."""
+    """Stop the machine on a signal, or when its time of serving after the run is over."""
     if await _unless_stopped(progress.stopped, _wait_for(progress.exit_scheduled)):
         # The clock is polled, because it may be set or the host suspended.
         while (
@@ -376,7 +380,7 @@ async def _connect(
 
 
 async def _check_same_day(protocol: ProtocolSpec, node_process: NodeProcess) -> None:
-    """Check that the day which has ended here is the one that the peers plan.
+    """Check that the run which has ended here is the one that the peers are in.
 
     If no peer can be reached, all have finished. A process in another run stays until every peer
     has learnt that, because a peer that connects later would see only a closed port.
@@ -384,7 +388,7 @@ async def _check_same_day(protocol: ProtocolSpec, node_process: NodeProcess) -> 
     Raises
     ------
     RunMismatch
-        The peers plan another day, so this process has the files of an earlier one.
+        The peers are in another run, so this process has the files of an earlier one.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _SAME_DAY_CHECK_S

@@ -1,7 +1,7 @@
 """Remember which of four MPC parties was on standby, so that the next day uses the same three.
 
 Three of the four parties compute at a time. The record is only a hint [sealed 4.12]: without it, a
-day may lose one attempt to a timeout.
+planning run may have to time out once and start again.
 """
 
 from contextlib import suppress

@@ -29,7 +29,10 @@ def is_deployment(path: Path) -> bool:
 
 
 def results_folder(folder: Path) -> Path:
-    """Return the default folder for a deployment's plans, or for a committee's statistics."""
+    """Return the default folder for a deployment's results.
+
+    A *committee*, which is a long-running MPC service, writes its statistics to ``figures``.
+    """
     plans, statistics = folder / "plans", folder / "figures"
     is_committee = read_deployment(folder / DEPLOYMENT_FILE).scheme == COMMITTEE
     return statistics if is_committee and not plans.exists() else plans

@@ -4,8 +4,9 @@ Each *round*, that is each attempt at the computation, reveals the members' tota
 An operator that changes the readings of one account between two rounds can derive the members'
 readings in a few intervals from the difference. Each site process therefore counts the rounds in
 which it has submitted its readings of a period, and enforces a wait that doubles with every further
-round, up to three weeks. It stops altogether when the period's daily inputs have been pruned. The
-operator's service counts in the same way, so that no site has to reject it.
+round, up to three weeks. It stops altogether when the period's stored prices and membership have
+been deleted. The operator's service counts in the same way, so that no site has to reject its
+requests.
 """
 
 import math

@@ -14,7 +14,17 @@ class Account(msgspec.Struct, frozen=True):
 
 
 class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The announcement of a billing run; ``accounts`` is keyed by the members' names."""
+    """The announcement of a billing run.
+
+    Attributes
+    ----------
+    issued_s : seconds since 1970
+        The time of the announcement.
+    terms
+        The public inputs of the bill: time axis, members, prices and fees.
+    accounts
+        The account of each member of the community, by name.
+    """
 
     issued_s: float
     terms: BillingTerms

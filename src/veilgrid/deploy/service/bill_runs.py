@@ -2,6 +2,10 @@
 
 A period is *closed* once its first bill is stored; a later run yields a correction. Each site
 process reports a *version* of its readings of a period, which is the time of their last change.
+
+A run computes the community members' totals under MPC and reveals (*opens*) them to the operator.
+Each attempt at that computation is a *round*, and the number of rounds per period is limited. The
+`Directory` lists the participants, and the prices and members of recent days.
 """
 
 import itertools

@@ -15,6 +15,8 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    state
+        ``closed`` means that the period's bill has been stored.
     first_day, last_day
         ISO dates, both included.
     detail

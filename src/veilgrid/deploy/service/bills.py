@@ -1,4 +1,9 @@
-"""Billing files of a deployment: each period's terms, a member's readings, and stored bills."""
+"""Billing files of a deployment: each period's terms, a member's readings, and stored bills.
+
+The *terms* are the public inputs of a bill: time axis, community members, prices and fees. A period
+is *closed* once its first bill is stored, and a later revision is a *correction*. The *version* of
+a process's readings is the time of their last change.
+"""
 
 import re
 import tempfile
@@ -53,13 +58,15 @@ class PeriodRecord(msgspec.Struct, frozen=True):
     ----------
     billed_versions
         On the operator's host, the version of each site process's readings in the last run; None
-        before the first. It is 0 for a process that a correction has had to do without.
+        before the first. It is 0 for a process whose readings were billed earlier, but were missing
+        from the latest correction.
     stored_revisions
         On a member's host, the number of bills and corrections that it has received.
     warnings
         On the operator's host, the assumptions in the terms, such as estimated prices.
     round_count, last_round_s
-        The number of MPC rounds in which this process has taken part, and the time of the last.
+        The number of attempts at the secure computation in which this process has taken part, and
+        the time of the last.
     """
 
     job: BillJob
@@ -97,7 +104,7 @@ class PeriodRecords:
 
 @dataclass(frozen=True)
 class Archive:
-    """The folder ``bills`` among a host's plans, in the format of `veilgrid.billing.archive`."""
+    """The folder with a host's stored bills, in the format of `veilgrid.billing.archive`."""
 
     folder: Path
     render: BillRenderer

@@ -57,7 +57,7 @@ _log = logging.getLogger("veilgrid.node")
 
 
 class Summand(NamedTuple):
-    """A private input to a job, in MW, and the function that takes its result and group size."""
+    """A private input to an MPC job, in MW, and a callback for the result and contributor count."""
 
     values: Floats
     on_sum: Callable[[Floats, int], None]
@@ -69,12 +69,15 @@ class _Clearing(NamedTuple):
 
     made_s: float
     offers: Mapping[str, DemandCurve]
-    position: float
+    position: float  # The clearing price, as a fractional index into the public price steps.
     contributors: int
 
 
 class Controller:
     """Turns readings into set-points. One thread calls :meth:`step`; any may call the rest.
+
+    The warning about "today's bid" means that the plan was made from the member's default profiles
+    or its own tables instead of a forecast.
 
     Attributes
     ----------
@@ -182,6 +185,7 @@ class Controller:
         save_envelopes(self._settings, day)
         day.has_contributed_to_envelopes = True
 
+        # The positions say how far all sites may widen their import and export limits.
         def on_positions(positions: Floats, _contributors: int) -> None:
             day.envelopes = derive_envelopes(day, risk, positions)
             save_envelopes(self._settings, day)
@@ -228,7 +232,7 @@ class Controller:
     def _control_site(
         self, day: PlannedDay, bus: str, reading: MeterReading, now_s: float
     ) -> tuple[DemandCurve, dict[str, float], int]:
-        """Return a site's offer, its devices' feed-in in kW, and the live sum's group size."""
+        """Return a site's offer, its devices' feed-in in kW, and the sum's contributor count."""
         elapsed_intervals = (now_s - day.start_s) / (3600 * day.interval_hours)
         t, remaining = int(elapsed_intervals), max(1.0 - elapsed_intervals % 1.0, 1e-3)
         policy = day.policy(bus, self._day_at(day.end_s))

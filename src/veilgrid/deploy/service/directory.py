@@ -1,5 +1,8 @@
 """The members and prices of recent days, from the daily inputs that a process has stored.
 
+The *daily inputs* are the prices and the membership that the community's operator publishes for
+each planning run. Former members remain listed until those inputs are deleted.
+
 The operator runs some site processes itself. They hold the vacant buses, which have no member, and
 those of the members that the key ``hosted_members`` lists, who run no process of their own.
 """
@@ -27,7 +30,7 @@ class RecordedDay(NamedTuple):
 
 
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
-    """Return the buses of a site process that share energy; the operator also holds vacant ones."""
+    """Return those buses of a site process that belong to members, leaving out vacant ones."""
     return [
         bus
         for bus in buses
@@ -41,7 +44,7 @@ def _is_run_by_operator(node: str) -> bool:
 
 
 class Directory:
-    """The participants of the services. Former members remain until old inputs are deleted.
+    """The participants of real-time control and billing, including recent former members.
 
     Attributes
     ----------
@@ -93,7 +96,7 @@ class Directory:
         return {site.node: site.buses for site in run.sites if site.node not in excluded}
 
     def planned_members(self, run_id: str) -> set[str]:
-        """Return those site processes of a planning run that share energy."""
+        """Return those site processes of a planning run that hold a member's bus."""
         deployment, sites = self.settings.deployment, self.planned_sites(run_id)
         return {node for node, buses in sites.items() if member_buses(deployment, node, buses)}
 

@@ -37,9 +37,9 @@ _HISTORY_DAYS_MIN: Final = 3
 def envelope_query(
     directory: Directory, run_id: str, input_bounds: Mapping[str, int]
 ) -> EnvelopeQuery | None:
-    """Return the query of a planning run; None unless the clients are exactly the run's sites.
+    """Return the query of a planning run; None unless exactly the run's sites submit inputs.
 
-    ``input_bounds`` are fixed-point values in MW, by site process.
+    ``input_bounds`` limit the input of each submitting site process, as fixed-point values in MW.
     """
     sites, deployment = directory.planned_sites(run_id), directory.settings.deployment
     members = directory.planned_members(run_id)
@@ -67,7 +67,10 @@ def envelope_query(
 
 
 def envelope_summand(day: PlannedDay, risk: float) -> Floats:
-    """Return the input of a process's sites, in the order of their names, in MW."""
+    """Return the input of a process's sites in MW, in the order of their names.
+
+    ``risk`` is the accepted fraction of intervals in which a network limit is violated.
+    """
     inputs = []
     for _, site in sorted(day.sites.items()):
         uncontrollable = uncontrollable_errors(

@@ -48,11 +48,13 @@ class JobHost:
     """The base class of the operator, party and site services; it runs one job of each kind.
 
     Jobs have no journal. Instead a process accepts only jobs that are dated after its start and
-    after the last one of their kind. An operator that postdates a job can replay it
-    after a quick restart, but then with fresh keys and masks.
+    after the last one of their kind. An operator that postdates a job can replay it after a process
+    has restarted quickly, but the computation then uses fresh keys and masks.
 
     Parameters
     ----------
+    directory
+        The participants, with their keys.
     connected
         Returns the peers that can be reached now.
     clock
@@ -139,7 +141,7 @@ class JobHost:
         return []
 
     def accepts(self, sender: NodeId, job: Job) -> bool:
-        """Return whether a job is the operator's, is new, and keeps the agreed threshold."""
+        """Return whether a job is the operator's, is new, and has enough parties and sites."""
         directory, last_s = self.directory, self._issued_s.get(job_kind(job), self._started_s)
         if sender != directory.operator or not last_s < job.issued_s < self.clock() + _CLOCK_SKEW_S:
             return False

@@ -62,7 +62,7 @@ class OperatorService(JobHost):
         return []
 
     def _change_parties(self, failed_sum: bytes) -> None:
-        """Ask other parties from now on, unless they have been changed since that sum."""
+        """Ask other MPC parties from now on, unless they have been changed since that sum."""
         if failed_sum in self._sums_of_rotation:
             self._sums_of_rotation.clear()
             self._rotation += 1
@@ -121,7 +121,7 @@ class OperatorService(JobHost):
     def _start_sum(
         self, run_id: str, length: int, sites: list[NodeId], *, is_envelope: bool = False
     ) -> list[Effect]:
-        """Ask as few parties as the threshold needs; after each failure, ask other ones."""
+        """Start a sum among the fewest MPC parties possible; after a failure, ask other ones."""
         reachable = self.connected()
         parties = [party for party in self.directory.parties if party in reachable]
         count = 2 * self.directory.degree + 1
@@ -150,7 +150,7 @@ class OperatorService(JobHost):
             self.sum_committee(job),
             signer=self.signer,
             verify_keys=self.verify_keys(),
-            gateways=sites,
+            gateways=sites,  # These nodes are asked to submit the inputs.
             timeout_ns=round(2e9 * max(self.settings.deployment.timeout_s, 45.0)),
         )
         return [*(Send(node, job) for node in (*chosen, *sites)), *self.start(job, machine)]

@@ -1,4 +1,8 @@
-"""The service of an MPC party, which computes sums, operating envelopes and bills on shares."""
+"""The service of an MPC party, which computes sums, operating envelopes and bills on shares.
+
+A *live sum* adds up the sites' real-time flexibility offers. The *day-ahead sums* add up their
+planned demand and forecast errors. A job's *committee* is the set of parties that compute it.
+"""
 
 from functools import partial
 from typing import Any, Final
@@ -44,7 +48,7 @@ class PartyService(JobHost):
         return [] if machine is None else self.start(message, machine)
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:
-        """Send a finished sum to the sites that contributed, unless the group was too small."""
+        """Send a finished sum to the sites that contributed, unless they were too few."""
         if not (isinstance(job, SumJob) and isinstance(outcome, Outcome)):
             return []
         self.status.count_sum(is_finished=outcome.kind == "finished")
@@ -78,7 +82,7 @@ class PartyService(JobHost):
         return ""
 
     def _sum_machine(self, job: SumJob) -> Machine | None:
-        """Return a sum's state machine; None for envelopes that contradict the daily inputs."""
+        """Return a sum's state machine; None for an envelope job that does not fit its plan."""
         deployment, lengths = self.settings.deployment, dict.fromkeys(job.sites, job.length)
         bounds = {site: self.input_bound(job, site) for site in job.sites}
         if not job.is_envelope:
@@ -109,7 +113,7 @@ class PartyService(JobHost):
             signer=self.signer,
             verify_keys=self.verify_keys(),
             randomness=SystemRandomness(),
-            gateways=(),
+            gateways=(),  # No node is trusted to declare a site's input missing.
             intake_ns=round(input_timeout_s * 1e9),
             # A party that has all inputs must wait longer than one that still expects some.
             timeout_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),

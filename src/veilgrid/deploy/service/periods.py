@@ -2,6 +2,9 @@
 
 The terms are the public inputs of a bill: time axis, members, prices and fees. Sites and MPC
 parties compare them with the daily inputs that the operator has published and they have stored.
+
+A *share* here is a community member's weight in the allocation of shared energy. The `Directory`
+holds the stored prices and members of recent days.
 """
 
 from collections import Counter
@@ -49,7 +52,7 @@ class Period(NamedTuple):
 
 
 def period_of(deployment: DeploymentFile, day: date) -> Period:
-    """Return the calendar month, the week from Monday or the day that is billed with a day."""
+    """Return the billing period that contains a day: its month, its week from Monday, or itself."""
     if deployment.billing_period == "month":
         first = day.replace(day=1)
         return Period(first, (first + timedelta(31)).replace(day=1))
@@ -212,8 +215,8 @@ def party_rejection_reason(directory: Directory, job: BillJob) -> str:
     """Return why a party must not compute a bill under some terms; empty if it may.
 
     A party checks what was published, which protects the members that have missed a day's inputs.
-    Fees, shares and the key ``hosted_members`` may have changed since the period, so it leaves
-    those to the members.
+    Fees, shares and the members whose sites the operator runs (``hosted_members``) may have changed
+    since the period, so it leaves those to the members.
     """
     deployment = replace(directory.settings.deployment, operator_run_members=())
     operator_run_buses = [

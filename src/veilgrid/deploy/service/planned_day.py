@@ -40,6 +40,8 @@ class PlannedSite:
 
     Attributes
     ----------
+    plan
+        The planned set-points of the devices.
     errors, load_errors, reactive_errors : (sample, interval), per-unit
         The forecast errors of the net demand, the active load and the reactive load.
     terms
@@ -71,7 +73,7 @@ class PlannedDay:
     buses
         The bus of each site, by its label in MQTT topics.
     members
-        The buses that share energy. Vacant buses are planned too, but count in no sum.
+        The buses of community members. Other buses are planned too, but count in no sum.
     envelopes
         The operating envelope of each bus, per-unit, once it is known.
     """
@@ -141,6 +143,7 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
     for bus, entry in zip(buses, entries, strict=True):
         index = names.index(bus)
         model = build_site_model(model_day.sites[index], scenario.devices, base_mva)
+        # The key "kept" of a stored plan holds the site's solution vector and load.
         setpoints = model.by_group(np.array(entry["kept"]["x"]))
         price = np.array(entry.get("price", scenario.buy)) * horizon.hours * base_mva
         day.sites[bus] = PlannedSite(

@@ -1,4 +1,8 @@
-"""Run the services of a process in background threads, alongside its day-ahead planning."""
+"""Run the services of a process in background threads, alongside its day-ahead planning.
+
+The services are the MQTT link to the devices, real-time control and billing. Control uses *live
+sums*, which add up the sites' real-time flexibility under MPC.
+"""
 
 import asyncio
 import contextlib

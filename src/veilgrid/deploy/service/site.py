@@ -1,7 +1,8 @@
 """The service of a site process, which submits secret-shared inputs and receives the results.
 
-The results are sums over all sites for real-time control, operating envelopes, and the statements
-of each billing period.
+The results are sums over all sites for real-time control (*live* sums every second, and *day-ahead*
+sums for each plan), operating envelopes, and the statements of each billing period. A *round* is
+one attempt at an MPC job, and a bill's *terms* are its public inputs.
 """
 
 import itertools
@@ -144,6 +145,7 @@ class SiteService(JobHost):
             """Submit in the first round only: sums over two groups could reveal the input."""
             if not inputs:
                 return []
+            # The committee's members are the MPC parties that compute in this round.
             keys = [
                 derive_encryption_key(self.directory.verify_key(party))
                 for party in committee.names(call.members)
@@ -154,6 +156,7 @@ class SiteService(JobHost):
                 submit(session, node, values, degree=call.degree, encryption_keys=keys, **secrets)
             ]
 
+        # A gateway is the state machine that submits the input when the operator starts a round.
         gateway = Gateway(committee, self.directory.operator, submissions, self.verify_keys())
         effects = self.start(job, gateway)
         if not job.plan:

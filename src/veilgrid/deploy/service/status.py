@@ -1,4 +1,8 @@
-"""The problems and counters of a process's services, for its health check and its metrics."""
+"""The problems and counters of a process's services, for its health check and its metrics.
+
+*Live sums* add up the sites' real-time flexibility under MPC, and *day-ahead sums* their planned
+demand and forecast errors. ``ENVELOPES`` names the computation of operating envelopes.
+"""
 
 import logging
 import threading
