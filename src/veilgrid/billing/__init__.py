@@ -1,1 +1,1 @@
-"""Bill metered energy in a community: allocation and statements, in plaintext or under MPC."""
+"""Bill metered energy in a community, in plaintext or under multi-party computation (MPC)."""

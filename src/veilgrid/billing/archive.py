@@ -2,6 +2,10 @@
 
 ``FOLDER/PERIOD`` holds the first bill of a period and ``FOLDER/PERIOD/correction-N`` the later
 ones. Each has ``terms.json``, ``bill.json`` and one JSON file for each member in ``statements``.
+
+A *bill* is the set of all members' statements for one period, and its *terms* are the public
+prices, fees, members and allocation rule (``key``) from which it was computed. Its warnings are
+stored as ``remarks``.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,7 +41,7 @@ class _BillFile(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class ClosedBill:
-    """The bill that is in force, its folder, and whether this call has written it."""
+    """An archived bill and its folder; ``is_new`` says whether it has only just been written."""
 
     bill: Bill
     folder: Path
@@ -50,7 +54,7 @@ def encode_json(value: object) -> bytes:
 
 
 def load(path: Path, kind: type[_Stored], expected_format: str) -> _Stored:
-    """Read a stored file.
+    """Read a JSON file of the archive as the type ``kind``.
 
     Raises
     ------
@@ -201,6 +205,7 @@ def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> N
 
 
 def _is_unchanged(closed: Bill, new: Bill) -> bool:
+    """Return whether the terms, totals and addresses agree, whichever MPC parties computed them."""
     terms = [msgspec.structs.replace(bill.terms, party_keys=()) for bill in (closed, new)]
     return terms[0] == terms[1] and all(
         old.totals.estimated_intervals == current.totals.estimated_intervals

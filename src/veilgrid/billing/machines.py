@@ -1,9 +1,15 @@
-"""The three roles of a billing run under MPC, as sans-I/O state machines.
+"""The three roles of a billing run under multi-party computation (MPC), as sans-I/O machines.
+
+The community's *members* (its households) secret-share their meter readings, the MPC *parties*
+compute each member's totals, and the community's *operator* receives those totals. Members and the
+operator send their inputs through a `Gateway`, a state machine that submits fresh shares in each
+round.
 
 A *round* is one attempt at the whole computation. The operator announces it with a *call* and
 collects the signed result. Members respond to a call with their secret-shared readings, and the
 parties compute and report a *verdict* on how the round ended. If a party fails and enough others
-remain, the operator calls a new round, in which members submit again.
+remain, the operator calls a new round, in which members submit again. A restarted machine is
+rebuilt from ``records``, the entries of its journal.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -42,7 +48,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
     parties, encryption_keys
         The parties and their public encryption keys, in the order of ``terms.party_keys``.
     member_nodes
-        The nodes that submit for members.
+        The processes that submit the members' readings.
     member_keys
         The verification key of each member; members on one node may share a key.
     input_timeout_s, timeout_s
@@ -72,6 +78,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
 
     def round_parameters(self, call: RoundCall, session: bytes) -> protocol.RoundParameters:
         """Return the parameters of a called round that a submission needs."""
+        # call.members lists the round's MPC parties by their index from 1, not households.
         keys = tuple(self.encryption_keys[index - 1] for index in call.members)
         return protocol.RoundParameters(session, call.degree, keys)
 
@@ -126,6 +133,8 @@ class PartyMachine:
     ) -> None:
         self._operator, self._signer = roster.operator, signer
         self._signed_result: protocol.SignedResult | None = None
+        # This is the party's side of the round protocol. Its clients are the permitted
+        # submissions, and its gateways are the nodes that may declare a submission missing.
         self._committee_member = CommitteeMember(
             me,
             roster.committee(),
@@ -157,12 +166,18 @@ class PartyMachine:
 
 
 class OperatorMachine:
-    """The operator. It outputs an `OpenedResult` if there is one, and a `CommitteeReport`.
+    """The operator, which calls the rounds and decrypts the members' totals.
 
-    The seeds of a round are held in memory only, so a restarted operator calls a new round.
+    It outputs the totals as an `OpenedResult` if the run succeeds, and a `CommitteeReport` on all
+    rounds in any case.
+
+    The parties reveal the totals only under one-time pads, which are expanded from PRG seeds that
+    the operator submits in each round. These seeds are held in memory only, so a restarted operator
+    calls a new round.
+
     A party's verdict "finished" counts only after its signed result. Otherwise a corrupt party
-    could end the run with too few signatures, and no other parties would be tried.
-    ``on_round`` is called at the start of each round.
+    could end the run with too few signatures, and no other parties would be tried. ``on_round`` is
+    called at the start of each round.
     """
 
     def __init__(
@@ -191,6 +206,7 @@ class OperatorMachine:
 
         committee, keys = roster.committee(), roster.verify_keys(terms)
         self._keys = keys
+        # Calls go to the members' nodes (gateways) and to the operator's own submitter (gateway).
         self._coordinator = RoundCoordinator(
             roster.operator,
             committee,

@@ -18,6 +18,11 @@ repeated  0                              remaining feed-in / remaining weight
 Divisions are therefore needed only once per interval, and all other work is linear in the number
 of readings. The program reveals which members sent a reading out of range and, for the repeated
 key, the number of passes that the whole period needs.
+
+*Shares* are secret shares, except in the phrase "share of the feed-in", and a member's *weight* is
+its agreed part of the feed-in as an integer. *Shared energy* is the feed-in that is allocated to
+members. The ``repeated`` key is water-filling. Every `Shares` value carries a public ``bound`` on
+its magnitude, and a *row* is a member's index in the billing terms.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -45,7 +50,7 @@ _RANGE_CHECK_GROUP: Final = 8
 
 @dataclass(frozen=True)
 class SharedTotals:
-    """Shares of the result.
+    """Secret shares of the result.
 
     Attributes
     ----------
@@ -68,7 +73,7 @@ def reading_limit(terms: BillingTerms) -> int:
 
 
 def total_scale(terms: BillingTerms) -> int:
-    """Return the factor by which the shared totals exceed millionths."""
+    """Return the fixed-point factor by which the secret-shared totals exceed millionths."""
     scale: int = 10**PRICE_DECIMALS << _fraction_bits(terms)
     return scale
 
@@ -119,7 +124,15 @@ def _divide(
 
 @dataclass(frozen=True)
 class _Coverage:
-    """A bit for each covered member and interval, their import, and the other members' weight."""
+    """The members whose import is fully met by their part of the feed-in.
+
+    Attributes
+    ----------
+    bits
+        For each block of members, a bit by member and interval that is 1 if the member is covered.
+    covered_import, uncovered_weight : (interval,)
+        The total import of the covered members, and the total weight of all others.
+    """
 
     bits: list[Shares]
     covered_import: Shares
@@ -270,9 +283,10 @@ class _Community:
 
 @dataclass(frozen=True)
 class _AllocationRule:
-    """A key's factors by interval.
+    """A sharing key's factors by interval; a factor that the key does not use is ``None``.
 
-    ``supplied_fraction`` is the fraction of the feed-in that is shared.
+    ``supplied_fraction`` is the fraction of the feed-in that is allocated to members. ``ratio`` and
+    ``per_weight`` are defined in the module's docstring, and ``is_covered`` is `_Coverage.bits`.
     """
 
     supplied_fraction: Shares

@@ -1,16 +1,17 @@
 """Billing under MPC: submissions, the parties' program, and the result that they sign.
 
-1. Each member sends its readings to the parties as shares (`submit_readings`).
-2. The operator sends the substation's readings, if there are any, and fresh seeds for each member's
-   totals (`submit_operator`).
-3. The parties run `billing_program`. It opens each member's totals behind one-time pads from those
-   seeds, so that the parties learn none of them.
-4. Each party signs every padded entry (`sign_result`).
+1. Each member of the community secret-shares its readings among the parties (`submit_readings`).
+2. The community's operator sends the substation's readings, if there are any, and fresh PRG seeds
+   for each member's totals (`submit_operator`).
+3. The parties run `billing_program`. It reveals each member's totals only under a one-time pad
+   that is expanded from those seeds, so that the parties learn none of them.
+4. Each party signs every *entry*, which is one member's padded totals (`sign_result`).
 5. The operator removes the pads (`open_result`) and passes each member the signed entry with its
    seeds. The entry commits to the seeds, so it cannot be opened to other totals (`open_proof`).
 
-Client names contain the digest of the terms. A member's signed submission therefore counts only
-under the terms that the member has seen.
+A *submission* is one signed, secret-shared input. It is sent under a *client* name, and each party
+stores it in its *mailbox*. Client names contain the digest of the billing terms (prices, fees and
+members), so a member's submission counts only under the terms that the member has seen.
 """
 
 from collections.abc import Mapping, Sequence
@@ -55,7 +56,17 @@ _SEED_BYTES: Final = 16
 
 
 class RoundParameters(msgspec.Struct, frozen=True):
-    """One attempt of the parties: its session, threshold, and their encryption keys in order."""
+    """The public parameters of one attempt (round) at the computation.
+
+    Attributes
+    ----------
+    session
+        The unique identifier of the attempt, to which every submission is bound.
+    degree
+        The degree of the secret sharing, which is the number of parties that may collude.
+    encryption_keys
+        The public keys of the parties that take part, in their order.
+    """
 
     session: bytes
     degree: int
@@ -65,7 +76,18 @@ class RoundParameters(msgspec.Struct, frozen=True):
 class PaddedOutput(msgspec.Struct, frozen=True):
     """A member's totals, or the substation's reconciliation, encrypted with a one-time pad.
 
-    ``missing`` says why the member's readings were estimated; it is empty if they were used.
+    Attributes
+    ----------
+    client
+        The name of the operator's submission whose seeds generate the pad.
+    session, party_count, degree
+        The attempt's identifier, its number of parties, and the degree of its secret sharing.
+    commitments
+        The commitments to the pad's seeds.
+    padded
+        The values plus the pad.
+    missing
+        Why the member's readings were estimated; empty if they were used.
     """
 
     client: str
@@ -86,7 +108,7 @@ class SignedResult(msgspec.Struct, frozen=True, tag=True):
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """An entry, the parties' signatures by hexadecimal key, and the seeds that open it."""
+    """An entry, the parties' signatures by hexadecimal key, and the seeds of the entry's pad."""
 
     entry: PaddedOutput
     signatures: dict[str, bytes]
@@ -163,6 +185,8 @@ def submit_operator(
 ) -> tuple[list[Submission], dict[str, Seeds]]:
     """Return the operator's messages, and by client the seeds that it keeps for `open_result`."""
     digest = terms.digest()
+    # A submission for a member's totals holds a dummy zero; it serves only to deliver the seeds.
+    # The last value of the substation's submission says whether there is a meter.
     inputs = {client_name(digest, _TOTALS, m.name): np.zeros(1, np.int64) for m in terms.members}
     inputs[client_name(digest, _SUBSTATION)] = (
         np.zeros(terms.horizon.interval_count + 1, np.int64)
@@ -183,6 +207,7 @@ def billing_program(terms: BillingTerms, mailbox: Mailbox) -> Program:
 
 
 def _input_shares(mailbox: Mailbox, client: str) -> UInt64Array:
+    """Return this party's shares of an input: its expanded seeds plus the public correction."""
     correction = words_of(mailbox.received[client].submission.correction)
     return mailbox.add_expanded_seeds(correction, {client: correction.size // 2})
 
@@ -190,7 +215,10 @@ def _input_shares(mailbox: Mailbox, client: str) -> UInt64Array:
 def _accept_inputs(
     mpc: Engine, terms: BillingTerms, mailbox: Mailbox, rejected: dict[str, str]
 ) -> MpcCoroutine[dict[str, Shares]]:
-    """Return the agreed series that pass the coarse range proof; add the rest to ``rejected``."""
+    """Return the series that all parties hold and that pass a coarse range proof.
+
+    The reason for rejecting any other submission is added to ``rejected``.
+    """
     digest, intervals = terms.digest(), terms.horizon.interval_count
     agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), rejected)
     limit = max(program.reading_limit(terms), intervals)

@@ -1,4 +1,10 @@
-"""Read and check meter readings, and estimate the gaps in a member's own series."""
+"""Read and check meter readings, and estimate the gaps in a member's own series.
+
+A *member* is a customer of the energy community and has one column of readings. Billing needs the
+energy of each interval, so the values of a meter's cumulative counter (its *register*) are
+rejected. The tables are parsed by the reader of planning scenarios (`PartialScenario`), and a
+`Finding` is one of its errors or warnings.
+"""
 
 import re
 from collections.abc import Sequence
@@ -28,12 +34,16 @@ from veilgrid.tables.units import stem_and_unit, unit_of, unit_symbol
 _MISSING_VALUE: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
 _CUMULATIVE_ROWS_MIN: Final = 20
 _RISING_SHARE_MIN: Final = 0.9
-"""A series is a register that restarts if at least this share of its changes are increases."""
+"""A series counts as a register with resets if at least this fraction of its changes are rises."""
 _NET_REGISTER_KWH_MIN: Final = 10.0
+"""The smallest median reading of a net register, which counts import minus export."""
 _NET_REGISTER_SWINGS_MIN: Final = 3.0
 """A net register's median reading is at least this many times its range within a day."""
 _PERSISTENCE_MIN: Final = 0.7
-"""A net register's changes keep their sign at least this often; those of a noisy load do in 1/3."""
+"""The smallest fraction of a net register's changes that have the sign of the previous change.
+
+For a load that is pure noise, the fraction is one third.
+"""
 _HOUSEHOLD_KW: Final = (0.005, 50.0)
 """A member whose average power lies outside this range gets a warning."""
 _UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
@@ -42,10 +52,20 @@ _GAP_ADVICE: Final = "; a row with a time and empty cells is estimated"
 
 @dataclass(frozen=True)
 class Readings:
-    """Net demand in kWh by column and interval, NaN in gaps, and each interval's row number.
+    """A table of meter readings, converted to the intervals of the billing period.
 
-    ``unit`` is the one that the file's name or an option states, and ``power_columns`` are those
-    that the file gives as power rather than energy.
+    Attributes
+    ----------
+    file
+        The file's name.
+    net_kwh
+        The net demand in kWh by column and interval, with NaN in gaps.
+    lines
+        The file's row number for each interval.
+    unit
+        The unit that the file's name or an option states, or empty.
+    power_columns
+        The columns that the file gives as power rather than energy.
     """
 
     file: str
@@ -288,10 +308,10 @@ def _counts_up(values: Floats, hours: float) -> bool:
 
 
 def _find_register(values: Floats, hours: float) -> tuple[int, str] | None:
-    """Recognise a register that also falls; return the index of a telling value and the reason.
+    """Recognise a register that also falls; return the index of a value to cite, and the reason.
 
-    The energy of an interval returns to its level every day and changes direction often. A net
-    register, which counts import minus export, moves steadily and by little of its reading.
+    Interval energies return to the same level every day and often change direction. A net register,
+    which counts import minus export, moves steadily, and only by a small fraction of its value.
     """
     changes = np.diff(np.abs(values))
     falls = np.count_nonzero(changes < 0)
@@ -316,10 +336,10 @@ def _find_register(values: Floats, hours: float) -> tuple[int, str] | None:
 
 
 def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
-    """Estimate the gaps in a membership from the member's other readings; None if it has none.
+    """Estimate a member's missing readings from its other readings; None if it has none.
 
-    A gap gets the mean of the same time on other days, or else a linear interpolation. Intervals
-    outside the membership are set to zero.
+    A gap gets the mean of the same time on other days, or else a linear interpolation. ``present``
+    marks the intervals of the membership, and all other intervals are set to zero.
     """
     known = present & ~np.isnan(net_kwh)
     gaps, filled = np.flatnonzero(present & ~known), np.where(known, net_kwh, 0.0)

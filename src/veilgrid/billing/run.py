@@ -1,4 +1,9 @@
-"""Bill a community from tables: read and check the input, compute totals, write statements."""
+"""Bill a community from tables: read and check the input, compute totals, write statements.
+
+The *terms* are the public inputs of a bill: its period, members, prices, fees and allocation rule.
+*Shared energy* is the feed-in of some members that this rule, the sharing *key*, allocates to
+others. A member's *share* is its agreed part of the feed-in.
+"""
 
 import math
 from collections.abc import Sequence
@@ -42,7 +47,7 @@ if TYPE_CHECKING:
 TableSource: TypeAlias = "str | PathLike[str] | pd.DataFrame"
 SUBSTATION: Final = "substation"
 LAST_DAY_OPTION: Final = "--to"
-"""The location of the warning that the readings end before their month does."""
+"""The option that a warning names (as ``where``) if the readings end before their month does."""
 _POWER_LIMIT_KW: Final = 100_000.0
 
 
@@ -68,7 +73,9 @@ def bill(
     parties: int = 0,
     seed: int | None = None,
 ) -> Bill:
-    """Bill the members of a community for one period. Nothing is written; see `save_bill`.
+    """Bill the members of a community for one period.
+
+    Nothing is written; :func:`veilgrid.report.statements.save_bill` archives the result.
 
     Parameters
     ----------
@@ -78,7 +85,8 @@ def bill(
     community_price, network_fee, membership_fee
         Amounts with units: ``"0.12 EUR/kWh"`` for shared energy, ``"2 EUR"`` per month.
     key
-        The rule that allocates shared energy: ``pro-rata``, ``static``, ``hybrid`` or ``repeated``.
+        The rule that allocates the feed-in: ``pro-rata`` (in proportion to demand), ``static`` (by
+        fixed shares), ``hybrid`` (static, then the rest pro rata) or ``repeated`` (water-filling).
     vat_percent
         The tax on all charges; credits for feed-in carry none.
     first_day, last_day
@@ -94,8 +102,8 @@ def bill(
     addresses
         A table with the names, addresses and tax numbers of the community and its members.
     parties, seed
-        With 3 to 7 parties, the totals are computed under MPC by local processes and signed. A
-        seed runs them reproducibly in this process instead.
+        With 3 to 7 parties, local processes compute the totals by secure multi-party computation
+        (MPC) and sign them. With a random seed, they run reproducibly in this process instead.
 
     Raises
     ------
@@ -257,7 +265,7 @@ def _warn_of_incomplete_month(horizon: Horizon, file: str, diagnostics: Diagnost
 
 
 def _substation_readings(table: Readings, column: str, diagnostics: Diagnostics) -> Floats | None:
-    """Take the substation's column out of the table."""
+    """Remove the substation's column from the table; return it unless it is absent or has gaps."""
     default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
     substation_kwh = table.net_kwh.pop(column or default, None)
     if substation_kwh is None and column:

@@ -1,4 +1,10 @@
-"""Run all roles of a billing run under MPC on this host, as processes or in memory."""
+"""Run all roles of a billing run under MPC on this host, as processes or in memory.
+
+One process secret-shares the readings of all members of the energy community, the MPC parties
+compute each member's totals, and the community's operator decrypts them (`OpenedResult`). The
+*terms* are the bill's public inputs, and the *roster* lists the participants with their public
+keys.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -40,7 +46,15 @@ _RUN_TIMEOUT_S: Final = 3600
 
 
 class RoleArguments(msgspec.Struct, frozen=True):
-    """The input of one process: the public terms, its own keys, and only its own readings."""
+    """The input of one process: the public terms, its own keys, and only its own readings.
+
+    Attributes
+    ----------
+    readings
+        By member, its net demand in kWh as float64 bytes, and its number of estimated intervals.
+    substation
+        The substation's readings in kWh as float64 bytes; only the operator has them.
+    """
 
     terms: BillingTerms
     roster: Roster
@@ -65,7 +79,10 @@ def build_role(
     records: Sequence[Record | OperatorRecord],
     randomness: Randomness,
 ) -> Machine:
-    """Build the state machine of one role. The process supervisor calls this factory."""
+    """Build the state machine of one role. The process supervisor calls this factory.
+
+    ``records`` are the entries of the process's journal, from which it resumes after a restart.
+    """
     terms, roster = arguments.terms, arguments.roster
     common: dict[str, Any] = {
         "signer": Signer(Secret(arguments.signing_key)),
@@ -156,6 +173,7 @@ def run_to_end(deployment: Deployment, parties: Sequence[NodeId]) -> list[Proces
     def is_over() -> bool:
         outcomes = deployment.outcomes(OPERATOR, OUTCOMES)
         is_alive = deployment.is_running(OPERATOR) and deployment.is_running(MEMBERS)
+        # MEMBERS_MIN is the smallest number of MPC parties that can still compute.
         is_alive &= sum(map(deployment.is_running, parties)) >= MEMBERS_MIN
         return not is_alive or any(isinstance(outcome, CommitteeReport) for outcome in outcomes)
 

@@ -1,8 +1,8 @@
 """Allocate a community's feed-in to its consumers, and price the allocation.
 
 The allocation rule is called the *sharing key*. In each interval ``c_i`` is a member's import,
-``g_i`` its feed-in, ``C`` and ``G`` their sums, and ``k_i`` the agreed shares, which sum to one. A
-member receives ``e_i``:
+``g_i`` its feed-in, ``C`` and ``G`` their sums, and ``k_i`` its agreed fraction (*share*) of the
+feed-in; the shares sum to one. A member receives this much *shared energy*:
 
 ========  ==========================================================================
 static    ``min(c_i, k_i G)``
@@ -42,7 +42,7 @@ class Charges:
     grid_import, grid_export
         The energy that is not shared, at the tariff's buying and selling price.
     received, supplied
-        The shared energy at the community price.
+        The shared energy at the community price, which members pay each other for it.
     stand_alone
         The cost of the same readings at the tariff, without any sharing.
     """

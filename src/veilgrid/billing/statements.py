@@ -3,6 +3,11 @@
 Each line is rounded to the nearest cent. The members' energy costs must also add up to the
 community's bill, so cents are apportioned by largest remainder. A rounding line shows the effect,
 and every member's energy cost stays within one cent of its exact value.
+
+A member's *totals* are its energies and their tariff values over the period, in millionths.
+``drawn`` and ``fed_in`` are its metered import and export, and ``received`` and ``supplied`` are
+the parts of these that were shared within the community. The *terms* are the bill's public prices,
+fees, members and allocation rule (``key``).
 """
 
 import re
@@ -29,7 +34,7 @@ _CENT: Final = MICRO // 100
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One item: kWh or months, the average price per unit, and the amount in cents."""
+    """A line of a statement: one of `ITEMS`, its kWh or months, its mean price, and its cents."""
 
     item: str
     quantity: float
@@ -51,16 +56,18 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    number
+        The statement's identifier: the period's label and the member's position in the terms.
     terms
         The digest of the billing terms.
     alone_cents
-        The cost of the same readings at the tariff, with VAT and without the community's fees.
+        The cost without the community: the same readings at the tariff, with VAT and no fees.
     missing
         Why all of the member's readings were replaced by an estimate; empty if they were not.
     corrects, previous_cents
         The number and the total of the statement that this one corrects.
     proof
-        The parties' signed result, if the totals were computed under MPC.
+        The signed result of the computing parties, if the totals were computed under MPC.
     issuer, recipient
         The addresses, if the operator has stated them. The parties do not sign them.
     """

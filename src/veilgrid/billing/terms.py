@@ -1,4 +1,8 @@
-"""The public terms of one billing period: time axis, sharing key, members, prices and fees."""
+"""The public terms of one billing period: time axis, sharing key, members, prices and fees.
+
+The *sharing key* is the rule that allocates the feed-in of an energy community to its members, and
+the energy so allocated is *shared energy*.
+"""
 
 import hashlib
 from calendar import monthrange
@@ -19,10 +23,14 @@ PRICE_DECIMALS: Final = 8
 """Prices per kWh are rounded to this many decimal places."""
 POWER_MAX_KW: Final = 1000.0
 WEIGHT_SUM_MAX: Final = 10**8
+"""The sum to which the members' integer weights are scaled if they cannot be exact."""
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A member, its share, and the intervals ``first <= t < end`` of its membership."""
+    """A member, its weight in the sharing key, and its membership ``first <= t < end``.
+
+    ``share`` is relative to the other members' shares, and ``t`` is the index of an interval.
+    """
 
     name: str
     share: float
@@ -31,10 +39,14 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that determines a bill except for the readings. Members and parties all know it.
+    """Everything that determines a bill except for the readings. All participants know it.
 
     Attributes
     ----------
+    community
+        The community's name.
+    horizon
+        The intervals of the billing period.
     key
         The sharing key: the rule that allocates the feed-in to the members.
     buy, sell : (interval,), currency per kWh
@@ -44,6 +56,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
     network_fee : currency per kWh
         The fee on shared energy, which its receiver pays.
     membership_fee : currency per member and calendar month
+        The fixed fee, which is charged in proportion for part of a month.
     vat_percent
         The tax on all charges. Credits for feed-in carry no tax.
     power_max_kw
@@ -68,7 +81,7 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True):
     party_keys: tuple[bytes, ...] = ()
 
     def digest(self) -> str:
-        """Return the SHA-256 digest that submissions, results and statements refer to."""
+        """Return the SHA-256 digest that MPC inputs, signed results and statements refer to."""
         return hashlib.sha256(msgspec.msgpack.encode(self)).hexdigest()
 
     def membership_mask(self) -> NDArray[np.bool_]:

@@ -1,4 +1,9 @@
-"""Read the parts of the billing terms: prices with units, the tariff, and the table of members."""
+"""Read the parts of the billing terms: prices with units, the tariff, and the table of members.
+
+The *community price* is what members of an energy community pay each other for energy. A member's
+*share* is its weight in the rule (the sharing *key*) that allocates the community's feed-in. The
+tariff is parsed by the reader of planning scenarios (`PartialScenario`).
+"""
 
 import math
 import re
@@ -32,7 +37,7 @@ from veilgrid.tables.units import Unit, unit_of
 
 _AMOUNT: Final = re.compile(r"\s*([-+]?(?:\d+(?:[.,]\d*)?|[.,]\d+))\s*(.*?)\s*")
 _HARD_CURRENCY_PRICE_MAX: Final = 10.0
-"""No typical price per kWh is higher than this in a currency such as EUR, USD or GBP."""
+"""The highest plausible median price per kWh in a currency such as EUR, USD or GBP."""
 _PRICE_MAX: Final = 50_000.0
 _MEMBER_COLUMNS: Final = {
     "member": ("name", "site", "bus", "participant", "mitglied"),
@@ -52,7 +57,7 @@ def _split_amount(text: str, option: str, kind: str, example: str) -> tuple[floa
 
 
 def currency_of(price: str, stated: str) -> str:
-    """Return the currency that the community price names, unless it is stated separately."""
+    """Return the currency ``stated``, or else the one in the unit of the community price."""
     codes = _split_amount(price, "--community-price", "price", "0.12 EUR/kWh")[1].currencies
     if not stated and len(codes) != 1:
         problem = f"is {price!r}, which does not name one currency"

@@ -48,6 +48,8 @@ def infer_horizon(
 ) -> Horizon:
     """Return the intervals that the table spans, or those from the first to the last day.
 
+    The interval length is the most common time between rows, and may be at most ``minutes_max``.
+
     Raises
     ------
     InputError

@@ -2,6 +2,10 @@
 
 Totals are all that a statement needs, and all that billing under MPC reveals. They are
 integers in millionths of a kWh or of the currency.
+
+The energy that the community's allocation rule (its *sharing key*) passes from one member's feed-in
+to another's import is called *shared*. The *terms* are the public prices, members and key of the
+period.
 """
 
 from collections.abc import Mapping
@@ -32,11 +36,11 @@ class Totals(msgspec.Struct, frozen=True):
     drawn, fed_in, received, supplied
         The import and the feed-in at the member's meter, and the part of each that was shared.
     drawn_value, received_value
-        The value of the energy drawn and received at the tariff's buying price.
+        The value of the energy imported (drawn) and received at the tariff's buying price.
     fed_in_value, supplied_value
         The value of the energy fed in and supplied at the tariff's selling price.
     estimated_intervals
-        The number of intervals without a reading; a plain count.
+        The number of intervals without a reading. It is not scaled to millionths.
     """
 
     drawn: int
@@ -62,7 +66,7 @@ class Reconciliation(msgspec.Struct, frozen=True):
 
 
 class PeriodTotals(msgspec.Struct, frozen=True):
-    """The totals of all members in the order of the terms.
+    """The totals of all members, in the order in which the billing terms list them.
 
     ``missing`` gives the reason for each member whose readings were replaced by an estimate.
     """

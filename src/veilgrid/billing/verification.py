@@ -1,4 +1,10 @@
-"""A member's check of its statement against the terms, the signed result and its own readings."""
+"""A member's check of its statement against the terms, the signed result and its own readings.
+
+The *terms* are the public prices, fees and members of the billing period. The signed result
+(``proof``) exists if MPC parties computed the member's totals. Among the totals, ``drawn`` and
+``fed_in`` are the metered import and export, and ``received`` and ``supplied`` are the parts that
+were shared within the energy community. The amount ``alone`` is the cost without the community.
+"""
 
 from dataclasses import dataclass, field
 
