@@ -77,7 +77,7 @@ _SUMMARIES = {
 """One-line summary of each command, so that ``--help`` need not import it."""
 
 _PORTABLE_COMMANDS = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
-"""Commands that start no other process and therefore also run on Windows."""
+"""Commands that also run on Windows, because by default they start no other process."""
 
 
 class _LazyGroup(click.Group):

@@ -1,4 +1,8 @@
-"""Inspection of an earlier run for ``veilgrid run --resume``: its scheme and its finished days."""
+"""Inspect an earlier run for ``veilgrid run --resume``: its scheme and its finished days.
+
+A *scheme* is a method of planning the dispatch, and ``coordination`` is its ADMM variant. A
+*target* is the results folder of one day.
+"""
 
 import json
 from collections.abc import Iterable

@@ -3,6 +3,8 @@
     python -m veilgrid.cli._serve_job SCENARIO_FOLDER SCHEME RUN_FOLDER
 
 It exits on SIGTERM and when its standard input closes, so that it never outlives the server.
+
+A *scheme* is a method of planning the dispatch, and a *run folder* holds the results of one day.
 """
 
 import os
@@ -49,10 +51,11 @@ def plan_and_write(scenario_folder: Path, scheme: str, target: Path) -> int:
 
     try:
         scenario = open_scenario(scenario_folder)
-        for warning in scenario.remarks:
+        for warning in scenario.remarks:  # These are the warnings about its input files.
             emit(Event(kind="note", text=str(warning)))
         start_s = time.perf_counter()
         solver = ProcessSolver(log=lambda line: emit(Event(kind="note", text=line)))
+        # The keyword "drive" of plan_day runs the MPC participants as separate processes.
         solver_options: dict[str, Any] = {"drive": solver} if get_scheme(scheme).uses_mpc else {}
         day_plan = plan_day(scenario.day(), scheme, None, on_progress, **solver_options)
         summary = summary_of(day_plan, scenario, time.perf_counter() - start_s)

@@ -1,4 +1,11 @@
-"""``veilgrid attack``: run an attack against a scheme and report its outcome."""
+"""``veilgrid attack``: run an attack against a scheme and report its outcome.
+
+A *scheme* is a method of planning the dispatch of all *sites*, each of which is the loads and
+devices at one bus. Under ``masked``, third parties solve randomly transformed ADMM subproblems.
+Under ``sealed``, the ADMM coordinator runs in secure multi-party computation (MPC). A `Day` is the
+dispatch problem of one scenario, a *case* is a kind of attack, and a site's *bid* is the device and
+cost data that it declares.
+"""
 
 import json
 from typing import Any
@@ -61,7 +68,11 @@ def abort_on_interrupt(progress: ProgressCallback) -> ProgressCallback:
 
 
 def attack_summary(result: AttackResult) -> dict[str, Any]:
-    """Return the JSON object of ``veilgrid attack --json``."""
+    """Return the JSON object of ``veilgrid attack --json``.
+
+    ``infeasible`` lists the limits that cannot be met (*obstacles*) if there is no plan.
+    ``published`` is the outcome of the same attack in [Sun 2024].
+    """
     return {
         "case": result.case,
         "scheme": result.scheme,
@@ -184,7 +195,7 @@ def attack(
         result = attack_plan(
             honest_plan, case, randomness, site_index, sink, parties or PARTY_COUNT
         )
-    if as_json:
+    if as_json:  # The key "remarks" holds the warnings about the input.
         click.echo(json.dumps({**attack_summary(result), "remarks": warnings}))
     else:
         _print_result(result, loaded, honest_plan.cost)

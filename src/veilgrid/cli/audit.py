@@ -1,4 +1,11 @@
-"""``veilgrid audit``: measure how much of a site's data each role can recover."""
+"""``veilgrid audit``: measure how much of a site's data each role can recover.
+
+A *site* is the loads and devices at one bus, a *scheme* is a method of planning the dispatch of all
+sites, and a `Day` is the dispatch problem of one scenario. The scheme ``exchange`` is exchange
+ADMM, ``masked`` has third parties solve randomly transformed subproblems, and ``sealed`` runs the
+coordinator in secure multi-party computation (MPC). The JSON key ``remarks`` holds the warnings
+about the input.
+"""
 
 import json
 from dataclasses import dataclass
@@ -51,6 +58,7 @@ The keys are released JSON values and cannot change; each value says what its ke
 
 def largest_site(day: Day) -> int:
     """Return the index of the site with the most variables, which has the most data to leak."""
+    # The vector of linear cost coefficients has one entry per variable.
     return max(range(len(day.sites)), key=lambda i: len(day.sites[i].linear))
 
 
@@ -80,6 +88,13 @@ def _verdict(result: Audit) -> str:
 
 
 def _recovery_summary(row: RecoveryResult) -> dict[str, Any]:
+    """Return the JSON object of one role's attack on one quantity.
+
+    ``share_recovered`` is the fraction of the entries that the attack recovered. ``options`` says
+    whether the transformed problem also had its constraints scaled, permuted and padded with
+    redundant ones. ``baseline_error`` is the error of a blind guess, and ``in_table`` says whether
+    the quantity is public by design.
+    """
     fields = {
         "quantity": row.quantity,
         "role": row.role,

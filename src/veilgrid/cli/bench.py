@@ -1,4 +1,10 @@
-"""``veilgrid bench``: benchmarks against reference implementations (peers) in the same run."""
+"""``veilgrid bench``: benchmarks against reference implementations (peers) in the same run.
+
+In a row of results, ``what`` names the case, ``ours`` is veilgrid's measurement, ``peer`` is that
+of the reference, and ``gap`` is the relative cost above the reference. A *scheme* is a method of
+planning the dispatch of all *sites*, each of which is the loads and devices at one bus; ``veilgrid
+run --help`` lists the schemes.
+"""
 
 import json
 import sys
@@ -126,6 +132,7 @@ def mpc(
 
         return _run_scaling_benchmark("mpc-growth", scaling, update, as_json)
     measure: Callable[[], list[Row]] = bench_mpc
+    # "ours_continued" is the same work in a session that reuses the keys of an earlier one.
     columns = ("what", "ours", "ours_continued", "peer", "ratio", "unit")
     return _print_rows("mpc", measure(), as_json, columns)
 
@@ -357,4 +364,5 @@ def sealed(
     delays = parse_round_trips(delay_ms)
     rows = bench_sealed(scenario, sizes, names, parties, timeout_s, _log, delays, delay_by)
     columns = ("what", "ours", "peer", "ratio", "unit", "iterations", "gap", "rounds", "megabytes")
+    # "wan_seconds" is the estimated run time over a wide-area network.
     return _print_rows("sealed", rows, as_json, (*columns, "wan_seconds", "status"))

@@ -13,7 +13,10 @@ from veilgrid.errors import Finding, InputError, VeilgridError
 
 
 def fail(message: str, code: int, findings: Sequence[Finding] = (), *, as_json: bool) -> NoReturn:
-    """Exit with ``code``, after printing the error as one JSON object if that was requested."""
+    """Exit with ``code``, after printing the error as one JSON object if that was requested.
+
+    ``findings`` are the individual validation errors, each with its location and a remedy.
+    """
     if as_json:
         details = [asdict(finding) for finding in findings]
         with suppress(OSError):

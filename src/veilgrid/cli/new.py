@@ -1,4 +1,7 @@
-"""``veilgrid new``: write a small example scenario folder for the user to edit."""
+"""``veilgrid new``: write a small example scenario folder for the user to edit.
+
+A *scenario* is a set of tables that describe a network, its devices and the prices of one day.
+"""
 
 import json
 from datetime import date, datetime, timedelta
@@ -53,7 +56,7 @@ def new(
         time_zone=time_zone,
     )
     files = {file: text.encode() for file, text in texts.items()}
-    Scenario.from_files(files)
+    Scenario.from_files(files)  # This validates the files before they are written.
     target = save_files(files, folder)
     if as_json:
         click.echo(

@@ -1,4 +1,4 @@
-"""Live progress on stderr, and a first Ctrl-C that ends a run with its current result."""
+"""Live ADMM progress on stderr, and a first Ctrl-C that ends a run with its current result."""
 
 import math
 import time

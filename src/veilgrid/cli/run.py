@@ -1,4 +1,8 @@
-"""``veilgrid run``: plan one day, or consecutive days, on one network.
+"""``veilgrid run``: plan the dispatch of one day, or of consecutive days, on one network.
+
+A *scenario* holds the tables of one day, and its ``remarks`` are the warnings about them. A *site*
+is the loads and devices at one bus. A *scheme* is a method of coordinating the sites, and
+``coordination`` is its ADMM variant. A *target* is the results folder of one day.
 
 A *sealed* day is planned under secure multi-party computation (MPC). Its participants keep journals
 next to the results folder, from which ``--resume`` continues an interrupted run.
@@ -138,7 +142,7 @@ def run(
         return RunOptions(
             scheme=scheme_name,
             coordination=variant,
-            is_energy_kept=is_energy_kept,
+            is_energy_kept=is_energy_kept,  # Each day keeps the initial energy of its own files.
             is_best_effort=is_best_effort,
             is_alone_in_network=alone == "network",
             seed=seed,
@@ -300,6 +304,8 @@ def _reuse_finished_run(
 
 def _is_successful(summary: Summary) -> bool:
     """Return whether a day converged and passed its checks, which gives exit code 0."""
+    # Sites that plan alone need not pass the AC power flow. The certificate bounds the optimality
+    # gap, so it is accepted if the plan is close to the optimum.
     is_sound = summary["ac_check"]["passed"] or not is_joint(summary["scheme"])
     is_close = summary["certificate"]["accepted"]
     return bool(summary["status"] == "converged" and is_close and is_sound)

@@ -1,4 +1,8 @@
-"""``veilgrid serve``: the dashboard and HTTP interface of a folder of results."""
+"""``veilgrid serve``: the dashboard and HTTP interface of a folder of results.
+
+The dashboard can also plan a *scenario* (the input tables of a day) under a *scheme* (a planning
+method), and monitor a *deployment* (the running processes of an energy community).
+"""
 
 import json
 import secrets

@@ -1,8 +1,10 @@
-"""``veilgrid simulate``: run a masked day on a simulated network with faults [masked 10].
+"""``veilgrid simulate``: plan a day's dispatch on a simulated network with faults [masked 10].
 
-Under the masked scheme, sites send obfuscated ADMM subproblems to third-party solvers (*workers*),
-and the validators of a BFT ledger check the solutions. The *agreement* is the day's public
-configuration, which lists all participants.
+The simulation runs the ``masked`` scheme. In it, *sites* (the loads and devices at each bus) send
+randomly transformed ADMM subproblems to third-party solvers (*workers*), and the validators of a
+BFT ledger check the solutions. The *agreement* is the run's public configuration, which lists the
+validators and all other processes (``followers``). The JSON key ``remarks`` holds the warnings
+about the input.
 """
 
 import json
@@ -130,6 +132,7 @@ def _simulate_all(
             advance()
     ordered = [summaries[str(trial.seed)] for trial in trials if str(trial.seed) in summaries]
     if as_json:
+        # The key "unwanted" gives the reason for each seed that failed.
         click.echo(json.dumps({"runs": ordered, "unwanted": failures, "remarks": warnings}))
     else:
         click.echo(
@@ -151,6 +154,12 @@ def _read_faults(path: Path | None) -> Faults:
 
 
 def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
+    """Return the JSON object of one simulated run.
+
+    ``violations`` are the protocol properties that did not hold. ``steps`` counts the sets of
+    subproblems solved on the ledger, which include optimality checks and discarded iterations.
+    ``refused_evidence`` lists the processes whose attestation the validators rejected.
+    """
     result = simulated.result
     return {
         "seed": simulated.seed,

@@ -10,7 +10,7 @@ from veilgrid.scenario.scenario import Scenario
 
 
 def print_warnings(warnings: Iterable[Finding]) -> list[str]:
-    """Print each warning once, and return the lines for the JSON key ``warnings``.
+    """Print each warning once; return the lines for the JSON key ``remarks`` or ``warnings``.
 
     Standard output is reserved for the result, so this works with and without ``--json``.
     """
@@ -21,7 +21,10 @@ def print_warnings(warnings: Iterable[Finding]) -> list[str]:
 
 
 def print_warnings_of_days(days: Sequence[Scenario]) -> None:
-    """Print the warnings of several days, naming the days unless all have the warning."""
+    """Print the warnings (``remarks``) of several days' scenarios, each of them once.
+
+    A warning names the days that have it, unless all do.
+    """
     days_by_warning: dict[str, list[str]] = {}
     for day in days:
         for line in dict.fromkeys(str(warning) for warning in day.remarks):

@@ -1,15 +1,19 @@
 """The dashboard as an ASGI application [docs/deploy.md 7].
 
-    create_app(folder, feed)                       show the results below a folder, and live events
-    create_app(folder, feed, planning=Planning(…)) also let holders of the token plan scenarios
+``create_app(folder, feed)`` shows the results below a folder, and live events. With
+``planning=PlanningSettings(...)``, holders of the access token can also plan a *scenario* (the
+input tables of a day) under a *scheme* (a planning method). With ``watch``, it shows a *deployment*
+(the processes of an energy community), including the pages of its operator and of each member's
+*site* (the loads and devices at one bus).
 
 A route under ``/api`` returns a structure of :mod:`veilgrid.web.model` as JSON, and the matching
 page renders the same structure. ``feed.publish(event)`` sends an event to all open pages
 (:mod:`veilgrid.web.events`); pass ``events=PATH`` to follow a file of events.
 
 A *run* is the results folder of a planned day, and a *round* is that of a private analytics
-command. The routes ``/figures`` and ``/api/figures`` show the signed results of an MPC committee.
-The *form key* is the anti-CSRF token of the forms.
+command. The routes ``/figures`` and ``/api/figures`` show the signed results of a *committee*, a
+long-running group of MPC parties; elsewhere, ``figures`` and ``pictures`` are plotly charts. The
+*form key* is the anti-CSRF token of the forms, and a `Finding` is one validation error.
 """
 
 import asyncio
@@ -82,7 +86,19 @@ class PlanningSettings:
 
 @dataclass(slots=True)
 class AppState:
-    """The state that all routes share."""
+    """The state that all routes share.
+
+    Attributes
+    ----------
+    catalogue
+        The index of the results in the served folder.
+    bounds
+        The server's resource limits.
+    planning, jobs
+        The settings and the queue of planning jobs; None on a read-only server.
+    stream_count
+        The number of event streams that are open.
+    """
 
     catalogue: Catalogue
     feed: EventFeed
@@ -361,6 +377,7 @@ async def _on_unexpected_error(request: Request, error: Exception) -> Response:
 def _home(request: Request) -> Response:
     """Show the saved results if there are any, and otherwise the page of this host's role."""
     overview, roles = _state(request).catalogue.overview(), _local_roles(request)
+    # by_processes is the result of a multi-process run by `veilgrid up`.
     if not (overview.runs or overview.rounds or overview.comparisons or overview.by_processes):
         if "operator" in roles:
             return _operator(request)

@@ -1,7 +1,10 @@
 """Index the results in the served folder.
 
 A *run* is the results folder of a planned day, and a *round* is that of a private analytics command
-such as ``veilgrid aggregate``.
+such as ``veilgrid aggregate``. A *scenario* holds the input tables of a day, a *scheme* is a
+planning method, and a *site* is the loads and devices at one bus. In the returned views, ``facts``
+are labelled values, ``pictures`` are charts with their plotly ``figures``, and ``remarks`` are
+warnings.
 
 An id is a path that was found by walking the folder. Requests are looked up among these ids and
 never used as paths, so ``..``, absolute paths and links cannot escape the folder.
@@ -326,6 +329,11 @@ def _read_json(path: Path) -> dict[str, Any]:
 
 
 def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
+    """Return a run's row in the overview; ``problem`` describes damage to its files, if any.
+
+    ``cost_alone`` is the cost if every site plans by itself, and the ``certificate`` bounds the
+    plan's optimality gap.
+    """
     if problem:
         return RunEntry(id=name, problem=problem.replace(f"{path}/", ""))
     try:
@@ -425,6 +433,7 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
     optima = [
         float(summary["cost"])
         for summary in summaries
+        # The central scheme solves the whole problem at once, so its cost is the optimum.
         if summary.get("scheme") == "central" and summary["cost"]
     ]
     scenarios = {str(summary.get("scenario")) for summary in summaries}

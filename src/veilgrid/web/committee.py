@@ -1,7 +1,8 @@
 """Display the committee results that a process on this host has stored.
 
-A committee is a long-running group of MPC parties that computes and signs an aggregate in every
-interval. Results are stored in the folder ``figures``; their key ``question`` names the query.
+A committee is a long-running group of MPC parties. In every interval, it runs a *round* that
+computes and signs an aggregate of the readings of its *sources* (meters or devices). Results are
+stored in the folder ``figures``; their key ``question`` names the query.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,7 +26,11 @@ _UNITS: Final = {"capacity": "kW", "market": "a unit traded", "variance": "readi
 
 
 def committee_view(folder: Path) -> CommitteeView:
-    """Return each query's latest result and history, verifying the signatures again."""
+    """Return each query's latest result and history, verifying the signatures again.
+
+    The view's ``facts`` are the latest results and its ``pictures`` are charts of the history.
+    ``refused`` counts the stored results that lack valid signatures.
+    """
     deployment = read_deployment(folder / DEPLOYMENT_FILE)
     files = sorted((folder / "figures").glob("*.jsonl"), key=lambda path: path.stat().st_mtime)
     lines = read_last_lines(files[-1])[0][-RESULTS_MAX:] if files else []

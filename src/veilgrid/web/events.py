@@ -7,9 +7,11 @@ Code in the same process can publish from any thread:
     feed.publish(Event(kind="iteration", source="today", iteration=3, cost=1204.5))
     feed.publish({"kind": "process", "source": "party-1", "status": "ready"})
 
-A runner elsewhere appends the same objects to a file, one JSON object a line, which
+Another process appends the same objects to a file, one JSON object per line, which
 :func:`follow_event_file` reads. An event with a key that :class:`Event` does not have is rejected,
 so that private values cannot reach a page by accident.
+
+A *run* plans the dispatch of one day, and a *job* is a run that was started from the dashboard.
 """
 
 import asyncio
@@ -49,9 +51,9 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     status
         The current status, such as ``queued``, ``running``, ``ready``, ``converged`` or ``failed``.
     text
-        A readable message. It must not contain private values of sites.
+        A readable message. It must not contain any customer's private data.
     iteration, primal, dual, cost
-        As in :class:`veilgrid.coordination.outcome.Progress`.
+        The number of the ADMM iteration, its primal and dual residuals, and the cost so far.
     currency
         The currency of ``cost``.
     time
@@ -196,6 +198,7 @@ async def follow_event_file(
         *lines, rest = (rest + chunk).split(b"\n")
         for line in lines:
             number += 1
+            # An overlong line is replaced by "!", which is reported as an invalid event.
             _publish_line(b"!" if is_skipping else line, number, path.name, feed)
             is_skipping = False
         if len(rest) > LINE_BYTES_MAX:
@@ -205,7 +208,7 @@ async def follow_event_file(
 
 
 def _read_from(path: Path, offset: int) -> tuple[bytes, bool]:
-    """Return up to 64 KiB after ``offset``, and whether the file is shorter than that."""
+    """Return up to 64 KiB after ``offset``, and whether the file now ends before ``offset``."""
     try:
         with path.open("rb") as file:
             if file.seek(0, 2) < offset:

@@ -2,6 +2,9 @@
 
 Nothing is requested from another host. A damaged file is reported in `HostFiles.problems` and is
 otherwise treated as absent, so that the rest of a page still appears.
+
+The processes belong to a *deployment*, which runs an energy community. A *site* is the loads and
+devices at one bus, and the community's *operator* settles the sites' payments.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,7 +39,18 @@ class StoredDevice(msgspec.Struct, frozen=True):
 class StoredSite(msgspec.Struct, frozen=True):
     """One site in a plan file. The operator's file has only its name and its payment.
 
-    ``kept`` holds the per-unit arrays that the site retains for re-planning, such as its load.
+    Attributes
+    ----------
+    payment
+        The planned payment of the site; it is negative if the site is paid.
+    cost, cost_alone
+        The devices' own costs under the plan, and the site's total cost if it planned by itself.
+    price : (interval,), currency per MWh
+        The community's marginal price at the site.
+    fallback
+        Whether the devices follow the site's own rules instead of an agreed plan.
+    kept
+        The per-unit arrays that the site retains for re-planning, such as its load.
     """
 
     site: str
@@ -66,7 +80,11 @@ class AcCheck(msgspec.Struct, frozen=True):
 
 
 class StoredResult(msgspec.Struct, frozen=True):
-    """The result of one planning run, as a process writes it into the plans folder."""
+    """The result of one planning run, as a process writes it into the plans folder.
+
+    ``reason`` explains a failure, and ``left_out`` gives the reason for each site that was
+    excluded.
+    """
 
     status: str
     reason: str = ""
@@ -96,6 +114,7 @@ class HostFiles:
     processes
         The settings of the processes whose keys are on this host.
     now_s : seconds since 1970
+        The time of the request.
     problems
         The files that could not be read so far, each with the reason.
     """
@@ -146,7 +165,7 @@ class HostFiles:
         return by_day
 
     def periods(self) -> list[list[ClosedBill]]:
-        """Return the closed billing periods, newest first, each with its bills in order."""
+        """Return the billed periods, newest first, each with its first bill and its corrections."""
         folders = sorted((self.folder / "plans" / BILLS_FOLDER).glob("[0-9]*/"), reverse=True)
         return [bills for folder in folders if (bills := self.try_read(folder, load_revisions))]
 

@@ -4,6 +4,9 @@ A separate process keeps the server responsive while a solver runs, can always b
 crash the server. It writes events to its standard output as JSON Lines (see
 :mod:`veilgrid.web.events`). It exits when its standard input closes, so it never outlives the
 server.
+
+A job plans the dispatch of a *scenario* (the input tables of a day) under a *scheme* (a planning
+method), and writes a results folder, which is called a *run*. A `Finding` is one validation error.
 """
 
 import asyncio
@@ -43,9 +46,13 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    order
+        The request that started the job.
     status
         ``queued``, ``running``, ``done``, ``unwanted`` (finished without a valid plan), ``failed``
         or ``cancelled``.
+    iteration, cost, text
+        The latest ADMM iteration, cost and message that the job's process has reported.
     run
         The id of the run that was written, or None.
     """

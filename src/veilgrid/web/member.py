@@ -1,4 +1,9 @@
-"""The member's page: a site's devices, savings, statements and privacy."""
+"""The member's page: a site's devices, savings, statements and privacy.
+
+A *member* is a customer of the energy community, and its *site* is the loads and devices at one
+bus. *Live control* adjusts the planned set-points in real time. A *scenario* is a set of input
+tables; the site's own one describes its devices and loads on a typical day.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -47,7 +52,7 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
     power_kw, stored_kwh : (interval,)
         Feed-in is positive. The stored energy is that at the end of the interval, or empty.
     fed_in_kwh, drawn_kwh
-        The sums of both directions over the plan.
+        The energy that is fed in and the energy that is consumed, each summed over the plan.
     now_kw
         The power in the current interval, or None if the plan does not cover it.
     until, next_kw
@@ -56,7 +61,7 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
         The stored energy that the device last reported, and the time of that report.
     live_kw, live_mode
         The set-point of live control, which replaces ``now_kw``; None and empty if there is none.
-        The modes are those of the device's MQTT topic.
+        The mode is the one published to the device by MQTT, such as ``self-consumption``.
     """
 
     name: str
@@ -110,7 +115,21 @@ class MonthSaving(msgspec.Struct, frozen=True):
 
 
 class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A statement in a list; ``url`` lacks the extension ``.html``, ``.csv`` or ``.json``."""
+    """A billing statement in a list.
+
+    Attributes
+    ----------
+    total, due, saving
+        The statement's total, the part of it that no earlier statement has billed, and the saving
+        against the same readings without the community.
+    corrects, is_superseded
+        The number of the statement that this one corrects, and whether a later one corrects it.
+    is_estimated
+        Whether any of the readings were estimated.
+    url, terms_url
+        The statement's path without the extension ``.html``, ``.csv`` or ``.json``, and the path of
+        the period's prices and fees.
+    """
 
     number: str
     period: str
@@ -143,8 +162,12 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     service_problems
         The present problems of the process's services, such as live control.
     bills_by_key, community_price
-        Whether the member pays by statements, so that the planned cost is not owed, and the price
-        of shared energy with its unit if the deployment states one.
+        Whether metered energy is billed by an allocation rule (a sharing key), so that the planned
+        cost is not owed, and the price with its unit that members pay each other, if one is set.
+    visibility
+        Which of the member's data each other participant can see.
+    next_run
+        A sentence that says when the next planning run takes place.
     problems
         Files that could not be read.
     """
@@ -238,6 +261,7 @@ def member_view(
         live_at=datetime.fromtimestamp(live_s, zone).isoformat(timespec="seconds")
         if live_s
         else "",
+        # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
         service_problems=status.service_problems if status and status.answers else [],
         bills_by_key=bool(process.deployment.community_price or entries),
@@ -277,7 +301,7 @@ def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]
 
 
 def _current_day(host: HostFiles, plan_paths: Mapping[str, tuple[Path, Path]], date: str) -> str:
-    """Return today's date, or yesterday's while its plan is still running after midnight."""
+    """Return today's date, or the previous plan's date while it is still running after midnight."""
     earlier = adjacent_days(list(plan_paths), date)[0]
     scenario = host.try_read(plan_paths[earlier][1], open_scenario) if earlier else None
     is_running = scenario is not None and position_in(scenario.horizon, host.now_s) is not None

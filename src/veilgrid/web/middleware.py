@@ -139,8 +139,10 @@ def _read_credential(header: str) -> str | None:
 class SecurityMiddleware:
     """Reject excessive, oversized and misaddressed requests, and add security headers.
 
-    Attributes
+    Parameters
     ----------
+    bounds
+        The limits on the rate and the size of requests.
     hosts
         The accepted values of the Host header. The check prevents DNS rebinding.
     read_token
@@ -228,7 +230,7 @@ def _limit_body(receive: Receive, limit: int) -> Receive:
 
 
 def error_response(status: int, problem: str, headers: dict[str, str] | None = None) -> Response:
-    """Return a JSON response with one error."""
+    """Return a JSON response with one error, in the API's list of errors (``findings``)."""
     finding = {"where": "request", "problem": problem, "advice": ""}
     body = msgspec.json.encode({"findings": [finding]})
     return Response(body, status, headers, "application/json")

@@ -1,7 +1,11 @@
 """The response types of the HTTP API. Each page renders the structure of its JSON route.
 
-The field names are JSON keys and therefore fixed: ``pictures`` holds charts, and ``remarks`` holds
-warnings. A *run* is a planned day, and a *round* is the result of a private analytics command.
+A *run* is the dispatch of a *scenario* (the input tables of a day) under a *scheme* (a planning
+method), and a *round* is the result of a private analytics command. A *site* is the loads and
+devices at one bus. A *deployment* is the set of processes that run an energy community.
+
+The field names are JSON keys and therefore fixed: ``facts`` holds labelled values, ``pictures``
+holds charts, and ``remarks`` holds warnings.
 """
 
 from typing import Any
@@ -17,7 +21,7 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The server's health status."""
+    """The server's health status, with its numbers of queued jobs and open event streams."""
 
     status: str
     jobs_waiting: int
@@ -47,8 +51,10 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
         The times of its last response and of its last state change, or empty.
     state
         ``starting``, ``waiting``, ``planning``, ``ended`` or ``failed``.
-    missed_by
-        Processes that wait for it.
+    day
+        The day that it is planning, or has planned last.
+    waits_for, missed_by
+        The processes that it waits for, and those that wait for it.
     warnings
         The warnings of its health status, for example about the latest planning run.
     service_problems
@@ -74,7 +80,10 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Processes(msgspec.Struct, frozen=True):
-    """The processes of a deployment, with times in the deployment's time zone."""
+    """The processes of a deployment, with times in the deployment's time zone.
+
+    ``watched_since`` is the time at which the dashboard began to poll them.
+    """
 
     deployment: str
     now: str
@@ -92,11 +101,18 @@ class RunEntry(msgspec.Struct, frozen=True, kw_only=True):
     problem
         Why it cannot be shown; empty if it can.
     written
-        UTC, ISO 8601.
+        The time at which the run was written, ISO 8601 in UTC.
     start
         The start of the planned period, ISO 8601 in local time, or empty if unknown.
     is_present
         Whether the plan covers the current time.
+    cost_alone
+        The cost if every site plans by itself, which is the baseline of the saving.
+    certificate_accepted, ac_passed
+        Whether the optimality gap is proven to be small enough, and whether the plan passed the AC
+        power flow check.
+    individually_rational
+        Whether no site pays more than it would by planning alone.
     """
 
     id: str
@@ -119,7 +135,11 @@ class RunEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RoundEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A folder that ``aggregate``, ``capacity``, ``market`` or ``sensitivity`` wrote."""
+    """A folder that ``aggregate``, ``capacity``, ``market`` or ``sensitivity`` wrote.
+
+    ``kind`` is the command, or ``report`` for a folder that has only an HTML report. ``written``
+    and ``problem`` are as in `RunEntry`.
+    """
 
     id: str
     kind: str
@@ -130,7 +150,7 @@ class RoundEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScenarioEntry(msgspec.Struct, frozen=True):
-    """A scenario that can be planned."""
+    """A scenario that can be planned; ``origin`` is ``bundled``, ``folder`` or ``of a run``."""
 
     id: str
     origin: str
@@ -150,6 +170,8 @@ class Overview(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
+    comparisons
+        The ids of the folders that ``veilgrid compare`` wrote.
     is_cut
         Whether the lists are truncated because there are too many subfolders.
     by_processes
@@ -165,7 +187,7 @@ class Overview(msgspec.Struct, frozen=True):
 
 
 class Scenarios(msgspec.Struct, frozen=True):
-    """The scenarios and schemes that are available for planning."""
+    """The scenarios and schemes for planning; ``can_start`` is false on a read-only server."""
 
     scenarios: list[ScenarioEntry]
     schemes: list[str]
@@ -192,7 +214,10 @@ class ChartView(msgspec.Struct, frozen=True):
 
 
 class CommitteeView(msgspec.Struct, frozen=True, kw_only=True):
-    """A committee's latest results; ``refused`` counts lines without valid signatures."""
+    """The latest results of a committee, which is a long-running group of MPC parties.
+
+    ``refused`` counts the stored results that lack valid signatures.
+    """
 
     committee: str
     facts: list[Card]
@@ -267,7 +292,7 @@ class SiteView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Listing(msgspec.Struct, frozen=True):
-    """A table of a round as text, with the first rows of ``row_count``."""
+    """A table of a round as text; ``rows`` holds only the first of its ``row_count`` rows."""
 
     title: str
     columns: list[str]

@@ -1,4 +1,8 @@
-"""The operator's page: the day's plan, absences, totals and billing."""
+"""The page of an energy community's operator: the day's plan, absences, totals and billing.
+
+A *site* is a member's loads and devices at one bus. A billing period is *closed* once its bill is
+archived. *Shared energy* is the feed-in that the bill allocates to other members.
+"""
 
 import math
 import re
@@ -35,7 +39,10 @@ class Absence(msgspec.Struct, frozen=True):
 
 
 class MemberRow(msgspec.Struct, frozen=True):
-    """A site's planned payments for the day and for the month so far; credits are negative."""
+    """A site's planned payments for the day and for the month so far; credits are negative.
+
+    ``node`` is the process that runs the site.
+    """
 
     site: str
     node: str
@@ -68,6 +75,12 @@ class Period(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    period, title, revision
+        The period's label, its dates in words, and the number of its latest correction or 0.
+    drawn_kwh, fed_in_kwh, shared_kwh
+        The members' total import and feed-in, and the energy that they shared.
+    total, saving
+        The sum of all statements, and the saving against billing without the community.
     estimated
         The members whose readings were estimated, in whole or in part.
     substation_difference_kwh
@@ -102,6 +115,8 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    scheme
+        The name of the planning method.
     day, previous_day, next_day
         The day that is shown and the nearest days with a result, as ISO dates or empty.
     status, replanned_at
@@ -118,9 +133,10 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
     monitors_members
         Whether the operator stays connected to the members between planning runs.
     bills_by_key
-        Whether members pay by statements, so that the planned payments are not owed.
+        Whether metered energy is billed by an allocation rule (a sharing key), so that the planned
+        payments are not owed.
     days_planned, days_elapsed
-        Days of the current month up to today.
+        The numbers of planned days and of all days in the current month, up to today.
     billing_runs, next_bill
         The periods on which the billing service is working, and the day of its next regular run.
     unbilled_months
@@ -183,6 +199,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     payments, periods = _payments(host, files.get(day, ())), host.periods()
     left_out = last.left_out if last else {}
     unmetered = set() if scenario is None else unmetered_buses(scenario)
+    # "answers" says whether a process responds to its health check.
     health = next((p for p in processes if p.node == operator.me.node and p.answers), None)
     live_warnings = health.warnings if health else []
     node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
@@ -218,6 +235,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         ],
         missing=_missing_processes(processes),
         current_warnings=_current_warnings(host, health, files) if health else None,
+        # A port offset for the services means that real-time control and billing are on.
         monitors_members=bool(operator.deployment.service_offset),
         bills_by_key=bool(operator.deployment.community_price or periods),
         days_planned=sum(map(bool, month.values())),
@@ -244,7 +262,7 @@ def _natural_order(name: str) -> str:
 
 
 def _network_scenario(host: HostFiles, operator: Settings) -> Scenario | None:
-    """Return a scenario with the community's buses and currency, if this host has one.
+    """Return the input tables (scenario) with the community's buses and currency, if there are any.
 
     If the deployment publishes only public parameters, the operator has no scenario of its own.
     """
@@ -296,7 +314,7 @@ def _missing_processes(processes: Sequence[Process]) -> list[Absence]:
         for peer in process.waits_for
     }
     for process in processes:
-        if process.answers is False and process.problem:
+        if process.answers is False and process.problem:  # "seen" is its last response.
             reason = "The process does not answer its health check."
             missing[process.node] = Absence(process.node, reason, process.seen)
     return sorted(missing.values(), key=lambda absence: absence.name)
@@ -349,7 +367,7 @@ def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Peri
     # The page has lines of its own for estimates and for the substation.
     warnings = [
         str(warning)
-        for warning in bill.remarks
+        for warning in bill.remarks  # These are the bill's warnings.
         if not warning.where.startswith(("member ", "substation"))
     ]
     if status := next((status for status in statuses if _covers(status, closed)), None):

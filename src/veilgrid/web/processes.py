@@ -2,6 +2,10 @@
 
 Each process serves its status on its own host [docs/deploy.md 3]. For a remote process that cannot
 be polled, the page shows what the local processes report about it.
+
+A *deployment* is the set of processes (*nodes*) that run an energy community or a *committee*, a
+long-running group of MPC parties. An organisation with its own keys joins by a certificate
+*request*.
 """
 
 import time
@@ -36,7 +40,19 @@ CONCURRENT_POLLS: Final = 16
 
 
 class _Status(msgspec.Struct, frozen=True):
-    """The status that a process reports. Unknown keys are ignored."""
+    """The status that a process reports. Unknown keys are ignored.
+
+    Attributes
+    ----------
+    day
+        The day that the process is planning, or has planned last.
+    missing
+        The peers that it is waiting for, each with the reason.
+    days_ended, days_failed
+        The numbers of days that it has planned, and that have failed.
+    service_failures, service_warnings
+        The problems of its services, such as real-time control and billing, by service.
+    """
 
     node: str
     state: str
@@ -159,6 +175,11 @@ class ProcessMonitor:
         )
 
     def _process(self, process: _MonitoredProcess) -> Process:
+        """Return a process's status for the API.
+
+        ``answers`` says whether it responds, ``seen`` is the time of its last response, and
+        ``missed_by`` lists the processes that wait for it.
+        """
         status = process.status
         return Process(
             node=process.entry.node,
@@ -221,6 +242,7 @@ def _addresses(folder: Path) -> tuple[dict[str, str], list[Settings]]:
     for path in node_files(folder):
         settings = read_settings(path)
         node, address = settings.me.node, settings.file.status
+        # The file NODE.seed holds the process's secret signing key.
         is_local = (settings.keys_folder / f"{node}.seed").is_file()
         if is_local:
             local.append(settings)

@@ -1,4 +1,7 @@
-"""Validate uploaded files and save them as a scenario folder."""
+"""Validate uploaded files and save them as a scenario folder.
+
+A *scenario* is a set of tables that describe a network, its devices and the prices of one day.
+"""
 
 import re
 from collections.abc import Mapping

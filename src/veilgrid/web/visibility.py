@@ -1,7 +1,11 @@
 """Describe which of a member's data the other participants can see; see docs/privacy.md.
 
-The sealed scheme computes on secret shares (MPC). The masked scheme only obfuscates the problems
-that it sends to third-party solvers, which are called workers.
+A *member* is a customer of the energy community, and its *site* is the loads and devices at one
+bus. The community's *operator* keeps the list of members and settles their payments.
+
+The ``sealed`` scheme plans on secret shares (MPC), and up to ``degree`` of its parties may collude.
+The ``masked`` scheme only obfuscates the problems that it sends to third-party solvers, which are
+called workers, and the validators of a ledger check their solutions.
 """
 
 from collections import Counter
@@ -86,7 +90,7 @@ def visibility(
             "Whoever controls that host can reconstruct your data."
         )
     observers = _sealed_observers(count, degree, is_operator_host=is_operator_host)
-    if deployment.service_offset:
+    if deployment.service_offset:  # Real-time (live) control is on.
         observers.append(_LIVE_OBSERVER)
     return Visibility(observers, warnings)
 

@@ -1,4 +1,8 @@
-"""Template filters that put the numbers of the community pages into words."""
+"""Template filters that put the numbers of the member's and the operator's page into words.
+
+A `Flow` is the planned power of a device or of the grid connection, with feed-in positive. Its
+*live* set-point is the one that real-time control has put in place of the planned one.
+"""
 
 from collections.abc import Callable
 from datetime import date
@@ -13,6 +17,7 @@ _TOTAL_LABELS: Final = {
     "battery": ("Discharge", "Charge"),
     "ev_charger": ("Discharge", "Charge"),
 }
+"""The labels of a device's total positive and negative energy, by its kind."""
 _DEVICE_PHRASES: Final = {
     "grid": ("Grid connection", "Feeding in", "Drawing", "Balanced"),
     "pv": ("Solar panels", "Producing", "Using", "Not producing"),

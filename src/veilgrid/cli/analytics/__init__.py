@@ -1,1 +1,1 @@
-"""Commands for private analytics and the committee service."""
+"""Commands that compute statistics and markets under MPC, once or as a long-running service."""

@@ -1,7 +1,10 @@
 """Translate the options of ``veilgrid committee init`` into the contents of ``committee.toml``.
 
-A *source* is a meter or device that submits a reading. In options, files and JSON, a query is
-called ``question``. The key ``chances`` holds the probabilities of the common-shock scenarios.
+A *committee* is a long-running group of MPC parties that answers queries about the readings of its
+*sources*, which are meters or devices. A source's *tier* is its kind of operator, and its
+*invitation* is the credential with which it registers. A capacity query computes the firm capacity
+of a fleet under common-shock *scenarios*, whose probabilities are stored as ``chances``. In
+options, files and JSON, a query is called ``question``.
 """
 
 import shlex
@@ -32,8 +35,8 @@ from veilgrid.tables.reader import Diagnostics, TableSchema
 _KEYS_BY_OPTION: Final = {
     "every": "every_s",
     "window": "window_s",
-    "hold": "hold_s",
-    "learn": "learns",
+    "hold": "hold_s",  # How long a reading stays valid in later intervals.
+    "learn": "learns",  # Whether sources are weighted by their reputation.
     "on-request": "on_request",
     "price-lower": "price_lower",
     "price-upper": "price_upper",
@@ -42,6 +45,7 @@ _KEYS_BY_OPTION: Final = {
 """The keys of ``committee.toml`` that are spelled differently from their option."""
 FAILURE_COLUMN: Final = "failure_probability"
 _WINDOW_S: Final = 30.0
+"""The default time after the end of an interval during which its readings are accepted."""
 
 
 def read_sources(

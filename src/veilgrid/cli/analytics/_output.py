@@ -33,7 +33,7 @@ def print_rows(rows: Sequence[tuple[str, str]]) -> None:
 
 
 def describe_committee(parties: int, degree: int, seconds: float, traffic: int) -> str:
-    """Describe the size, collusion threshold and cost of a committee in one line."""
+    """Describe the MPC parties' number, collusion threshold, run time and traffic in one line."""
     return f"{parties}, collusion threshold {degree}; {seconds:.2f} s, {traffic / 1e6:.2f} MB"
 
 

@@ -1,8 +1,7 @@
 """``veilgrid aggregate``: a private statistic of many sources' readings [analytics 3].
 
-A *source* is a meter or device that submits a reading. In the result, ``conduct`` lists the sources
-that deviated from the median. Of its ``regions``, ``way`` is the mode, ``seen`` says who sees which
-values, and ``each`` lists them. The JSON key ``remarks`` holds the warnings about the input.
+A *source* is a meter or device that submits a reading, and its *tier* is its kind of operator. A
+*committee* is a group of MPC parties. The JSON key ``remarks`` holds the warnings about the input.
 """
 
 import json
@@ -174,6 +173,7 @@ def _write_page(result: AggregateResult, out: Path) -> Path:
 def _print_result(result: AggregateResult, page: Path | None) -> None:
     rows = [*_value_rows(result), ("accepted", f"{result.accepted} readings")]
     rows += [("rejected", f"{entry.source}: {entry.reason}") for entry in result.rejected]
+    # "conduct" lists the sources that deviated from the median, and how.
     rows += [
         ("reputation", f"{entry.source}: {entry.conduct}, reliability {entry.reliability:.2f}")
         for entry in result.conduct
@@ -193,6 +193,7 @@ def _print_result(result: AggregateResult, page: Path | None) -> None:
 
 
 def _value_rows(result: AggregateResult) -> list[tuple[str, str]]:
+    """Return the rows of the aggregate, or the failed plausibility checks (``faults``)."""
     if result.value is None or result.risk_adjusted is None:
         problems = result.electrical_check.faults if result.electrical_check else ()
         return [
@@ -229,6 +230,11 @@ def _privacy_rows(privacy: PrivacyReport) -> list[tuple[str, str]]:
 
 
 def _region_rows(regions: RegionsReport) -> list[tuple[str, str]]:
+    """Return the cost and the disclosure of an aggregation by regions.
+
+    ``each`` lists the regions. ``way`` says who aggregated each one: an edge device that sees the
+    readings (``clear``) or a regional ``committee``. ``seen`` says who sees which values.
+    """
     within = f"{regions.seconds:.2f} s, {regions.bytes / 1e6:.2f} MB"
     across = f"{regions.cross_seconds:.2f} s, {regions.cross_bytes / 1e6:.2f} MB"
     cost = f"{len(regions.each)}, {regions.way}: {within} within regions; {across} across regions"

@@ -1,4 +1,7 @@
-"""``veilgrid capacity``: the firm capacity of a fleet whose devices may fail."""
+"""``veilgrid capacity``: the firm capacity of a fleet whose devices may fail.
+
+The devices' capacities are secret-shared among a group (*committee*) of MPC parties.
+"""
 
 import json
 from pathlib import Path
@@ -23,7 +26,10 @@ _BOUND_NOTES: Final = {
     "counts": "a looser bound that is valid for any fleet size; the exact value supersedes it",
     "saddlepoint": "a guaranteed lower bound; the other values are approximations",
 }
-"""The relation between the certified bound and the firm capacity, by method."""
+"""How the certified (guaranteed) lower bound relates to the firm capacity, by method.
+
+The method ``counts`` computes the exact distribution, and ``saddlepoint`` approximates it.
+"""
 
 
 @click.command()

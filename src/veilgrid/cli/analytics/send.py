@@ -1,4 +1,4 @@
-"""``veilgrid send``: submit one source's readings or orders to a committee.
+"""``veilgrid send``: submit one source's readings or orders to a committee of MPC parties.
 
 A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
 one reading per source. An *invitation* is the credential file with which a source registers its own
@@ -181,6 +181,7 @@ def _open_meters(
     options: Mapping[str, Any], stack: contextlib.ExitStack
 ) -> Callable[[], MeterValue] | None:
     """Return a function that reads the followed meters, or None if there are none."""
+    # "pick" is the path to the reading in a JSON document, and "authority" a CA certificate.
     follow, pick, user, authority = (
         options[name] for name in ("follow", "pick", "user", "authority")
     )
@@ -332,7 +333,10 @@ def _send_rounds(
 def _send_once(
     sender: Sender, get_reading: Callable[[RoundOffer], float | Order | None], timeout_s: float
 ) -> tuple[RoundOffer, float | Order | None, Result]:
-    """Send in the next round, again if it is repeated, and return the offer, value and result."""
+    """Send in the next round, and again if the parties retry it.
+
+    Return the round's offer, the value that was sent, and the result.
+    """
     while True:
         offer = sender.wait_for_round(timeout_s)
         value = get_reading(offer)

@@ -79,6 +79,8 @@ def analyse_sensitivity(
     report = {
         "indices": [asdict(entry) for entry in sobol_indices(outputs, seed)],
         "output": output_name,
+        # A result changes by up to "worst" if a source misreports within its bounds, and by up to
+        # "left_out" if it is omitted. "cap" limits one source's fraction of the total weight.
         "influence_max": source_influences[0].worst,
         "left_out_max": max(entry.left_out for entry in source_influences),
         "cap": influence_cap(len(history.names), weighting.to_settings()),
@@ -120,7 +122,11 @@ def _replay_all(
 def _sobol_outputs(
     history: ReadingHistory, labels: RoundLabels | None, replays: list[tuple[Weighting, Replay]]
 ) -> tuple[Floats, str]:
-    """Return one output per parameter set: the error on labels, else the shift from the mean."""
+    """Return the model output of each parameter set for the Sobol analysis, and its description.
+
+    The output is the error on rounds with a labelled true value. Without such rounds, it is the
+    distance of the aggregates (called figures in the description) from the unweighted means.
+    """
     if labels is not None:
         rows, true_values = labelled_targets(history, labels)
         if rows.size:

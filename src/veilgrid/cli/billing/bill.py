@@ -1,4 +1,9 @@
-"""``veilgrid bill``: bill a community's members from their meter readings."""
+"""``veilgrid bill``: bill a community's members from their meter readings.
+
+The sharing *key* allocates the members' feed-in to other members as *shared energy*. The *terms*
+are the prices, fees, key and members of a period. A period is *closed* once its bill is archived,
+after which a different result becomes a correction. A bill's ``remarks`` are its warnings.
+"""
 
 import json
 from pathlib import Path

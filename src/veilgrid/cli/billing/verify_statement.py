@@ -1,4 +1,8 @@
-"""The part of ``veilgrid verify`` that checks a member's statement."""
+"""The part of ``veilgrid verify`` that checks the billing statement of a community's member.
+
+The *terms* are the public inputs of the bill: its prices, fees and members, and the keys of the MPC
+parties that signed its totals.
+"""
 
 import json
 from pathlib import Path

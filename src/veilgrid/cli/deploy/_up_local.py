@@ -1,4 +1,8 @@
-"""The part of ``veilgrid up SCENARIO`` that all schemes share: dashboard, output and shutdown."""
+"""The part of ``veilgrid up SCENARIO`` that all schemes share: dashboard, output and shutdown.
+
+The command plans the dispatch of one day with a local process for each participant, under a
+*scheme* (a planning method). The community's *operator* is the process that reports the result.
+"""
 
 import json
 import math
@@ -33,6 +37,12 @@ class LocalRun:
 
     Attributes
     ----------
+    folder
+        The folder for the events and the result.
+    warnings
+        The warnings about the scenario, which it and the JSON output call ``remarks``.
+    once
+        Whether to exit after the result, instead of serving until a signal arrives.
     exit_code
         0 once a result is known that has converged and passed the AC power flow, otherwise 1.
     """

@@ -1,7 +1,9 @@
-"""``veilgrid up --scheme masked``: plan a day with one local process per role.
+"""``veilgrid up --scheme masked``: plan a day's dispatch with one local process per role.
 
-In this scheme, untrusted workers solve randomly transformed subproblems, and the validators of a
-ledger verify the solutions.
+In this scheme, untrusted workers solve randomly transformed ADMM subproblems of the *sites* (the
+loads and devices at each bus), and the validators of a ledger verify the solutions. The community's
+operator coordinates. A *step* is one such solution of all subproblems: an ADMM iteration or a check
+of the optimality gap.
 """
 
 from pathlib import Path

@@ -1,6 +1,8 @@
-"""``veilgrid up --scheme sealed``: run the MPC parties, sites and operator as local processes.
+"""``veilgrid up --scheme sealed``: plan a day's dispatch under MPC, with local processes.
 
-The output holds only what the operator may know: the public outputs and the payments.
+The processes are the MPC parties, the *sites* (the loads and devices at each bus) and the
+community's operator, which as the settlement *agent* collects the sites' payments. The output holds
+only what the operator may know: the public outputs and the payments.
 """
 
 import math
@@ -74,7 +76,11 @@ def _check(party_count: int, site_processes: int) -> None:
 
 
 def _result(day: Day, outcome: AgentOutcome | AbortNotice, seconds: float) -> dict[str, Any]:
-    """Return the contents of ``result.json``."""
+    """Return the contents of ``result.json``.
+
+    The public ``certificate`` holds the checks of the finished plan: its cost, the AC power flow
+    (``electrical``), and how many sites are ``worse_off`` than if they had planned alone.
+    """
     if isinstance(outcome, AbortNotice):
         payload = {"status": "aborted", "reason": outcome.reason, "culprits": outcome.culprits}
         no_voltages = dict.fromkeys(("vm_min_pu", "vm_max_pu"))

@@ -1,4 +1,9 @@
-"""``veilgrid devices``: send a plan's set-points to devices, and receive their reports."""
+"""``veilgrid devices``: send a plan's set-points to devices, and receive their reports.
+
+The plans come from the results folder of ``veilgrid run`` or from a running *site process*, which
+plans for the loads and devices of one owner. A site's *signals* are its prices and power limits. A
+*report* is a device's measured state or forecast, which the next plan uses.
+"""
 
 import json
 import time
@@ -38,7 +43,20 @@ Examples:
 
 
 class _PlanSource(NamedTuple):
-    """The plans to serve, the default folder for reports, the end and the agent's name."""
+    """The origin of the plans to serve.
+
+    Attributes
+    ----------
+    plans, signals
+        Functions that return the devices' current schedules, and the sites' prices and limits.
+    reports
+        The default folder for the devices' reports.
+    end
+        The time at which the command stops serving.
+    name
+        A name that tells this process from others on the same MQTT broker; empty for a finished
+        run.
+    """
 
     plans: ScheduleProvider
     signals: Callable[[], Sequence[SiteSignals]]

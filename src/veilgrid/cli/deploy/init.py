@@ -1,4 +1,15 @@
-"""``veilgrid init``: create the folder of a new deployment [deploy 2]."""
+"""``veilgrid init``: create the folder of a new deployment [deploy 2].
+
+A *deployment* runs each participant as a process with its own keys. A *site* is the loads and
+devices at one bus, and its *bid* is its private device and cost data. Under the scheme ``sealed``,
+*parties* plan by secure multi-party computation (MPC). Under ``masked``, *workers* solve randomly
+transformed subproblems, which the *validators* of a ledger check. The option ``--seal`` is
+unrelated to the scheme: it encrypts secret keys at rest.
+
+An organisation with its own keys sends a certificate *request* to the community's *operator* and
+gets back a *bundle* of certificates and configuration. ``--closes`` is the time of gate closure,
+and ``remarks`` are warnings about the input.
+"""
 
 import json
 import os
@@ -204,7 +215,7 @@ def init(
         valid_days=valid_days,
         is_software_accepted=not production and not requests,
         software_root=software_root,
-        is_sealed=seal,
+        is_sealed=seal,  # Secret keys are encrypted at rest.
         encoded_parameters=_public_parameters(loaded) if uses_mpc(scheme) else b"",
         scenario_files_for=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
@@ -253,7 +264,7 @@ def _next_day(
     before = KeyFolder.open(folder).deployment()
     loaded = open_scenario(scenario)
     warnings = print_warnings(loaded.remarks)
-    is_sealed = uses_mpc(before.scheme)
+    is_sealed = uses_mpc(before.scheme)  # This is the scheme, not the encryption of keys.
     day = NextDay(
         scenario=_scenario_reference(scenario, folder),
         buses=tuple(str(site.name) for site in loaded.day().sites),
@@ -286,7 +297,11 @@ def _next_day(
 
 
 def _services(scenario: Scenario, price: str, *, operator_runs_sites: bool) -> dict[str, object]:
-    """Return the keys of ``deployment.toml`` that turn real-time control and billing on."""
+    """Return the keys of ``deployment.toml`` that turn real-time control and billing on.
+
+    These services listen ``service_offset`` above each process's port. ``hosted_members`` are the
+    customers whose sites run on the operator's host.
+    """
     if not price:
         return {}
     from veilgrid.billing.terms_input import parse_amount
@@ -316,7 +331,7 @@ def _public_parameters(loaded: Scenario) -> bytes:
 
 
 def _warn_small_groups(loaded: Scenario) -> None:
-    """Print which limits would reveal something about single sites, before these take part."""
+    """Print the branch ratings that would reveal the demand of a few sites if they bind."""
     from veilgrid.sealed.disclosure_check import find_small_groups
 
     for group in find_small_groups(loaded.day()):

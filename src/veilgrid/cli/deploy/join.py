@@ -1,4 +1,11 @@
-"""``veilgrid join``: join a deployment with keys that never leave this host."""
+"""``veilgrid join``: join a deployment with keys that never leave this host.
+
+A *deployment* is the set of processes that run an energy community. To join, an organisation sends
+a certificate *request* to the community's operator and installs the *bundle* of certificates and
+configuration that comes back. An *invitation* is a one-time credential that does both over the
+network. A *site* is the loads and devices at one bus, and the *parties* are the servers that plan
+under secure multi-party computation (MPC).
+"""
 
 import contextlib
 import json
@@ -118,7 +125,7 @@ def join(
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
     sites = [entry.node for entry in entries if entry.role == "site"]
-    forget_leave(folder, sites)
+    forget_leave(folder, sites)  # A member that has left before is joining again.
     _show_parties(folder, trusted)
     if mqtt:
         _connect_devices(folder, sites, mqtt)
@@ -133,6 +140,7 @@ def join(
 
 def _show_parties(folder: Path, before: dict[str, str]) -> None:
     """Print the parties' key fingerprints when they are first trusted, and whenever they change."""
+    # The scheme "masked" uses no MPC: it only transforms the problems that others solve.
     if read_deployment(folder / DEPLOYMENT_FILE).scheme == "masked":
         click.echo("warning: under the scheme masked, others can see your schedules", err=True)
     after = party_keys(folder)

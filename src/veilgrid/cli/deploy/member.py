@@ -1,4 +1,10 @@
-"""``veilgrid member``: invite, add and remove members of a running deployment, or leave it."""
+"""``veilgrid member``: invite, add and remove members of a running deployment, or leave it.
+
+A *deployment* is the set of processes that run an energy community, and its *operator* keeps the
+list of members. A member runs a *site process* for the loads and devices at its buses. It joins
+with an *invitation*, a one-time credential, or sends a certificate *request* and installs the
+*bundle* of certificates and configuration that comes back. The JSON key ``remarks`` holds warnings.
+"""
 
 import json
 import time
@@ -154,6 +160,10 @@ def add_device_command(
 
 
 def _member_sites(folder: Path) -> list[Settings]:
+    """Return the settings of a member's site processes.
+
+    The deployment must have *daily inputs*: its operator publishes each day's prices and members.
+    """
     processes = [read_settings(path) for path in local_node_files(folder)]
     sites = [
         process

@@ -1,6 +1,10 @@
 """``veilgrid up``: run a multi-process deployment on this machine, with a dashboard [masked 11].
 
 [privacy 1] describes which role runs where, and which setups are untested.
+
+Both schemes plan the dispatch of the *sites*, each of which is the loads and devices at one bus.
+Under ``sealed``, *parties* do so by secure multi-party computation (MPC). Under ``masked``,
+*workers* solve randomly transformed subproblems, which the *validators* of a ledger check.
 """
 
 from pathlib import Path

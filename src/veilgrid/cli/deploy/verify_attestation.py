@@ -66,7 +66,7 @@ def verify_evidence_files(
                 "measurement": claims.measurement.hex() if claims else None,
                 "status": claims.status if claims else None,
                 "advisories": list(claims.advisories) if claims else [],
-                "registers": verdict.registers,
+                "registers": verdict.registers,  # The measurement registers of the hardware.
                 "problems": list(verdict.problems),
             }
         )

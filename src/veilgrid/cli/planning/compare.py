@@ -1,4 +1,9 @@
-"""``veilgrid compare``: plan one day under several schemes and attack each of them."""
+"""``veilgrid compare``: plan one day under several schemes and attack each of them.
+
+A *scheme* is a method of planning the dispatch of a scenario. The scheme ``central`` solves the
+whole problem at once, so it always runs, as the optimum with which the others are compared. The
+JSON key ``remarks`` holds the warnings about the input.
+"""
 
 import json
 from collections.abc import Iterator
@@ -125,7 +130,10 @@ def compare(
 
 @dataclass(frozen=True)
 class _Trial:
-    """One scheme to be compared."""
+    """One scheme to be compared.
+
+    With ``is_best_effort``, an infeasible day is planned with the least unserved demand.
+    """
 
     scenario: Scenario
     scheme: str
@@ -136,7 +144,7 @@ class _Trial:
 
 @dataclass(frozen=True)
 class _SchemeResult:
-    """The result of one scheme."""
+    """The result of one scheme; ``ledger`` is the export of its ledger, or empty if it has none."""
 
     record: RunRecord
     ledger: bytes
@@ -212,6 +220,7 @@ def _parse_schemes(text: str) -> list[str]:
 def _default_schemes(scenario: Scenario) -> list[str]:
     """Return all schemes, except the slow ones if the day is large."""
     day = scenario.day()
+    # Each site (the devices at one bus) has one linear cost coefficient per set-point.
     count = sum(len(day.sites[index].linear) for index in day.flexible)
     return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].skip_reason]
 

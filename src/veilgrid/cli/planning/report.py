@@ -1,4 +1,8 @@
-"""``veilgrid report``: render the report of an earlier run again."""
+"""``veilgrid report``: render the report of an earlier run again.
+
+A *run* is the results folder of one planned day. Its summary stores the warnings about the input
+under the key ``remarks``.
+"""
 
 import json
 from pathlib import Path

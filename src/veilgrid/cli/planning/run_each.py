@@ -1,4 +1,10 @@
-"""``veilgrid run --each``: plan many feeders in parallel, on this machine or on a Dask cluster."""
+"""``veilgrid run --each``: plan many feeders in parallel, on this machine or on a Dask cluster.
+
+Each feeder has one or more consecutive *days*, which are scenario folders. A *scheme* is a planning
+method; it is *joint* if it coordinates the customers instead of letting each plan alone.
+``reported`` holds the devices' measured states and forecasts, and the JSON key ``remarks`` holds
+warnings.
+"""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -60,7 +66,8 @@ def run_each(
         click.echo(json.dumps(summary))
     else:
         _print_totals(summary, out)
-    # The column is_sound says whether a plan passed the AC power flow check.
+    # The column is_sound says whether a plan passed the AC power flow check, and is_certified
+    # whether its optimality gap is proven to be small enough.
     passed_ac_check = all_days["is_sound"].eq(True) | (not is_joint(options.scheme))
     is_successful = (
         all_days["status"].eq("converged") & all_days["is_certified"].eq(True) & passed_ac_check

@@ -1,4 +1,9 @@
-"""The steps of planning one day that ``run`` and ``compare`` share."""
+"""The steps of planning one day that ``run`` and ``compare`` share.
+
+A *scheme* is a method of planning the dispatch, and ``coordination`` is its ADMM variant. A *site*
+is the loads and devices at one bus, and its *bid* is its private device and cost data. A *target*
+is a results folder.
+"""
 
 import time
 from pathlib import Path
@@ -46,7 +51,7 @@ def check_result_folders(targets: list[Path]) -> None:
 
 
 def write_ledger(ledger: bytes, folder: Path) -> None:
-    """Write the export of the day's ledger for `veilgrid verify`."""
+    """Write the export of the day's BFT ledger for `veilgrid verify`, if the scheme has one."""
     if ledger:
         (folder / LEDGER_FILE).write_bytes(ledger)
 

@@ -1,8 +1,13 @@
-"""The terminal output of ``run`` and ``compare``, in 80 columns and in the report's wording.
+"""The terminal output of ``run`` and ``compare``, in 80 columns and in the HTML report's wording.
 
-A summary is the JSON object of ``veilgrid run --json``. Under the MPC scheme, its key ``opened``
-holds the publicly revealed outputs, and ``apart`` says whether the parties were separate processes.
-The key ``exposed`` describes which role sees which data.
+A *scheme* is a method of planning the dispatch of all *sites*, each of which is the loads and
+devices at one bus. The scheme ``exchange`` is exchange ADMM, and ``sealed`` runs it under secure
+multi-party computation (MPC). A scheme is *joint* unless each site plans alone.
+
+A summary is the JSON object of ``veilgrid run --json``. Its key ``exposed`` describes which role
+sees which data, and its ``certificate`` bounds the optimality gap. Under MPC, ``opened`` holds the
+publicly revealed outputs, and ``apart`` says whether the parties were separate processes. A `Fact`
+is one labelled row of the output.
 """
 
 from pathlib import Path
