@@ -254,10 +254,10 @@ from veilgrid.analytics.capacity.tail_bounds import Moments, choose_bound_points
 random, found = np.random.default_rng(1), hashlib.sha256()
 for k in range(20):
     bins, weights = make_bins(2.0 + k / 7, 12.0 + k), np.array([0.8, 0.1, 0.1])
-    levels = FailureModel(np.ones(1), random.uniform(0, 0.2, (1, 200))).classes()[0].levels
+    levels = FailureModel(np.ones(1), random.uniform(0, 0.2, (1, 200))).classes()[0].probabilities
     moments = Moments(random.uniform(1, 90, 3), random.uniform(0.1, 9, 3))
     for points in (choose_cgf_points(moments)[0], -choose_bound_points(moments, weights, 0.01)):
-        for table in cgf_tables(levels, bins.edges_kw / bins.top_kw, points):
+        for table in cgf_tables(levels, bins.edges_kw / bins.max_kw, points):
             found.update(np.rint(table * 2.0**36).tobytes())
 print(found.hexdigest())
 """

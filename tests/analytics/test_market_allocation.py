@@ -148,7 +148,7 @@ def test_a_private_output_is_hidden_from_all_others_and_cannot_be_forged() -> No
         wrong = bytes(16) + told[2][16:]
         assert unscale_allocation(read_padded([told[0], told[1], wrong], 0, run.pad(0), 1)) == 7
         assert unscale_allocation(read_padded(told, 0, run.pad(1), 1)) != 7, "another one's pad"
-        with pytest.raises(InputError, match="different things"):
+        with pytest.raises(InputError, match="too few parties report the same value"):
             read_padded([told[0], wrong, b""], 0, run.pad(0), 1)
 
 

@@ -104,7 +104,9 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     cleared = compute_clearing(done.price, ticks, effective, book.is_buy)
     price = float(cleared.price) if cleared.volume else None
     assert told_kinds(book, done) == clear_kinds(book, price, cleared.volume * STEP, rule)
-    awards = [int.from_bytes(done.padded[16 * k :][:16], "little") for k in range(len(orders))]
+    awards = [
+        int.from_bytes(done.padded_allocations[16 * k :][:16], "little") for k in range(len(orders))
+    ]
     right = allocate(cleared, ticks, effective, book.is_buy)
     for award, weighted, size in zip(awards, right, effective, strict=True):
         assert abs(unscale_allocation(award) - weighted) <= 1 + size // ALLOCATION_SCALE
@@ -131,7 +133,7 @@ def test_borderline_outliers_are_the_same_on_shares(
     before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
     common = compute_profile(sizes, 0, 1)
     right = {k for k, size in enumerate(sizes) if common.is_outlier(size)}
-    flagged = {k for k, kinds in before.kinds.items() if "spoof" in kinds}
+    flagged = {k for k, kinds in before.flags.items() if "spoof" in kinds}
     assert flagged == right - ({len(steps)} if proof > 0 else set())
 
 

@@ -66,7 +66,7 @@ def in_the_clear(
 ) -> SecureResult:
     """Run the round with its noise in cleartext, which is faster."""
     del processes
-    mpc = CleartextEngine(int.from_bytes(committee.randomness.octets(4), "little"))
+    mpc = CleartextEngine(int.from_bytes(committee.randomness.random_bytes(4), "little"))
     names = list(inputs)
     rows = np.array([line or [7] * round_.layout.size for line in inputs.values()])
     batch = cleartext_batch(mpc, round_.layout, rows, names)

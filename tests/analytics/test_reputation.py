@@ -45,7 +45,7 @@ class Rounds:
     def __init__(self, sources: list[Source], **question: Any) -> None:
         self.sources = sources
         self.question = AggregateSpec(
-            **{"function": "trimmed-mean", "is_watched": True, **question}
+            **{"function": "trimmed-mean", "tracks_reputation": True, **question}
         )
         self.standings: dict[str, Reputation] = {}
 
@@ -147,7 +147,7 @@ def test_colluding_devices_shift_a_sum_only_slightly(
     bad = rng.permutation(count)[: round(part * count)]
     factor = {"high": 4.0, "low": 0.0, "half more": 1.5}[how]
     values[bad] = factor * baselines[bad]
-    answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(values)
+    answer, _, _ = Rounds(sources, function="sum", tracks_reputation=False).run(values)
     error = abs(answer.value / truth.sum() - 1)
     assert error <= error_max, f"{error:.4f}"
     if how == "high" and part == 0.3:
@@ -177,7 +177,7 @@ def test_it_does_not_depend_on_which_devices_collude(
     for factor in (4.0, 0.0, 1.5, 1 + 2 * spread, 1 - 2 * spread):
         values = truth.copy()
         values[bad] = factor * baselines[bad]
-        answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(values)
+        answer, _, _ = Rounds(sources, function="sum", tracks_reputation=False).run(values)
         error = abs(answer.value / truth.sum() - 1)
         assert error <= error_max, f"{factor}: {error:.4f}"
 
@@ -190,7 +190,7 @@ def test_trimming_values_would_bias_a_clean_sum_and_trimming_ratios_does_not() -
         Source(f"d{k}", "household", 0.0, 6 * size, baseline=float(size))
         for k, size in enumerate(baselines)
     ]
-    answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(values)
+    answer, _, _ = Rounds(sources, function="sum", tracks_reputation=False).run(values)
     assert abs(answer.value / values.sum() - 1) < 0.02
     naive = stats.trim_mean(values, 0.1) * len(values)
     assert abs(naive / values.sum() - 1) > 0.05
@@ -213,7 +213,7 @@ def test_real_households_are_divided_by_their_typical_reading(seed: int) -> None
                 : round(part * len(readings))
             ]
             readings[bad] = 6 * mean[bad]
-            answer, _, _ = Rounds(sources, function="sum", is_watched=False).run(readings)
+            answer, _, _ = Rounds(sources, function="sum", tracks_reputation=False).run(readings)
             errors[name, part] = abs(answer.value / values.sum() - 1)
     assert errors["baseline", 0.0] > 0.1, errors
     assert errors["usual", 0.0] < 0.05, errors

@@ -43,7 +43,7 @@ def opened(mpc: Any, steps: Any) -> list[int]:
 def value_of(steps: Any) -> float:
     mpc = CleartextEngine()
     statistic = mpc.run(steps)
-    return mpc.run(mpc.open(statistic.parts))[0] / statistic.divisor + statistic.centre
+    return mpc.run(mpc.open(statistic.numerators))[0] / statistic.divisor + statistic.centre
 
 
 def mean_of(values: Any, low: float, high: float, weights: Any = None) -> float:
@@ -156,7 +156,7 @@ def test_exact_results_equal_sorting(values: list[int], data: Any) -> None:
     mass = sum(weights)
     low, high = int(cut * mass), mass - int(cut * mass)
     statistic = mpc.run(robust.exact_mean_between(mpc, x, -500, weights, low, high))
-    numerator, spread = mpc.run(mpc.open(statistic.parts))
+    numerator, spread = mpc.run(mpc.open(statistic.numerators))
     right = tail_mean(values, weights, low / mass, high / mass)
     assert numerator / statistic.divisor == pytest.approx(right, abs=1e-9)
     rank = data.draw(st.integers(1, mass))
@@ -176,7 +176,7 @@ def test_unweighted_exact_trimmed_mean_equals_scipy() -> None:
     x = mpc.wrap(encode_words(values), 1000)
     cut = int(0.1 * 37)
     statistic = mpc.run(robust.exact_mean_between(mpc, x, 0, [1] * 37, cut, 37 - cut))
-    numerator = mpc.run(mpc.open(statistic.parts))[0]
+    numerator = mpc.run(mpc.open(statistic.numerators))[0]
     assert numerator / statistic.divisor == pytest.approx(stats.trim_mean(values, 0.1))
 
 

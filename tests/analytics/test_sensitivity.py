@@ -67,7 +67,7 @@ def test_the_trimmed_mean_is_that_of_the_committee(trim: float) -> None:
         with pytest.raises(StopIteration) as stop:
             next(steps)
         figure = stop.value.value
-        opening = plain.open(figure.parts)
+        opening = plain.open(figure.numerators)
         with pytest.raises(StopIteration) as opened:
             next(opening)
         expected = opened.value.value[0] / figure.divisor

@@ -25,7 +25,7 @@ def judged(sample: Sample, **changes: object) -> Appraisal:
         "evidence": sample.evidence,
         "policy": sample.policy,
         "now_s": sample.now_s,
-        "bound": sample.bound,
+        "report_data": sample.bound,
         **changes,
     }
     return appraise(**fields)  # type: ignore[arg-type]
@@ -63,8 +63,8 @@ def test_evidence_is_refused_long_before_and_after_its_time(sample: Sample, days
 
 def test_evidence_for_another_nonce_is_refused(sample: Sample) -> None:
     wrong = bytes([sample.bound[0] ^ 1]) + sample.bound[1:]
-    assert "another nonce" in only(judged(sample, bound=wrong))
-    assert "no challenge was given" in only(judged(sample, bound=b""))
+    assert "another nonce" in only(judged(sample, report_data=wrong))
+    assert "no challenge was given" in only(judged(sample, report_data=b""))
 
 
 def test_a_program_that_is_not_listed_is_refused(sample: Sample) -> None:

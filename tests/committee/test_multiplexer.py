@@ -83,11 +83,11 @@ def test_each_query_is_answered_for_its_own_sources() -> None:
     memory.run(lambda: all(one.at < len(one.intervals) for one in played.values()))
     for name in (COORDINATOR, *ALL_PARTIES):
         results = {
-            (outcome.question, outcome.what.number): msgspec.json.decode(outcome.what.line)[
+            (outcome.query_name, outcome.payload.number): msgspec.json.decode(outcome.payload.line)[
                 "figure"
             ]
             for outcome in memory.outcomes[name]
-            if isinstance(outcome.what, PublishedResult)
+            if isinstance(outcome.payload, PublishedResult)
         }
         assert set(results) == {("load", 1), ("load", 2), ("usual", 1), ("usual", 2)}
         for (question, number), figure in results.items():

@@ -85,7 +85,7 @@ def test_a_party_lets_the_coordinator_neither_rewrite_the_list_nor_change_bounds
     party, (added,) = settings(folder, "party-1"), load_changes(settings(folder, "coordinator"))
 
     def offer(*changes: object) -> bool:
-        coordinator = SimpleNamespace(ask=lambda *_: changes)
+        coordinator = SimpleNamespace(request=lambda *_: changes)
         return fetch_changes(coordinator, party, load_changes(party))
 
     assert offer(added)

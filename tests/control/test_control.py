@@ -67,7 +67,7 @@ def net_kw(evening, aggregator, **options):
 
 @pytest.mark.parametrize(("steps", "delay"), [(1, 0), (6, 1), (1, 1), (1, 5)])
 def test_late_sums_and_silent_sites_cause_no_oscillation(evening, steps, delay) -> None:
-    net = net_kw(evening, CleartextAggregator(), steps=steps, delay=delay, silent={6})
+    net = net_kw(evening, CleartextAggregator(), steps_per_interval=steps, delay=delay, offline={6})
     exchange, late = net.sum(axis=0), delay / steps
     settled = np.delete(exchange, np.arange(20, 20 + int(np.ceil(late))))
     assert np.abs(settled).max() < 0.05

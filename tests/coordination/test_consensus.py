@@ -164,7 +164,7 @@ def test_a_silent_site_stops_everybody() -> None:
 
 def test_tampering_is_rejected_in_the_default_form() -> None:
     day, limits = six_bus()
-    with pytest.raises(InvariantError, match="published form"):
+    with pytest.raises(InvariantError, match="only consensus ADMM supports"):
         plan_neighbour(day, limits, tamper={3: lambda copies: copies})
 
 

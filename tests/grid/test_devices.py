@@ -43,7 +43,7 @@ def test_every_kind_has_a_strategy() -> None:
 def test_uncontrolled_setpoints_satisfy_the_device_constraints(kind, data, base_mva) -> None:
     horizon = data.draw(horizons())
     device = data.draw(devices(kind, horizon))
-    assert not [*device.findings(horizon), *device.unmet(horizon)]
+    assert not [*device.validate(horizon), *device.unmet_requirements(horizon)]
     block, x = device.block(horizon, base_mva), device.uncontrolled(horizon, base_mva)
     assert x.shape == block.lower.shape
     assert _excess(block, x) * base_mva < 1e-9
@@ -64,14 +64,14 @@ def test_uncontrolled_setpoints_respect_reserves_and_minimum_powers(kind, data, 
         device = dataclasses.replace(device, p_min_mw=share * highest)
         if hasattr(device, "can_be_off"):
             device = dataclasses.replace(device, can_be_off=True)
-    assert not list(device.findings(horizon))
-    assume(not list(device.unmet(horizon)))
+    assert not list(device.validate(horizon))
+    assume(not list(device.unmet_requirements(horizon)))
     block, x = device.block(horizon, 1.0), device.uncontrolled(horizon, 1.0)
     assert _excess(block, x) < 1e-9
     running = np.where(x > 1e-9, x, np.inf)
-    assert (running >= block.least - 1e-9).all()
+    assert (running >= block.min_when_on - 1e-9).all()
     group = dict(zip(block.groups, np.split(x, len(block.groups)), strict=True))
-    for forward, backward in block.either:
+    for forward, backward in block.exclusive_pairs:
         assert not np.minimum(group[forward], group[backward]).any()
 
 

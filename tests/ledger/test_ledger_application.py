@@ -156,7 +156,7 @@ def test_a_day_from_opening_to_closing(redundancy: int) -> None:
         ledger.iterated(is_last=iteration == 2, iteration=iteration)
     settlement = ProposeSettlement(DAY, PAYMENTS)
     assert ledger.do("operator", settlement) == Done()
-    assert ledger.all_vote(Approve(DAY, proposal_digest_of(settlement), True)).what == "settlement"
+    assert ledger.all_vote(Approve(DAY, proposal_digest_of(settlement), True)).topic == "settlement"
     assert ledger.do("operator", CloseDay(DAY)) == Done()
     assert ledger.state.days == {}
     assert ledger.state.closed == {DAY: proposal_digest_of(settlement)}
@@ -247,7 +247,7 @@ def test_a_withheld_value_is_given_up_and_its_owner_named() -> None:
     missing = ReportAbsent(DAY, VALIDATORS[2])
     assert isinstance(ledger.all_vote(missing, VALIDATORS[:2]), VoteCounted)
     assert isinstance(ledger.do(VALIDATORS[3], missing), BeaconFinal)
-    assert ledger.day.missing == (VALIDATORS[2],)
+    assert ledger.day.beacon_skipped == (VALIDATORS[2],)
 
 
 def test_the_draw_ignores_the_digest_and_follows_beacon_and_place() -> None:
@@ -303,7 +303,7 @@ def test_a_refused_solution_never_counts_and_its_worker_is_replaced() -> None:
     assert isinstance(ledger.all_vote(verdict, VALIDATORS[:2]), VoteCounted)
     assert isinstance(ledger.do(VALIDATORS[0], verdict), VoteCounted), "one vote each"
     result = ledger.do(VALIDATORS[3], verdict)
-    assert result.what == "wrong"
+    assert result.topic == "wrong"
     assert worker not in result.workers
     assert len(result.workers) == 1
     assert ledger.state.performance[worker].score == 0
@@ -331,7 +331,7 @@ def test_a_late_worker_is_replaced_and_loses_reputation() -> None:
     (worker,) = ledger.day.tasks["s1"].workers
     score = ledger.state.performance[worker].score
     result = ledger.all_vote(ReportLate(DAY, 1, "s1", worker))
-    assert result.what == "late"
+    assert result.topic == "late"
     assert worker not in result.workers
     assert ledger.state.performance[worker].score == score // 2
     assert refusal(ledger, worker, Solve(DAY, 1, "s1", digest("s1 1"), digest("x")))
@@ -477,7 +477,7 @@ def test_a_validator_is_convicted_by_its_own_signatures_only() -> None:
     assert (
         ledger.all_vote(
             ReportLate(DAY, 1, "s0", worker), [v for v in VALIDATORS if v != culprit]
-        ).what
+        ).topic
         == "late"
     )
 

@@ -373,7 +373,7 @@ def answered_number(world: World, number: int) -> bool:
 def test_a_lineage_with_a_forged_step_is_refused() -> None:
     """A newcomer must not be led to replicas that nobody approved."""
     lineage = membership_world(1).machine(R0).lineage  # type: ignore[union-attr]
-    (certificate, configuration) = lineage.steps[0]
+    (certificate, configuration) = lineage.reconfigurations[0]
     other = msgspec.structs.replace(configuration, replicas=GENESIS.replicas)
     few = msgspec.structs.replace(certificate, signatures=certificate.signatures[:2])
     twice = msgspec.structs.replace(certificate, signatures=certificate.signatures[:1] * 3)
@@ -396,8 +396,8 @@ def test_two_approvals_of_four_change_nothing() -> None:
     third = signed_request(NOTARY, SIGNERS[R3], R3, 1, (operation,))
     service.execute(service.sequence + 1, Batch((third,)))
     assert service.reconfiguration is not None
-    assert service.change.boundary % FAST.interval == 0
-    assert service.change.boundary >= service.sequence + FAST.window_length
+    assert service.reconfiguration.boundary % FAST.checkpoint_interval == 0
+    assert service.reconfiguration.boundary >= service.sequence + FAST.window_length
 
 
 # -- real signatures ------------------------------------------------------------------------------
@@ -425,7 +425,7 @@ def test_the_same_with_real_signatures() -> None:
     confirmed = [o for o in world.decided(R1) if isinstance(o, BatchExecuted)]
     assert sum(len(o.records) for o in confirmed) == 4
     lineage = _anchored(world, R1)[0].lineage
-    assert verify_lineage(world.machine(R1)._notary, genesis, lineage) == genesis  # type: ignore[union-attr]
+    assert verify_lineage(world.machine(R1)._signing, genesis, lineage) == genesis  # type: ignore[union-attr]
 
 
 def test_one_replica_is_a_ledger_that_survives_no_fault() -> None:

@@ -115,7 +115,7 @@ def test_everybody_but_the_operator_and_itself_is_asked(asking: AttestingValidat
     """Challenges are repeated at each retransmission, because messages get lost."""
     for _ in range(2):
         effects = asking.handle(TimerFired(RETRY_TIMER))
-        challenges = {e.message.who: e.to for e in effects if isinstance(e, Send)}
+        challenges = {e.message.participant: e.to for e in effects if isinstance(e, Send)}
         others = {name: name for name in (*NAMES[2:6],)}
         assert challenges == {"site:a": "site-1", "site:b": "site-2", **others}
 
@@ -133,7 +133,7 @@ def test_an_answer_counts_only_from_the_process_that_was_asked(asking: Attesting
     )
     assert inner.said == []
     asking.handle(Received(NodeId("site-1"), EvidenceResponse("site:a", NONCE, b"good")))
-    assert [(b.who, b.is_accepted) for b in inner.said] == [("site:a", True)]
+    assert [(b.participant, b.is_accepted) for b in inner.said] == [("site:a", True)]
 
 
 def test_a_ballot_is_cast_once_and_may_turn_to_no(asking: AttestingValidator) -> None:
@@ -144,7 +144,7 @@ def test_a_ballot_is_cast_once_and_may_turn_to_no(asking: AttestingValidator) ->
     assert [ballot.is_accepted for ballot in inner.said] == [True, False]
     assert len(inner.said[1].reason) == 300
     challenges = [
-        e.message.who for e in asking.handle(TimerFired(RETRY_TIMER)) if isinstance(e, Send)
+        e.message.participant for e in asking.handle(TimerFired(RETRY_TIMER)) if isinstance(e, Send)
     ]
     assert "site:b" not in challenges
     assert "site:a" in challenges

@@ -88,7 +88,9 @@ def test_a_masked_solution_recovers_to_the_plain_one(seed: int, name: str) -> No
     assert key.recovery_rows_for(chosen).recover(result.values) == pytest.approx(
         expected[chosen], abs=1e-6
     )
-    assert form.equal @ key.recover(result.values) == pytest.approx(form.equality_rhs, abs=1e-9)
+    assert form.equality_matrix @ key.recover(result.values) == pytest.approx(
+        form.equality_rhs, abs=1e-9
+    )
 
 
 @given(seed=st.integers(0, 10**6))
@@ -120,10 +122,10 @@ def test_the_random_matrix_has_the_stated_condition() -> None:
     basis = key.recovery_rows_for(slice(None)).matrix
     sizes = np.linalg.svd(basis, compute_uv=False)
     assert sizes[0] / sizes[-1] == pytest.approx(CONDITION_NUMBER)
-    free, row_space = null_space(form.equal)
-    assert np.abs(form.equal @ free).max() <= 1e-12
-    assert free.shape[1] + row_space.shape[1] == form.equal.shape[1]
-    assert np.abs(form.equal @ basis).max() <= 1e-12
+    free, row_space = null_space(form.equality_matrix)
+    assert np.abs(form.equality_matrix @ free).max() <= 1e-12
+    assert free.shape[1] + row_space.shape[1] == form.equality_matrix.shape[1]
+    assert np.abs(form.equality_matrix @ basis).max() <= 1e-12
 
 
 def test_decoys_never_bind_and_scales_are_positive() -> None:

@@ -88,7 +88,7 @@ def liars(kind: str, *nodes: str, since: int = 1) -> RoleFactories:
 @cache
 def six_bus(kind: str = "", node: str = "", since: int = 1):
     """Run six-bus with at most one Byzantine participant, and cache the result."""
-    return watched_run(SIX, cast=liars(kind, node, since=since))
+    return watched_run(SIX, factories=liars(kind, node, since=since))
 
 
 def gap_to_central(day, limits, outcome) -> float:
@@ -226,7 +226,7 @@ def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
     assert_as_plain(day, limits, iterations[:2])
     for place, _ in enumerate(day.flexible):
         last = iterations[-1]
-        y = last.answers[place].values
+        y = last.masked_solutions[place].values
         shown = slacks(last.problems[place], y)
         site = day.sites[day.flexible[place]]
         x = last.solutions[place][: len(site.linear)]
@@ -241,7 +241,7 @@ def test_a_worker_that_cheats_is_barred_and_replaced() -> None:
     assert outcome.coordination.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
-        watched_run(SIX, cast=liars("infeasible", "worker-1", "worker-2"))
+        watched_run(SIX, factories=liars("infeasible", "worker-1", "worker-2"))
 
 
 def test_a_silent_site_is_excluded_and_the_others_go_on() -> None:
@@ -258,9 +258,11 @@ def test_a_silent_site_is_excluded_and_the_others_go_on() -> None:
 def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
     """Excluding one site discards the votes on the others."""
     names = [f"site:{SIX.day().sites[index].name}" for index in (1, 2, 3)]
-    _, _, outcome, _ = watched_run(SIX, SHORT, cast=liars("silent", *names, since=2))
+    _, _, outcome, _ = watched_run(SIX, SHORT, factories=liars("silent", *names, since=2))
     assert sorted(outcome.excluded) == [1, 2, 3]
-    assert outcome.coordination.record.operator.session.taken == 4  # One step is discarded.
+    assert (
+        outcome.coordination.record.operator.session.last_applied_step == 4
+    )  # One step is discarded.
 
 
 def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:

@@ -82,12 +82,12 @@ def test_payments_on_the_ledger_are_those_of_the_settlement(planned) -> None:
 
 def test_validators_approve_no_payments_but_those_that_they_were_told() -> None:
     played = plan_masked(*without_choice(), SeededRandomness(1)).coordination.ledger
-    view, memory = played.operator.ledger.view, played._memory
-    first, second, *others = played.agreement.clients
+    view, memory = played.operator.ledger.view, played._runtime
+    first, second, *others = played.membership.clients
     nothing = tuple((site, 0) for site in others)
-    for name in played.agreement.validators:
-        memory.tell(name, AgreedPayments(((first, 1), (second, -1), *nothing)))
-    memory.tell("operator", AgreedPayments(((first, -1), (second, 1), *nothing)))
+    for name in played.membership.validators:
+        memory.post(name, AgreedPayments(((first, 1), (second, -1), *nothing)))
+    memory.post("operator", AgreedPayments(((first, -1), (second, 1), *nothing)))
     memory.run_until(lambda: view.rejected_proposal_count > 0, 10_000)
     assert view.settlement is None
 
@@ -95,8 +95,8 @@ def test_validators_approve_no_payments_but_those_that_they_were_told() -> None:
 def test_a_plan_that_validators_have_not_approved_is_recorded_and_not_settled() -> None:
     day, _, outcome, _ = watched_run(SIX, FEW)
     assert outcome.coordination.status is RunStatus.ITERATION_LIMIT
-    outcome.coordination.record.settle({str(site.name): 0 for site in day.sites})
-    export = outcome.coordination.record.export()
+    outcome.coordination.ledger.record_settlement({str(site.name): 0 for site in day.sites})
+    export = outcome.coordination.ledger.export()
     assert check_export(export, "ledger.json").problems == ()
     kinds = [type(op) for _, op, _ in entries(export)]
     assert (kinds.count(ProposeIteration), kinds.count(ProposeSettlement)) == (3, 0)
@@ -105,7 +105,10 @@ def test_a_plan_that_validators_have_not_approved_is_recorded_and_not_settled() 
 def test_a_step_takes_one_batch_for_each_of_its_five_parts() -> None:
     """Announcements, solutions, verdicts, proposal, approvals: each batch costs signatures."""
     played = six_bus()[2].coordination.record
-    assert played.validator.replica.service.sequence <= 5 * played.operator.session.taken + 12
+    assert (
+        played.validator.replica.service.sequence
+        <= 5 * played.operator.session.last_applied_step + 12
+    )
 
 
 def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
@@ -156,7 +159,7 @@ def test_days_in_the_published_form_are_recorded_too() -> None:
     outcome = plan_masked_consensus(day, limits, SeededRandomness(1), few, faults=misconduct)
     assert outcome.excluded == (3,)
     chain = outcome.coordination.ledger
-    chain.settle({str(site.name): 0 for site in day.sites})
+    chain.record_settlement({str(site.name): 0 for site in day.sites})
     assert check_export(chain.export(), "ledger.json").problems == ()
 
 

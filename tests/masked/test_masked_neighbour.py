@@ -81,7 +81,7 @@ def test_a_day_swept_masked_ends_at_the_optimum(swept) -> None:
     assert plan.status is RunStatus.CONVERGED
     assert plan.iteration_count <= 150
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert not outcome.refused
+    assert not outcome.rejected_workers
     assert not outcome.excluded
     assert [entry.iteration for entry in plan.history] == list(range(1, plan.iteration_count + 1))
     assert {entry.kind for entry in seen} == {"tariff", "near"}
@@ -112,7 +112,7 @@ def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatc
         def solve(
             self, kind: SubproblemKind, iterate: PricesAndTargets, iteration: int
         ) -> SiteSolutions:
-            result = super().answer(kind, iterate, iteration)
+            result = super().solve(kind, iterate, iteration)
             if kind is not SubproblemKind.TARIFF_RESPONSE:
                 return result
             local = [
@@ -163,7 +163,7 @@ def test_a_masked_local_problem_is_the_local_problem() -> None:
         program = QuadraticProgram(
             quadratic=sparse.csc_matrix(plain.quadratic),
             linear=form.linear(local),
-            matrix=sparse.csc_matrix(sparse.vstack([plain.equal, plain.matrix])),
+            matrix=sparse.csc_matrix(sparse.vstack([plain.equality_matrix, plain.matrix])),
             lower=np.concatenate([plain.equality_rhs, np.full(len(plain.bound), -np.inf)]),
             upper=np.concatenate([plain.equality_rhs, plain.bound]),
         )
@@ -186,7 +186,7 @@ def lie(submission: WorkerSolution) -> WorkerSolution:
 def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
     few = replace(SHORT, iteration_count_max=2)
     _, _, outcome, _, _ = planned(SIX, few, faults=InjectedFaults(workers={"worker-1": lie}))
-    assert outcome.refused == {"worker-1"}
+    assert outcome.rejected_workers == {"worker-1"}
     both = InjectedFaults(workers={"worker-1": lie, "worker-2": lie})
     with pytest.raises(RunAborted, match="no worker"):
         planned(SIX, few, faults=both)
@@ -194,8 +194,8 @@ def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
 
 def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
     """Without a ledger, one silent site stalls the neighbours permanently."""
-    cast = liars("silent", LIAR, since=3)
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
+    factories = liars("silent", LIAR, since=3)
+    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), factories=factories)
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert outcome.excluded == (3,)
@@ -208,17 +208,17 @@ def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
 
 
 def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
-    cast = role_factories(
+    factories = role_factories(
         [
             ByzantineNode(node=LIAR, kind="falsifying"),
             ByzantineNode(node="worker-1", kind="infeasible"),
         ]
     )
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
+    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), factories=factories)
     assert (outcome.excluded, outcome.refused) == ((3,), {"worker-1"})
     assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
-        planned(SIX, NeighbourSettings(), cast=liars("infeasible", "worker-1", "worker-2"))
+        planned(SIX, NeighbourSettings(), factories=liars("infeasible", "worker-1", "worker-2"))
 
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -56,7 +56,7 @@ def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: boo
     )
     cache, view = validator.cache, validator.view
     cache.problems |= {item.digest: item for item in (edge.proximal, second)}
-    cache.put(
+    cache.add_task(
         replace(
             book.task_message(1, PROXIMAL, encode_doubles(edge.proximal.linear), 1),
             best_response=second.digest,

@@ -25,7 +25,7 @@ def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> N
     (job,) = [item for item in sites.handle(TimerFired(START)) if isinstance(item, Compute)]
     masked = job.kernel(*job.arguments)
     sites.handle(Computed(job.job, masked))
-    request = Received(agreed.workers[0], FetchProblem("site:mill", masked.near.digest))
+    request = Received(agreed.workers[0], FetchProblem("site:mill", masked.proximal.digest))
 
     def copies() -> int:
         sent = [item for _ in range(15) for item in sites.handle(request) if isinstance(item, Send)]

@@ -224,10 +224,10 @@ def test_a_submission_that_reached_only_some_parties_is_forwarded_or_excluded() 
         )
     good = committee.submission(3, inputs[3])
     submission = committee.submission(
-        3, inputs[3], ciphertexts=[good.party_payloads[0], bytes(80), good.party_payloads[2]]
+        3, inputs[3], party_payloads=[good.party_payloads[0], bytes(80), good.party_payloads[2]]
     )
     assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
-    submission = committee.submission(4, inputs[4], ciphertexts=[bytes(80)] * 3)
+    submission = committee.submission(4, inputs[4], party_payloads=[bytes(80)] * 3)
     assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
     outcome = committee.outcome()
     assert outcome.result[2] == {"client 2": "missing", "client 4": "unreadable"}

@@ -133,10 +133,10 @@ def test_unreadable_share_is_sent_by_another_member_of_its_set() -> None:
     sent = Round(3, 1, 2)
     good = sent.submission("c0", sent.bits(5))
     rubbish = [good.party_payloads[0], bytes(len(good.party_payloads[1])), good.party_payloads[2]]
-    sent.accept(sent.signed_again(good, ciphertexts=rubbish))
+    sent.accept(sent.signed_again(good, party_payloads=rubbish))
     other = sent.submission("c1", sent.bits(6))
     all_rubbish = [bytes(len(box)) for box in other.party_payloads]
-    sent.accept(sent.signed_again(other, ciphertexts=all_rubbish))
+    sent.accept(sent.signed_again(other, party_payloads=all_rubbish))
     outcome = sent.outcome()
     assert outcome.result[:2] == [["c0"], [5]]
     assert outcome.result[2] == {"c1": "unreadable"}

@@ -58,8 +58,8 @@ def agree(n: int, degree: int, function: Callable[..., Any], values: list[int]) 
 
 def arithmetic(mpc: Any, x: Shares) -> Any:
     squares = yield from mpc.multiply(x, x)
-    inner = yield from mpc.inner(x, -x)
-    rows = yield from mpc.inner(x.repeat(2), (x + 1).repeat(2), 2)
+    inner = yield from mpc.inner_product(x, -x)
+    rows = yield from mpc.inner_product(x.repeat(2), (x + 1).repeat(2), 2)
     matrix = apply_public_matrix([[1] * len(x), [-3] * len(x)], x)
     spread = yield from mpc.multiply(x[0], x)
     rest = [3 - x, x * 7 - 2, x.sum(), x.weighted_sum(range(len(x)))]

@@ -89,7 +89,7 @@ def test_products_under_way_beside_an_opening_are_compared() -> None:
     def _powers(mpc: Any, x: Any, count: int) -> Any:
         out = x
         for _ in range(count):
-            out = (yield from mpc.multiply(out, mpc.constant([1]))).claim(5)
+            out = (yield from mpc.multiply(out, mpc.constant([1]))).with_bound(5)
         return out
 
     result, labels = run_with_labels(3, 1, beside)

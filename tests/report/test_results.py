@@ -47,7 +47,7 @@ def test_csv_tables_hold_the_same_numbers(record, tmp_path) -> None:
     write_run(tmp_path / "run", record)
     for name in ("substation", "iterations", "settlement"):
         read = pd.read_csv(tmp_path / "run" / f"{name}.csv")
-        table = record.tables.named()[name]
+        table = record.tables.by_name()[name]
         for column in table.select_dtypes("number"):
             expected = table[column].to_numpy(np.float64)
             assert read[column].to_numpy() == pytest.approx(expected, rel=1e-15)
@@ -157,7 +157,7 @@ def test_the_report_can_be_written_again(record, tmp_path) -> None:
 
 
 def test_tables_are_checked_before_they_are_written(record, tmp_path) -> None:
-    wrong = Tables(**(record.tables.named() | {"buses": pd.DataFrame({"bus": ["a"]})}))
+    wrong = Tables(**(record.tables.by_name() | {"buses": pd.DataFrame({"bus": ["a"]})}))
     with pytest.raises(AssertionError, match="declared columns"):
         write_run(tmp_path / "run", dataclasses.replace(record, tables=wrong))
     assert listing(tmp_path) == []

@@ -134,7 +134,7 @@ def test_a_workbook_beside_the_schedules_is_not_deleted(record, tmp_path) -> Non
 def test_a_plan_gives_its_tables_and_charts_in_python(planned) -> None:
     plan, record = planned
     tables = plan.tables()
-    assert set(tables) == set(record.tables.named())
+    assert set(tables) == set(record.tables.by_name())
     assert len(tables["devices"]) == len(record.scenario.devices) * 24
     figure = plan.plot()
     exchange = next(trace for trace in figure.data if trace.name == "exchange planned")

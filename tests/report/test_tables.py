@@ -44,7 +44,7 @@ def test_time_is_local_and_passes_midnight(record) -> None:
 
 
 def test_unknown_values_are_empty_and_never_nan(record) -> None:
-    for name, table in record.tables.named().items():
+    for name, table in record.tables.by_name().items():
         assert tuple(table.columns) == COLUMNS[name]
         for column in table.columns.intersection(NULLABLE_COLUMNS):
             assert str(table[column].dtype) == "Float64"
@@ -67,8 +67,8 @@ def test_loading_exists_where_a_rating_does_and_has_losses_in_it(record) -> None
 def test_every_table_exists_without_a_plan(build) -> None:
     tables = build(["station", "a"], has_plan=False).tables
     for name in ("buses", "branches", "devices", "substation"):
-        assert len(tables.named()[name]) == 0
-        assert tuple(tables.named()[name].columns) == COLUMNS[name]
+        assert len(tables.by_name()[name]) == 0
+        assert tuple(tables.by_name()[name].columns) == COLUMNS[name]
     assert len(tables.iterations) == 3
 
 

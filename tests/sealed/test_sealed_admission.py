@@ -111,7 +111,7 @@ def test_sites_with_another_program_are_treated_as_silent(tmp_path: Path) -> Non
     assert isinstance(result, SiteOutcome)
     assert result.setpoints == {}
     party = world.machines[NodeId("party-1")]
-    assert SITES in party.refused
+    assert SITES in party.rejected
     assert set(party.machine.schedule.absent) == set(range(len(DAY.sites)))  # type: ignore[attr-defined]
 
 
@@ -139,7 +139,7 @@ def test_one_sender_cannot_fill_the_buffer_for_early_messages(tmp_path: Path) ->
     for _ in range(BUFFERED_MAX + 7):
         machine.handle(Received(AGENT_NODE, AbortNotice(b"", 0, "", [])))
     machine.handle(Received(NodeId("validator-1"), AbortNotice(b"", 0, "", [])))
-    senders = [event.sender for event in machine._early]
+    senders = [event.sender for event in machine._events_before_start]
     assert senders.count(AGENT_NODE) == BUFFERED_MAX
     assert senders.count(NodeId("validator-1")) == 1
 

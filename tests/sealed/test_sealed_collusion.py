@@ -45,7 +45,7 @@ def test_an_honest_party_that_has_lost_its_key_exposes_no_seed_to_a_corrupt_one(
     world.step()  # The first party announces its ephemeral key.
     forgetful, group = world.machines[FIRST], world.machines[SITES]
     mailbox = forgetful._mailboxes[0]
-    mailbox._boxes.clear()
+    mailbox._decryptors.clear()
     while group.schedule.task.number == 0:
         assert world.step()
     assert not group.schedule.absent

@@ -404,10 +404,14 @@ def test_a_restarted_party_still_has_the_seeds_that_others_sent_it() -> None:
 
     def message(session: bytes, bus: int, name: str, vector: Any) -> Submission:
         message = honest_message(session, bus, name, vector)
-        if bus != gas or not message.boxes:
+        if bus != gas or not message.party_payloads:
             return message
-        boxes = [message.boxes[0], bytes(len(message.boxes[1])), message.boxes[2]]
-        plain = msgspec.structs.replace(message, ciphertexts=boxes, signature=b"")
+        boxes = [
+            message.party_payloads[0],
+            bytes(len(message.party_payloads[1])),
+            message.party_payloads[2],
+        ]
+        plain = msgspec.structs.replace(message, party_payloads=boxes, signature=b"")
         signature = group._keys[bus].signer.sign(DOMAIN, msgspec.msgpack.encode(plain))
         return msgspec.structs.replace(plain, signature=signature)
 

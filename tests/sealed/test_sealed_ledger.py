@@ -201,7 +201,7 @@ class World:
 
     @property
     def word(self) -> ResultReport:
-        agreed = self.machines[NodeId("validator-1")].words.agreed
+        agreed = self.machines[NodeId("validator-1")].reports.accepted
         assert agreed is not None
         return agreed
 

@@ -147,7 +147,7 @@ def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType
     search = searcher.BidSearch(case_study, GAS)
     (axis,) = searcher.load_axes(search.site)
     day, reported_day = case_study.day, search.reported_day([axis], [0.5])  # type: ignore[attr-defined]
-    plan = searcher.central(reported_day, case_study.limits)  # type: ignore[attr-defined]
+    plan = searcher.plan_central(reported_day, case_study.limits)  # type: ignore[attr-defined]
     site, x = day.sites[GAS], plan.setpoints[GAS]
     hidden = 0.5 * site.load_p
     active, reactive = plan.price_p[GAS], plan.price_q[GAS]

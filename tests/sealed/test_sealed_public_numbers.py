@@ -67,7 +67,7 @@ class _Rounded(dict[Any, Any]):
         self._is_late = is_late
 
     def __setitem__(self, key: Any, ready: Any) -> None:
-        if ready.coefficients.size and (ready.dual.numbers or not self._is_late):
+        if ready.coefficients.size and (ready.dual.row_ids or not self._is_late):
             other = ready.coefficients.copy()
             other.reshape(-1, 2)[0, 0] += np.uint64(1)
             ready = ready._replace(coefficients=other)
@@ -96,9 +96,10 @@ def test_a_party_with_other_public_numbers_is_detected_before_they_touch_shares(
     cast = cast_for(day, Limits.of(day.network))
     schedule = cast.machines[NodeId("party-1")].schedule  # type: ignore[attr-defined]
     fields_by_name = {
-        field.name: getattr(schedule.register, field.name) for field in fields(PublicParameters)
+        field.name: getattr(schedule.public_parameters, field.name)
+        for field in fields(PublicParameters)
     }
-    schedule.register = (_Late if is_late else _Early)(**fields_by_name)
+    schedule.public_parameters = (_Late if is_late else _Early)(**fields_by_name)
     ended: Ended = run_cast(cast)
     reasons = {
         str(name): (notice.reason, notice.culprits) for name, notice in ended.stopped.items()

@@ -155,7 +155,9 @@ def test_honest_sites_pass_every_spot_check_and_only_the_verdict_is_revealed(
     if is_clipped:  # Once penalties change, states run into a bound; the check must allow for it.
         original = PublicParameters.state_max.func
         low = property(
-            lambda self: original(self) if self.stiffness is None else original(self) * 0 + 2**29
+            lambda self: (
+                original(self) if self.penalty_scale is None else original(self) * 0 + 2**29
+            )
         )
         monkeypatch.setattr(PublicParameters, "state_max", low)
     settings = replace(SETTINGS, iteration_count_max=13 if is_clipped else 200)

@@ -70,7 +70,7 @@ def test_a_deployment_takes_the_iterations_of_run() -> None:
     moved = [
         step.dual for step in steps if isinstance(step, StepEnded) and step.kind != BEST_RESPONSE
     ]
-    assert plan.warm.powers.any()
+    assert plan.warm.penalty_exponents.any()
     assert result.status == "converged"
     assert moved == pytest.approx([entry.dual for entry in plan.history], rel=1e-3)
 

@@ -188,7 +188,7 @@ class RevokingLater(PolicyVerifier):
         self.asked += 1
         if self.asked == 15:
             self.replace_policy(self.revoking)
-        return super().ask(subject, public_key)
+        return super().challenge(subject, public_key)
 
 
 def test_a_revocation_during_the_day_excludes_the_site() -> None:

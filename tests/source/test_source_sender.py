@@ -63,16 +63,16 @@ def both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Any,
 def test_no_second_message_is_made_for_a_round(both: tuple[Any, Coordinator]) -> None:
     """Both would have the same masks, and their difference is that of the readings' bits."""
     sender, coordinator = both
-    assert sender.send(sender.offer(30), 2.0) is None
+    assert sender.send(sender.wait_for_round(30), 2.0) is None
     with pytest.raises(Unreachable, match="round 1 is offered after round 1"):
-        sender.offer(0.5)
+        sender.wait_for_round(0.5)
     assert len(coordinator.readings) == 1
 
 
 def test_nothing_is_sent_before_every_party_has_the_keys(both: tuple[Any, Coordinator]) -> None:
     sender, coordinator = both
     coordinator.signers = [*PARTIES[:2], PARTIES[0]]
-    assert sender.send(sender.offer(30), 2.0) is None
+    assert sender.send(sender.wait_for_round(30), 2.0) is None
     assert coordinator.readings == []
 
 
@@ -109,7 +109,7 @@ def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
         )
 
     coordinator.request = answered
-    result = sender.send(sender.offer(30), 2.0)
+    result = sender.send(sender.wait_for_round(30), 2.0)
     assert not result.is_counted
     assert ("not signed" if lie else "left out") in result.reason
     assert result.figure.get("rejected") == (None if lie else rejected[:1])
@@ -121,5 +121,7 @@ def test_a_source_rests_until_the_parties_have_lost_its_reading(
     sender, coordinator = both
     answers = [None, wire.CoordinatorResponse("again"), None]
     coordinator.request = lambda *_: answers.pop(0)
-    sender.rest(msgspec.structs.replace(OFFER, hold_s=3600, poll_interval_s=1), lambda: False)
+    sender.wait_while_held(
+        msgspec.structs.replace(OFFER, hold_s=3600, poll_interval_s=1), lambda: False
+    )
     assert answers == [None]

@@ -120,7 +120,7 @@ def test_the_attacker_may_be_named() -> None:
 
 
 def by_name(result, *, options: bool = False):
-    return {(r.quantity, r.role): r for r in result.recovered if r.options is options}
+    return {(r.quantity, r.role): r for r in result.recovered if r.has_mask_options is options}
 
 
 def test_the_audit_of_masking_recovers_the_documented_leaks() -> None:

@@ -82,7 +82,7 @@ def signed_lie(node: NodeId) -> Callable[[random.Random, Any], Any]:
             other = rng.choice([batch_digest(EMPTY_BATCH), rng.randbytes(32)])
             changed = replace(message, digest=other)
         elif isinstance(message, StatePart) and rng.random() < 0.7:
-            changed = replace(message, octets=forged(message.data))
+            changed = replace(message, data=forged(message.data))
         else:
             changed = tampered(rng, message)
         try:

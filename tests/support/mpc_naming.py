@@ -91,7 +91,7 @@ def product(mpc: Any, _: Mailbox | None) -> Any:
 
 def inner(mpc: Any, _: Mailbox | None) -> Any:
     x = yield from mpc.multiply(mpc.constant(range(9)), mpc.constant([2]))
-    total = yield from mpc.inner(x, x)
+    total = yield from mpc.inner_product(x, x)
     yield from mpc.check()
     cube = yield from mpc.multiply(total, x)
     return (yield from mpc.open(cube))
@@ -106,7 +106,7 @@ def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
     assert mailbox is not None
     batch = yield from receive_batch(mpc, mailbox, 1)
     values = batch.number("value")
-    square = yield from mpc.inner(values, values)
+    square = yield from mpc.inner_product(values, values)
     opened = yield from mpc.open(concatenate([values.sum(), square]))
     return [batch.clients, *opened]
 
