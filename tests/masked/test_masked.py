@@ -105,7 +105,7 @@ def test_a_masked_day_ends_at_the_optimum_whatever_the_options(has_options: bool
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert not outcome.refused
+    assert not outcome.rejected_workers
     assert not outcome.excluded
     result = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).certificate
     assert result.is_accepted, result
@@ -237,7 +237,7 @@ def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
 def test_a_worker_that_cheats_is_barred_and_replaced() -> None:
     """The day ends as if the worker had never taken part, and its solutions are discarded."""
     day, limits, outcome, _ = six_bus("infeasible", "worker-1")
-    assert outcome.refused == {"worker-1"}
+    assert outcome.rejected_workers == {"worker-1"}
     assert outcome.coordination.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
@@ -261,7 +261,7 @@ def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
     _, _, outcome, _ = watched_run(SIX, SHORT, factories=liars("silent", *names, since=2))
     assert sorted(outcome.excluded) == [1, 2, 3]
     assert (
-        outcome.coordination.record.operator.session.last_applied_step == 4
+        outcome.coordination.ledger.operator.session.last_applied_step == 4
     )  # One step is discarded.
 
 
@@ -269,7 +269,7 @@ def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None
     """A site's later problems have to follow from its registered bid and the prices."""
     day, limits, outcome, iterations = six_bus("falsifying", LIAR)
     assert outcome.excluded == (3,)
-    assert {len(entry.answers) for entry in iterations} == {len(day.flexible) - 1}
+    assert {len(entry.masked_solutions) for entry in iterations} == {len(day.flexible) - 1}
     assert outcome.coordination.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
     assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
 
@@ -312,10 +312,10 @@ def test_a_step_that_validators_refuse_ends_the_day(monkeypatch: pytest.MonkeyPa
 
 def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
     """Without the margin the prices differ, and an honest last step would be rejected."""
-    operator = six_bus()[2].coordination.record.operator
+    operator = six_bus()[2].coordination.ledger.operator
     public, report, loop = operator.public, operator.session.report, operator.session.loop
-    price = loop.result.price_p, loop.result.price_q
-    target = loop.result.target_p, loop.result.target_q
+    price = loop.network_result.price_p, loop.network_result.price_q
+    target = loop.network_result.target_p, loop.network_result.target_q
     assert report.inner > 0.0
     assert recompute_rent(public, price, target, report.inner) == pytest.approx(report.rent)
     for other in (TIGHTENING_MARGIN_MAX, 2.0 * TIGHTENING_MARGIN_MAX, -report.inner, np.nan):
@@ -324,9 +324,11 @@ def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
 
 def test_declared_costs_loosen_the_gap_no_further_than_validators_accept() -> None:
     """They are not bound by the bid."""
-    loop = six_bus()[2].coordination.record.operator.session.loop
-    allowed = loop.rule.settings.gap_max * loop.rule.scale(loop.demand[0], 1e30)
-    assert allowed < GAP_TOLERANCE * loop.rule.scale(loop.demand[0], 0.0)
+    loop = six_bus()[2].coordination.ledger.operator.session.loop
+    allowed = loop.stopping_rule.settings.gap_max * loop.stopping_rule.reference_cost(
+        loop.demand[0], 1e30
+    )
+    assert allowed < GAP_TOLERANCE * loop.stopping_rule.reference_cost(loop.demand[0], 0.0)
 
 
 def without_choice():
@@ -405,12 +407,12 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
         )
         return court.signed(place, y + normal * over, force)
     if kind == "suboptimal":
-        inner = court.kept[int(draw.integers(3))].answers[place].values
+        inner = court.kept[int(draw.integers(3))].masked_solutions[place].values
         share = draw.uniform(0.05, 1.0)
         return court.signed(place, (1.0 - share) * y + share * inner, force)
     if kind == "stale":
         then = court.kept[int(draw.integers(3))]
-        old = then.answers[place]
+        old = then.masked_solutions[place]
         if draw.uniform() < 0.5:
             task = make_task(
                 then.problems[place], f"site-{place}", then.iteration, "near", "worker-0"
@@ -480,7 +482,7 @@ def test_a_verdict_is_remembered_for_exactly_what_was_judged(court: Court) -> No
 
 def test_a_problem_is_read_once_and_other_octets_do_not_pass_under_its_digest(court: Court) -> None:
     problem = court.problems[0]
-    data = ProblemData(problem.digest, *problem.matrix.shape, problem.octets)
+    data = ProblemData(problem.digest, *problem.matrix.shape, problem.encoded)
     parsed = decode_problem(data)
     assert (parsed.matrix == problem.matrix).all()
     assert decode_problem(data) is parsed

@@ -56,7 +56,7 @@ def entries(export: bytes) -> list[tuple[str, Operation, Result]]:
 
 def recorded(*liar):
     day, _, outcome, _ = six_bus(*liar)
-    return day, outcome, entries(outcome.coordination.record.export())
+    return day, outcome, entries(outcome.coordination.ledger.export())
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +104,7 @@ def test_a_plan_that_validators_have_not_approved_is_recorded_and_not_settled() 
 
 def test_a_step_takes_one_batch_for_each_of_its_five_parts() -> None:
     """Announcements, solutions, verdicts, proposal, approvals: each batch costs signatures."""
-    played = six_bus()[2].coordination.record
+    played = six_bus()[2].coordination.ledger
     assert (
         played.validator.replica.service.sequence
         <= 5 * played.operator.session.last_applied_step + 12

@@ -203,8 +203,8 @@ def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
     assert limits.excess(day.flows(plan.setpoints)).max() <= 1e-6
     numbers = [entry.iteration for entry in plan.history]
     assert numbers == sorted(set(numbers))
-    plan.record.settle({str(site.name): 0 for site in day.sites})
-    assert check_export(plan.record.export(), "ledger.json").problems == ()
+    plan.ledger.record_settlement({str(site.name): 0 for site in day.sites})
+    assert check_export(plan.ledger.export(), "ledger.json").problems == ()
 
 
 def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
@@ -215,7 +215,7 @@ def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None
         ]
     )
     day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), factories=factories)
-    assert (outcome.excluded, outcome.refused) == ((3,), {"worker-1"})
+    assert (outcome.excluded, outcome.rejected_workers) == ((3,), {"worker-1"})
     assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
         planned(SIX, NeighbourSettings(), factories=liars("infeasible", "worker-1", "worker-2"))

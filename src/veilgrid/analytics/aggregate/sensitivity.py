@@ -41,7 +41,7 @@ class Weighting:
 
     Attributes
     ----------
-    trim : 0..0.45
+    trim : at least 0 and below 0.5
         Fraction of the weight trimmed at each end.
     tiers : 1..4
         Weight of a transmission operator relative to a household; the tiers in between are

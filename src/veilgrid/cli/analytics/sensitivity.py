@@ -145,7 +145,9 @@ def _sobol_outputs(
         float(np.sqrt(np.mean((replayed.aggregates - means)[has_result] ** 2))) / history.span
         for _, replayed in replays
     ]
-    return np.array(distances), "distance of the figures from plain means, as part of the range"
+    return np.array(
+        distances
+    ), "distance of the aggregates from plain means, as a fraction of the range"
 
 
 def _tuning_fields(tuned: TuningResult) -> dict[str, Any]:

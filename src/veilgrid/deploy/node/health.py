@@ -128,7 +128,9 @@ class StatusRegistry:
 
         status = self.status
         yield GaugeMetricFamily(
-            "veilgrid_healthy", "1 while no peer is missing", value=float(status.is_healthy)
+            "veilgrid_healthy",
+            "1 while no peer is missing and no run or service has failed",
+            value=float(status.is_healthy),
         )
         states = GaugeMetricFamily("veilgrid_state", "1 for the present state", labels=["state"])
         for state in STATES:

@@ -305,7 +305,7 @@ class Controller:
             (
                 "forecast",
                 without_forecast,
-                "today's bid is the typical day or a table, and not a forecast",
+                "today's plan is based on the typical day or a table, and not on a forecast",
             ),
         ):
             self._status.set_warning(service, f"{format_names(buses)}: {problem}" if buses else "")

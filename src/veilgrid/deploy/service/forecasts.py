@@ -86,7 +86,7 @@ def forecast_bid(
     if names := [name for table, name in without_history if typical[table, name].any()]:
         warnings.append(
             f"{format_names(names)}: the meter history of the last {HISTORY_DAYS} days is "
-            "shorter than one day, so the bid uses the typical day instead of a forecast "
+            "shorter than one day, so the plan uses the typical day instead of a forecast "
             "(see docs/member.md)"
         )
     if not with_history:

@@ -35,8 +35,8 @@ class ImportOptions:
     profiles : (table, column) -> element index -> (interval,), MW or Mvar
         Time series of ``load``, ``sgen`` and ``gen``; elements without one stay constant.
     buy, sell : (interval,) or one number for all, currency/MWh
-        The import and export prices. If either is ``None``, both are replaced by the price of the
-        net's external grid, or else by defaults.
+        The import and export prices. A price that is ``None`` is taken from the net's external
+        grid, or else from a default.
     generator_cost : currency/MWh, None = such generators run as in the net
         The cost of generators that have none in the net.
     state_of_charge : in [0, 1], None = the net's ``soc_percent``
@@ -172,10 +172,15 @@ def _build_scenario(
         price = costs.import_price(imported.ext_grids)
         flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
         origin = "are assumed" if price is None else "are taken from the net's external grid"
-        tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {options.currency}/MWh"
+        missing = [
+            f"{name} {value:g}"
+            for name, value, given in zip(("buy", "sell"), flat, (buy, sell), strict=True)
+            if given is None
+        ]
+        tariff = f"{', '.join(missing)} {options.currency}/MWh"
         problem = f"flat prices {origin}: {tariff}"
         diagnostics.add_warning("tariff.csv", problem, "write your own into the file")
-        buy, sell = flat
+        buy, sell = flat[0] if buy is None else buy, flat[1] if sell is None else sell
     scenario = Scenario(
         name=options.name,
         description=options.description,
