@@ -47,6 +47,11 @@ def _tree(path: Path) -> ast.Module:
     return ast.parse(path.read_text(encoding="utf-8"), str(path))
 
 
+@cache
+def _nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(_tree(path)))
+
+
 def _name(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
@@ -55,7 +60,7 @@ def _places(kind: type | object, modules: list[Path] = MODULES) -> list[str]:
     return [
         f"{_name(path)}:{getattr(node, 'lineno', 0)}"
         for path in modules
-        for node in ast.walk(_tree(path))
+        for node in _nodes(path)
         if isinstance(node, kind)  # type: ignore[arg-type]
     ]
 
@@ -86,7 +91,7 @@ def test_no_module_is_named_for_nothing() -> None:
 
 
 def _imported(path: Path) -> Iterator[str]:
-    for node in ast.walk(_tree(path)):
+    for node in _nodes(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and not node.level:
@@ -108,7 +113,7 @@ def _citations() -> Iterator[tuple[str, str]]:
     """Each bracket in a docstring that looks like a citation, and where it stands."""
     documented = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
     for path in MODULES:
-        for node in ast.walk(_tree(path)):
+        for node in _nodes(path):
             text = ast.get_docstring(node) if isinstance(node, documented) else None
             for bracket in CITATION.findall(" ".join((text or "").split())):
                 for whole in bracket.split("; "):
@@ -272,7 +277,7 @@ def _imports() -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for name, path in names.items():
         own = found[name] = set()
-        for node in ast.walk(_tree(path)):
+        for node in _nodes(path):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("veilgrid."):
                 room = (node.module or "").removeprefix("veilgrid.")
                 inner = {f"{room}.{alias.name}" for alias in node.names} & set(names)

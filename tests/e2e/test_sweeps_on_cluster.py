@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from distributed import LocalCluster
 
+from tests.support.short_day import six_bus_hours
+
 pytestmark = pytest.mark.slow
 TOOLS = Path(__file__).parents[2] / "tools"
 
@@ -23,13 +25,18 @@ def address() -> Iterator[str]:
 @pytest.mark.parametrize(
     "words",
     [
-        ("best_response.py", "six-bus:farm", "--budget", "1", "--exact"),
-        ("misreport.py", "six-bus", "--sites", "1", "--pairs-of", "1"),
+        ("best_response.py", "{day}:farm", "--budget", "1", "--exact"),
+        ("misreport.py", "{day}", "--sites", "1", "--pairs-of", "1"),
     ],
     ids=lambda words: words[0],
 )
-def test_a_script_prints_its_table_from_a_cluster(words: tuple[str, ...], address: str) -> None:
-    command = [sys.executable, str(TOOLS / words[0]), *words[1:], "--cluster", address]
+def test_a_script_prints_its_table_from_a_cluster(
+    words: tuple[str, ...], address: str, tmp_path: Path
+) -> None:
+    for name, content in six_bus_hours(9, 4).files().items():
+        (tmp_path / name).write_bytes(content)
+    arguments = [word.format(day=tmp_path) for word in words[1:]]
+    command = [sys.executable, str(TOOLS / words[0]), *arguments, "--cluster", address]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("\n| ") >= 4

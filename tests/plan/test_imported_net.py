@@ -51,7 +51,7 @@ def solved(net, day, setpoints) -> np.ndarray:
         planned.load.loc[rows, "q_mvar"] = demand_q[order, interval] * base
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            pp.runpp(planned)
+            pp.runpp(planned, numba=False)
         voltages.append(planned.res_bus.vm_pu.to_numpy())
     return np.array(voltages).T
 

@@ -35,7 +35,7 @@ def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None
     active, reactive = day.demands(plan)
     for bus, p, q in zip(network.buses, active[:, interval], reactive[:, interval], strict=True):
         pp.create_load(net, index[bus.name], p * network.base_mva, q * network.base_mva)
-    pp.runpp(net, tolerance_mva=1e-10)
+    pp.runpp(net, tolerance_mva=1e-10, numba=False)
     imported = float(net.res_ext_grid.p_mw.iloc[0])
     exchange = active[:, interval].sum() * network.base_mva
     lost = compute_losses(day, plan)

@@ -85,7 +85,7 @@ def _build_net():
 def _pandapower_voltages(net):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        pp.runpp(net)
+        pp.runpp(net, numba=False)
     return net.res_bus.vm_pu
 
 
@@ -272,6 +272,12 @@ def test_omitted_elements_get_a_warning() -> None:
     remarks = "\n".join(map(str, from_pandapower(_net(), CHOICES).remarks))
     assert "bus 7: not energised" in remarks
     assert "flat prices are assumed" in remarks
+
+
+def test_a_given_price_is_kept_if_the_other_one_is_missing() -> None:
+    scenario = from_pandapower(_net(), replace(CHOICES, buy=333.0))
+    assert set(scenario.buy) == {333.0}
+    assert "flat prices are assumed: sell " in "\n".join(map(str, scenario.remarks))
 
 
 def test_a_transformer_that_is_fed_from_its_low_side_keeps_the_power_flow() -> None:

@@ -5,7 +5,6 @@ weights. A *round* is one computation of the statistic by the *committee*, the c
 *source* is a meter or another provider of one reading.
 """
 
-import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from veilgrid.analytics.aggregate.query import RoundPlan
+from veilgrid.report import round_page
 from veilgrid.report.page import render_page
 from veilgrid.report.plots.style import Chart, axis, escape_label, json_numbers, layout
 from veilgrid.report.round_text import describe_value
@@ -55,11 +55,7 @@ def write_page(
         facts=_facts(report),
         formatted=lambda value: describe_value(report, value),
     )
-    folder.mkdir(parents=True, exist_ok=True)
-    path = folder / "report.html"
-    path.write_text(text, encoding="utf-8")
-    (folder / "aggregate.json").write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
-    return path
+    return round_page.write_page(folder, "aggregate", report, text)
 
 
 def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:

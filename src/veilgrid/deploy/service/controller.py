@@ -76,9 +76,6 @@ class _Clearing(NamedTuple):
 class Controller:
     """Turns readings into set-points. One thread calls :meth:`step`; any may call the rest.
 
-    The warning about "today's bid" means that the plan was made from the member's default profiles
-    or its own tables instead of a forecast.
-
     Attributes
     ----------
     changed

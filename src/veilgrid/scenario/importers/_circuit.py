@@ -158,7 +158,7 @@ def solve_circuit(net: Any, diagnostics: Diagnostics) -> Circuit | None:
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            runpp(net)
+            runpp(net, numba=False)  # Compiling takes longer than one power flow without it.
     except LoadflowNotConverged:
         is_solved = False
         problem = "pandapower's power flow does not converge for this net"
