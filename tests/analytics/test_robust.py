@@ -192,7 +192,7 @@ def shared(values: Any, function: Any, n: int = 3) -> list[list[int]]:
         engine = Engine(keyring_of(number, n, degree, keys, b"risk"), lambda: bytes(32))
         data = parts[number - 1].reshape(plain.data.shape)
         batch = BulkBatch(
-            engine, plain.names, plain.layout, data, plain.is_counted, plain.is_replaced
+            engine, plain.names, plain.layout, data, plain.is_counted, plain.uses_fallback
         )
 
         def steps(engine: Any = engine, batch: Any = batch) -> Any:

@@ -317,8 +317,15 @@ def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
     price = loop.network_result.price_p, loop.network_result.price_q
     target = loop.network_result.target_p, loop.network_result.target_q
     assert report.tightening_margin > 0.0
-    assert recompute_rent(public, price, target, report.tightening_margin) == pytest.approx(report.rent)
-    for other in (TIGHTENING_MARGIN_MAX, 2.0 * TIGHTENING_MARGIN_MAX, -report.tightening_margin, np.nan):
+    assert recompute_rent(public, price, target, report.tightening_margin) == pytest.approx(
+        report.rent
+    )
+    for other in (
+        TIGHTENING_MARGIN_MAX,
+        2.0 * TIGHTENING_MARGIN_MAX,
+        -report.tightening_margin,
+        np.nan,
+    ):
         assert recompute_rent(public, price, target, other) is None
 
 

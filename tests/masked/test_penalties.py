@@ -14,7 +14,7 @@ from veilgrid.masked.task import SolutionCommitment, scale_penalty
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.simulation.day import agreement_for, machine_factories
+from veilgrid.study.simulation.day import machine_factories, membership_for
 from veilgrid.study.simulation.faults import Faults
 
 DAY = open_scenario("six-bus").day()
@@ -46,9 +46,9 @@ def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
 @pytest.mark.parametrize("is_as_bid", [True, False])
 def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: bool) -> None:
     """Otherwise a site and the operator could change its costs after gate closure."""
-    edge, agreement = edge_of(1), agreement_for(DAY, Faults())
+    edge, membership = edge_of(1), membership_for(DAY, Faults())
     validator, book = (
-        machine_factories(DAY, agreement, 1, Faults())["validator-1"]([]),
+        machine_factories(DAY, membership, 1, Faults())["validator-1"]([]),
         edge.bid_digests(),
     )
     second = (
@@ -65,7 +65,7 @@ def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: boo
     view.is_open, view.bids[book.site] = True, book.digest
     announced = cache.data_digest(1, book.site)
     view.tasks[book.site] = TaskView(announced, ("worker-1",), {"worker-1": b"y"})
-    validator.handle(Received(agreement.process_of(book.site), book))
+    validator.handle(Received(membership.process_of(book.site), book))
     solved = SolutionMessage(book.site, 1, SolutionCommitment(b"", b"y", "worker-1"), b"", b"")
     effects = validator.handle(Received("worker-1", solved))
     assert any(isinstance(item, Compute) for item in effects) == is_as_bid

@@ -101,7 +101,7 @@ class Committee:
                 for vector in vectors_of(batch):
                     numbers = yield from mpc.open(vector)
                     opened += [numbers]
-                return opened, batch.clients, batch.flags, batch.is_replaced.tolist()
+                return opened, batch.clients, batch.flags, batch.uses_fallback.tolist()
 
             return steps
 
@@ -124,7 +124,7 @@ def in_the_clear(layout: Layout, inputs: np.ndarray, fallback: Any = None) -> An
         mpc, layout, inputs, [f"client {row}" for row in range(COUNT)], fallback
     )
     opened = [mpc.run(mpc.open(vector)) for vector in vectors_of(batch)]
-    return opened, batch.clients, batch.flags, batch.is_replaced.tolist()
+    return opened, batch.clients, batch.flags, batch.uses_fallback.tolist()
 
 
 VALUES = np.array([0, 3, 8, 15, 20, 9, 21, 22, 17])
@@ -205,7 +205,7 @@ def test_fallbacks_stand_in_for_the_missing_and_the_invalid() -> None:
     committee.fill(inputs, skip=(4,))
     outcome = committee.outcome()
     assert outcome.result[2] == {"client 2": "invalid", "client 4": "missing"}
-    assert [row for row, is_replaced in enumerate(outcome.result[3]) if is_replaced] == [2, 4]
+    assert [row for row, uses_fallback in enumerate(outcome.result[3]) if uses_fallback] == [2, 4]
     stand_in = inputs.copy()
     stand_in[[2, 4]] = fallback[[2, 4]]
     assert outcome.result[0] == in_the_clear(layout, stand_in)[0]

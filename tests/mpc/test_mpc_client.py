@@ -199,7 +199,7 @@ def test_no_frame_shows_an_input() -> None:
     program.per_party = True  # type: ignore[attr-defined]
     machines: dict[NodeId, Any] = {}
     for number, (name, party) in enumerate(parties_of(3, 1, program, session=SESSION).items(), 1):
-        party._mailbox, party._intake_ns = sent.mailboxes[number - 1], 10**12
+        party._mailbox, party._input_timeout_ns = sent.mailboxes[number - 1], 10**12
         machines[name] = party
     values = {"c0": secret, "c1": 3}
     for name, value in values.items():

@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import json
 import warnings
+from dataclasses import replace
 from functools import cache
 
 import numpy as np

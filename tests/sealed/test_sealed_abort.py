@@ -103,7 +103,7 @@ def test_a_party_cannot_evict_a_site_by_claiming_that_it_restarted(is_replayed: 
     """Each claim that counted would use up one of the site's restarts."""
     world = World(3, DAY, LIMITS)
     world.run(until=200)
-    request = RejoinRequest(world.cast.group.agreement.day, 0, group=SITES, nonce=b"invented")
+    request = RejoinRequest(world.cast.group.day_config.day, 0, group=SITES, nonce=b"invented")
     if is_replayed:
         world.restart_sites(world.kill(SITES))
         world.run(until=600)

@@ -44,7 +44,7 @@ def abort_notice(world: World, name: NodeId, *culprits: str, **more: bool) -> Ab
     """Return a party's signed notice that it aborted because another party was silent."""
     attacker = party(world, name)
     task = attacker.schedule.task.number
-    plain = AbortNotice(attacker.agreement.day, task, "silence in a round", list(culprits), **more)
+    plain = AbortNotice(attacker.day_config.day, task, "silence in a round", list(culprits), **more)
     return sign_abort(plain, attacker._signer)
 
 
@@ -99,9 +99,9 @@ def test_if_one_party_begins_a_new_attempt_the_others_can() -> None:
     lie = abort_notice(world, ONE, "party-1", is_retryable=True)
     second = notices_to(party(world, TWO).handle(Received(ONE, lie)), THREE)[0]
     third = notices_to(party(world, THREE).handle(Received(TWO, second)), TWO)[0]
-    assert party(world, THREE).agreement.attempt == 1, "the cause shows who stopped first"
+    assert party(world, THREE).day_config.attempt == 1, "the cause shows who stopped first"
     effects = party(world, TWO).handle(Received(THREE, third))
-    assert party(world, TWO).agreement.attempt == 1
+    assert party(world, TWO).day_config.attempt == 1
     authors = {
         author_of(message, (ONE, TWO, THREE), party(world, TWO)._verify_keys)
         for message in notices_to(effects, THREE)
@@ -118,10 +118,10 @@ def test_a_party_that_returns_at_the_last_moment_returns_to_all_or_to_none() -> 
     two.handle(TimerFired("close 0"))
     late = abort_notice(world, ONE, "party-1", is_retryable=True)
     assert two.handle(Received(ONE, late)) == []
-    assert two.agreement.attempt == 0
-    assert three.agreement.attempt == 0
+    assert two.day_config.attempt == 0
+    assert three.day_config.attempt == 0
     two.handle(Received(THREE, late))  # The other party began the new attempt just before.
-    assert two.agreement.attempt == 1
+    assert two.day_config.attempt == 1
 
 
 def test_a_party_that_gives_up_does_not_trust_a_single_accusation() -> None:
@@ -144,4 +144,4 @@ def test_a_party_that_sends_both_kinds_of_notice_blocks_nobody() -> None:
     two.handle(Received(ONE, abort_notice(world, ONE, "party-3", is_timeout=True)))
     two.handle(Received(THREE, abort_notice(world, ONE, "party-1", is_retryable=True)))
     two.handle(Received(THREE, abort_notice(world, THREE, "party-1", is_retryable=True)))
-    assert two.agreement.attempt == 1
+    assert two.day_config.attempt == 1

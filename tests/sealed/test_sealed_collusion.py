@@ -84,7 +84,7 @@ def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_cou
     """
     task, attacker = 3, 2
     world = RoutedWorld(1, party_count=party_count)
-    session = world.cast.group.agreement.session(task)
+    session = world.cast.group.day_config.session(task)
     results: set[bytes] = set()
 
     def collude(to: NodeId, event: Received) -> Received | None:

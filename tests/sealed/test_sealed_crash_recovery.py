@@ -281,7 +281,7 @@ def test_a_process_that_missed_the_end_learns_it_from_the_others(name: NodeId) -
     assert outcome.public == first.public
     if isinstance(outcome, SiteOutcome):
         assert outcome == first
-        for party in world.cast.group.agreement.parties:
+        for party in world.cast.group.day_config.parties:
             world.restart(world.kill(party))
         world.journals[SITES] = records
         world.outcomes.pop(SITES)
@@ -301,7 +301,7 @@ def test_only_a_site_process_may_report_a_restart() -> None:
     world.run(until=800)
     party = world.machines[VICTIM]
     for name in (NodeId("party-1"), NodeId("stranger")):
-        assert party.handle(Received(name, RejoinRequest(party.agreement.day, 0))) == []  # type: ignore[attr-defined]
+        assert party.handle(Received(name, RejoinRequest(party.day_config.day, 0))) == []  # type: ignore[attr-defined]
 
 
 def test_a_finished_party_still_answers_retransmission_requests() -> None:

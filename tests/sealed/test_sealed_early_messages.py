@@ -6,12 +6,12 @@ from veilgrid.machine import NodeId, Received
 from veilgrid.mpc.messages import RoundMessage, Submission
 from veilgrid.sealed.iteration.inputs import BID_LABEL, SETTLEMENT_AGENT_BUS, client_of
 from veilgrid.sealed.keys import AGENT_NODE
-from veilgrid.sealed.messages import Agreement
+from veilgrid.sealed.messages import DayConfig
 from veilgrid.sealed.party._early_messages import EarlyMessages
 
 PARTIES = tuple(NodeId(f"party-{k}") for k in (1, 2, 3))
 HOMES = {0: NodeId("site-1"), 1: NodeId("site-2"), 2: NodeId("site-2")}
-AGREEMENT = Agreement(b"day", PARTIES, 1, (), dict.fromkeys(HOMES, b""), HOMES, agent=AGENT_NODE)
+AGREEMENT = DayConfig(b"day", PARTIES, 1, (), dict.fromkeys(HOMES, b""), HOMES, agent=AGENT_NODE)
 
 
 def sent(home: str, client: str, session: bytes) -> Received:
@@ -24,7 +24,7 @@ def test_a_site_cannot_fill_the_buffer_that_others_need(is_ahead: bool) -> None:
     early = EarlyMessages()
     session = AGREEMENT.session(5)
     if is_ahead:
-        session = Agreement(**{**vars(AGREEMENT), "attempt": 1}).session(0)
+        session = DayConfig(**{**vars(AGREEMENT), "attempt": 1}).session(0)
     for number in range(2000):
         junk = client_of(number, f"state {number}")
         early.buffer(sent("site-1", junk, session), session, AGREEMENT, 4)

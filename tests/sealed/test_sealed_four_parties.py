@@ -87,7 +87,7 @@ def test_a_day_with_one_faulty_party_ends_with_the_right_plan(seed: int) -> None
 
 
 def applied(cast: DayMachines, *reports: tuple[int, Abort | Finish]) -> LogState:
-    rules, state = AttemptRules(cast.group.agreement), LogState()
+    rules, state = AttemptRules(cast.group.day_config), LogState()
     for party, report in reports:
         context = Context(f"party-{party}", 0, 0, b"")
         state, _ = rules.apply(state, context, msgspec.msgpack.encode(report))
@@ -124,7 +124,7 @@ def test_every_party_sits_out_within_four_attempts_whoever_is_accused(accused: i
 
 def test_a_restart_counts_once_and_only_if_the_site_signed_it() -> None:
     cast = four()
-    day, signer = cast.group.agreement.day, cast.group._keys[0].signer
+    day, signer = cast.group.day_config.day, cast.group._keys[0].signer
     requests = [
         RejoinRequest(day, 0, group=SITES, nonce=bytes([k])) for k in range(RESTARTS_MAX + 1)
     ]

@@ -21,7 +21,7 @@ def test_a_sealed_day_ends_correctly_under_random_faults(seed: int) -> None:
 def test_sites_name_the_culprit_even_if_a_corrupt_party_reports_first() -> None:
     """Its notice and one honest notice make a quorum, but they accuse different parties."""
     sites = World(1).machines[SITES]
-    day = sites.agreement.day  # type: ignore[attr-defined]
+    day = sites.day_config.day  # type: ignore[attr-defined]
     notices = [("party-1", ["party-3"]), ("party-2", ["party-1"]), ("party-3", ["party-1"])]
     effects = [
         sites.handle(Received(NodeId(name), AbortNotice(day, 0, "silence", culprits)))

@@ -348,13 +348,13 @@ def test_no_site_encrypts_its_bid_for_more_than_degree_long_term_keys() -> None:
     cast = cast_for(day, Limits.of(day.network))
     group = cast.group
     assert any(isinstance(effect, SetTimer) for effect in group.handle(TimerFired(START)))
-    for count, party in enumerate(group.agreement.parties):
+    for count, party in enumerate(group.day_config.parties):
         effects = group.handle(TimerFired(KEYS_TIMER))
         sent = [message.message for message in effects if isinstance(message, Send)]
         assert any(isinstance(message, Submission) for message in sent) == (count >= 2)
         if count < 2:
             key = KeyAnnouncement(
-                group.agreement.day, party, bytes(PrivateKey.generate().public_key)
+                group.day_config.day, party, bytes(PrivateKey.generate().public_key)
             )
             group.handle(Received(party, key))
 

@@ -84,7 +84,7 @@ SIGNERS = {
 }
 
 
-def agreement() -> LedgerMembership:
+def ledger_membership() -> LedgerMembership:
     names = tuple(str(site.name) for site in DAY.sites)
     keys = {name: signer.verify_key for name, signer in SIGNERS.items()}
     return LedgerMembership(
@@ -111,8 +111,8 @@ class World:
     now_ns: int = 0
 
     def __post_init__(self) -> None:
-        cast, ledger = cast_for(DAY, LIMITS), agreement()
-        self.cast, self.parties = cast, cast.group.agreement.parties
+        cast, ledger = cast_for(DAY, LIMITS), ledger_membership()
+        self.cast, self.parties = cast, cast.group.day_config.parties
         self.group, self.told = cast.group, ledger
         self.public = PublicDay.of(DAY, LIMITS, SETTINGS)
         self.machines: dict[NodeId, Any] = {
@@ -129,10 +129,10 @@ class World:
         reports, signer = ReportCollector("small", self.parties, 1, journal), SIGNERS[name]
         if name == OPERATOR:
             records = [record for record in journal if isinstance(record, AgentRecord)]
-            agreement, randomness = self.group.agreement, SeededRandomness(5)
+            day_config, randomness = self.group.day_config, SeededRandomness(5)
             keys = {"signer": self.cast.machines[AGENT_NODE]._signer, "randomness": randomness}
             agent = SettlementAgent(
-                name, agreement, self.public.public_parameters.price_unit, records=records, **keys
+                name, day_config, self.public.public_parameters.price_unit, records=records, **keys
             )
             others = [record for record in journal if not isinstance(record, AgentRecord)]
             recorder = SealedOperator(name, self.told, reports, signer, others)
@@ -145,7 +145,7 @@ class World:
         journal, previous = self.journals.get(SITES, []), self.group
         self.group = SiteGroup(
             SITES,
-            cast_for(DAY, LIMITS).group.agreement,
+            cast_for(DAY, LIMITS).group.day_config,
             TaskSchedule.of(self.public),
             previous._sites,
             previous._standalone_plans,
@@ -208,7 +208,7 @@ class World:
 
 def exported_bytes(export: bytes) -> bytes:
     """Return all records of an accepted export."""
-    checked = check_export(export, "ledger.json", agreement().genesis.digest())
+    checked = check_export(export, "ledger.json", ledger_membership().genesis.digest())
     assert not checked.problems
     return b"".join(bytes.fromhex(record) for record in msgspec.json.decode(export)["records"])
 
@@ -361,7 +361,7 @@ def test_a_site_that_sends_each_party_another_bid_does_not_stop_the_record() -> 
             client,
             [0] * (len(message.correction) // 16),
             degree=1,
-            encryption_keys=group.agreement.encryption_keys,
+            encryption_keys=group.day_config.encryption_keys,
             signer=group._keys[2].signer,
             randomness=SeededRandomness(int(to[-1])),
         )[0]
@@ -388,11 +388,13 @@ def test_opening_one_sites_commitment_opens_no_other() -> None:
 def test_a_commitment_that_is_no_digest_is_not_pledged(length: int) -> None:
     """Commitments are concatenated, so a site must not be able to choose their length."""
     plain = sign_commitment("small", "a", 7, b"salt", SIGNERS["sites"])
-    assert is_authentic(plain, agreement())
+    assert is_authentic(plain, ledger_membership())
     other = msgspec.structs.replace(plain, commitment=bytes(length))
     payload = msgspec.msgpack.encode((other.day, other.site, other.commitment))
     signature = SIGNERS["sites"].sign(COMMITMENT_DOMAIN, payload)
-    assert not is_authentic(msgspec.structs.replace(other, signature=signature), agreement())
+    assert not is_authentic(
+        msgspec.structs.replace(other, signature=signature), ledger_membership()
+    )
 
 
 def test_a_plan_that_fails_the_power_flow_is_not_accepted() -> None:
@@ -434,7 +436,7 @@ def test_the_operator_learns_which_party_aborted_the_day(
 ) -> None:
     """Its record ends without a culprit, which must not hide the one that the agent learns."""
     world = World()
-    operator, day = world.machines[OPERATOR], world.group.agreement.day
+    operator, day = world.machines[OPERATOR], world.group.day_config.day
     effects: list[Effect] = []
     for party, name in zip(world.parties, blamed, strict=True):
         if name:
@@ -575,7 +577,7 @@ def test_restarted_sites_make_the_same_pledges(after: type) -> None:
 def test_messages_of_another_day_do_not_count() -> None:
     """Yesterday's commitment is validly signed under the same key, and so are the reports."""
     ledger, reports = (
-        agreement(),
+        ledger_membership(),
         ReportCollector("small", [NodeId("party-1"), NodeId("party-2")], 1),
     )
     pledge = sign_commitment("small", "a", 7, b"salt", SIGNERS["sites"])
@@ -643,7 +645,7 @@ def test_restarted_validators_remember_the_pledges_that_they_received() -> None:
         world.machines[name] = Gone()
     for name in recorders:
         world.restart(name)
-    until = world.now_ns + 2 * agreement().timeouts.site_ns
+    until = world.now_ns + 2 * ledger_membership().timeouts.site_ns
     while world.now_ns < until:
         assert world.step()
     world.restart(OPERATOR)

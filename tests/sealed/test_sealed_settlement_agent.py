@@ -209,8 +209,8 @@ def test_a_single_partys_notice_has_no_effect_on_the_agent(honest: Ended) -> Non
     """It causes neither a new attempt nor an end, with or without a result."""
     world = World(25, DAY, LIMITS)
     agent = world.machines[AGENT_NODE]
-    parties = world.cast.group.agreement.parties
-    day = world.cast.group.agreement.day
+    parties = world.cast.group.day_config.parties
+    day = world.cast.group.day_config.day
     over = next(
         message
         for _, to, message in honest.sent

@@ -115,7 +115,7 @@ def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Mach
         signer=member._signer,
         verify_keys=member._keys,
         randomness=type(member._randomness)(rng.randrange(10**6)),  # type: ignore[call-arg]
-        intake_ns=member._intake_ns,
+        input_timeout_ns=member._input_timeout_ns,
         timeout_ns=member._timeout_ns,
         retry_count=member._retry_count,
         mailbox_of=member._mailbox_of,

@@ -23,8 +23,8 @@ from veilgrid.study.simulation.day import (
     STEP_MAX,
     MaskSeedChecker,
     SettlementChecker,
-    agreement_for,
     machine_factories,
+    membership_for,
     result_of,
     simulate_day,
 )
@@ -62,7 +62,7 @@ def test_a_fault_free_day_costs_the_optimum() -> None:
 def test_a_deployment_takes_the_iterations_of_run() -> None:
     """The processes get serialised arguments, and the sites are spread over several processes."""
     plan = plan_masked(DAY, Limits.of(DAY.network), SeededRandomness(1)).coordination
-    builds = machine_factories(DAY, agreement_for(DAY, Faults()), 1, Faults())
+    builds = machine_factories(DAY, membership_for(DAY, Faults()), 1, Faults())
     memory = InMemoryRunner({name: build([]) for name, build in builds.items()})
     outcomes = memory.outcomes[NodeId("operator")]
     memory.run_until(lambda: bool(outcomes) and isinstance(outcomes[-1], DayResult), STEP_MAX)
@@ -103,24 +103,24 @@ def test_nodes_that_crash_before_the_final_verification_fetch_the_missing_steps(
     """If two of four validators voted no for lack of data, no day could end."""
     names = [NodeId(f"{roles[0]}-{k}") for k in (1, 2)] + [NodeId(role) for role in roles[1:]]
     seed, faults = 1, Faults()
-    agreement = agreement_for(DAY, faults)
-    world = World(machine_factories(DAY, agreement, seed, faults), seed, messages=MESSAGES)
+    membership = membership_for(DAY, faults)
+    world = World(machine_factories(DAY, membership, seed, faults), seed, messages=MESSAGES)
 
     def is_over(world: World) -> bool:
         operator: Any = world.machine(NodeId("operator"))
         if not world.crash_count and operator.session and operator.session.status == "converged":
             for name in names:
                 world.crash(name, 500 * MILLISECOND_NS)
-        return result_of(world, agreement) is not None
+        return result_of(world, membership) is not None
 
     # The iteration count depends on the processor's rounding, for example 6 or 13.
     assert world.run(STEP_MAX, is_over)
-    result = result_of(world, agreement)
+    result = result_of(world, membership)
     assert world.crash_count == len(names)
     assert result is not None
     assert result.status == "converged"
     assert result.cost == pytest.approx(optimum(), rel=2e-4)
-    SettlementChecker(DAY, agreement, [client_of(bus) for bus in agreement.buses]).finished(world)
+    SettlementChecker(DAY, membership, [client_of(bus) for bus in membership.buses]).finished(world)
 
 
 SLOW = pytest.mark.slow

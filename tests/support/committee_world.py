@@ -93,7 +93,7 @@ class Committees:
             # The same stream in every life: nothing may depend on a fresh one.
             randomness=SeededRandomness(1000 * self.seed + self.terms.parties.index(name)),
             records=records,
-            intake_ns=SECOND_NS,
+            input_timeout_ns=SECOND_NS,
             timeout_ns=SECOND_NS // 2,
             retry_count=6,
             mailbox_of=partial(BulkMailbox, layout=LAYOUT),

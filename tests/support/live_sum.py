@@ -51,7 +51,9 @@ def measure(sites: int, round_trip_ms: float) -> None:
     inputs = {f"site-{index}": encode_input(offer) for index, offer in enumerate(offers_mw)}
     task = NamedProgram(program, dict.fromkeys(inputs, INPUT_SCALE), mailboxes)
     committee = Committee.fresh(3, 1, b"live sum", None)
-    specs = round_specs(committee, list(inputs), inputs, task, RoundTimeouts(intake_ns=60 * 10**9))
+    specs = round_specs(
+        committee, list(inputs), inputs, task, RoundTimeouts(input_timeout_ns=60 * 10**9)
+    )
     with (
         Relays(round_trip_ms / 2000) if round_trip_ms else nullcontext() as wiring,
         Deployment(specs, wiring=wiring) as deployment,

@@ -130,7 +130,9 @@ class FourParties(Storm):
         rng, attempt = self.rng, party._log.state.attempt + self.rng.choice([0, 0, 0, 1, -1])
         if rng.random() >= 0.01:
             return []
-        invented = RejoinRequest(party.agreement.day, attempt, group=SITES, nonce=rng.randbytes(16))
+        invented = RejoinRequest(
+            party.day_config.day, attempt, group=SITES, nonce=rng.randbytes(16)
+        )
         reports = (
             Abort(attempt, rng.randint(-1, 5)),
             Abort(attempt, restart=invented),

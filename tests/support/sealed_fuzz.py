@@ -228,14 +228,14 @@ class Storm(World):
         if self.rng.random() >= self.party.share / 30.0:
             return
         attacker, rng = self.cast.machines[name], self.rng
-        parties = [str(party) for party in attacker.agreement.parties]  # type: ignore[attr-defined]
+        parties = [str(party) for party in attacker.day_config.parties]  # type: ignore[attr-defined]
         culprits = [party for party in parties if party != name and rng.random() < 0.6]
         message = AbortNotice(
-            attacker.agreement.day,  # type: ignore[attr-defined]
+            attacker.day_config.day,  # type: ignore[attr-defined]
             max(0, attacker.schedule.task.number + rng.choice([0, 0, 0, -1, 1])),  # type: ignore[attr-defined]
             "silence in a round",
             culprits,
-            attacker.agreement.attempt,  # type: ignore[attr-defined]
+            attacker.day_config.attempt,  # type: ignore[attr-defined]
             rng.random() < 0.7,
             is_timeout=rng.random() < 0.7,
         )
@@ -295,7 +295,7 @@ class Storm(World):
             for stopped in self.outcomes.get(name, []):
                 if isinstance(stopped, AbortNotice):
                     accusations.update({*stopped.culprits} if name != SITES else {})
-        degree = self.cast.group.agreement.degree
+        degree = self.cast.group.day_config.degree
         blamed = {name for name, count in accusations.items() if count > degree}
         problems += [f"{name} was named" for name in blamed - {self.corrupt}]
         for outcome in self.outcomes.get(SITES, []):

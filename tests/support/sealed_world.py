@@ -114,7 +114,7 @@ class World:
         fresh = self._fresh_cast().group
         self.machines[SITES] = SiteGroup(
             SITES,
-            fresh.agreement,
+            fresh.day_config,
             fresh.schedule,
             victim._sites,
             victim._standalone_plans,
@@ -128,7 +128,7 @@ class World:
     def restart_agent(self, victim: SettlementAgent) -> None:
         self.machines[AGENT_NODE] = SettlementAgent(
             AGENT_NODE,
-            self._fresh_cast().group.agreement,
+            self._fresh_cast().group.day_config,
             victim._unit,
             signer=victim._signer,
             randomness=SeededRandomness(97),
@@ -142,7 +142,7 @@ class World:
             return
         again = type(victim)(
             victim.me,
-            self._fresh_cast().machines[victim.me].agreement,  # type: ignore[attr-defined]
+            self._fresh_cast().machines[victim.me].day_config,  # type: ignore[attr-defined]
             self._fresh_cast().machines[victim.me].schedule,  # type: ignore[attr-defined]
             victim._shapes,
             victim._tolerances,

@@ -90,20 +90,25 @@ def prepare_day(
     errors, hours = forecast.net_errors, day.horizon.hours
     envelopes: dict[int, Envelope] = {}
     if margins is not None:
-        paths = {bus: site_paths(models[bus], plans[bus], errors[bus], factor) for bus in members}
-        positions = path_positions(apply_margins(limits, margins[1]), paths, aggregator)
-        if positions is not None:
-            envelopes = {bus: site_envelope(paths[bus], positions) for bus in members}
-            fallbacks += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
+        # Each site has a piecewise linear curve of growing import and export limits. The parties
+        # find the highest level along these curves, common to all sites, that the network allows.
+        curves = {bus: site_paths(models[bus], plans[bus], errors[bus], factor) for bus in members}
+        levels = path_positions(apply_margins(limits, margins[1]), curves, aggregator)
+        if levels is not None:
+            envelopes = {bus: site_envelope(curves[bus], levels) for bus in members}
+            if np.min(levels) < 0.0:
+                fallbacks += ["no envelope was safe in some intervals"]
     site_limits = envelopes or _envelopes_at_binding_limits(day, limits, setpoints, members)
     contributions = {
         bus: day_ahead_contribution(models[bus], plans[bus], errors[bus], hours) for bus in members
     }
     sums = None if scheme == "alone" else aggregator.total(contributions)
     policies = {}
-    for bus, terms in enumerate(site_terms(scenario, day)):
+    for bus, prices_and_limits in enumerate(site_terms(scenario, day)):
         if bus in models:
-            limited = terms.with_limits(*site_limits[bus]) if bus in site_limits else terms
+            limited = prices_and_limits
+            if bus in site_limits:
+                limited = limited.with_limits(*site_limits[bus])
             total = contributions[bus] if sums is None else sums
             policies[bus] = make_policy(models[bus], plans[bus], errors[bus], total, limited, hours)
     return DayAheadResult(policies=policies, envelopes=envelopes, fallbacks=tuple(fallbacks))
@@ -198,6 +203,7 @@ def _coordinate(day: Day, scheme: str, margins: Margins | None) -> CoordinationR
     ) -> CoordinationResult:
         return solve(restricted_day, apply_margins(full_limits, margins), *arguments, **options)
 
+    # The parameter "drive" replaces the function that solves the dispatch problem.
     return plan_day(day, scheme, drive=solve_with_margins).outcome
 
 

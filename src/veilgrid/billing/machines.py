@@ -147,7 +147,7 @@ class PartyMachine:
             randomness=randomness,
             gateways=trusted_nodes,
             records=records,
-            intake_ns=roster.input_timeout_s * _SECOND_NS,
+            input_timeout_ns=roster.input_timeout_s * _SECOND_NS,
             timeout_ns=roster.timeout_s * _SECOND_NS,
         )
 

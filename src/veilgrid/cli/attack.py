@@ -145,7 +145,7 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
     "--case",
     type=click.Choice([*CASES, *FURTHER_CASES]),
     required=True,
-    help="Attack to run: a site that deviates from its bid (dishonest-site), a dispatcher that "
+    help="Attack to run: a site that deviates from its bid (dishonest-site), a coordinator that "
     "favours a site (colluding-dispatcher), a site that stops responding (refusing-site) or delays "
     "convergence (stalling-site), or a computing party that sends wrong shares (corrupt-party).",
 )

@@ -2,8 +2,8 @@
 
 The simulation runs the ``masked`` scheme. In it, *sites* (the loads and devices at each bus) send
 randomly transformed ADMM subproblems to third-party solvers (*workers*), and the validators of a
-BFT ledger check the solutions. The *agreement* is the run's public configuration, which lists the
-validators and all other processes (``followers``). The JSON key ``remarks`` holds the warnings
+BFT ledger check the solutions. The ``membership`` is the run's public configuration, which lists
+the validators and all other processes (``followers``). The JSON key ``remarks`` holds the warnings
 about the input.
 """
 
@@ -23,7 +23,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.study.simulation.day import SimulatedDay, agreement_for, simulate_day
+from veilgrid.study.simulation.day import SimulatedDay, membership_for, simulate_day
 from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import Faults, check_faults
 
@@ -69,9 +69,9 @@ def simulate(
     loaded = open_scenario(scenario)
     day = loaded.day()
     faults = _read_faults(faults_path)
-    agreement = agreement_for(day, faults)
-    nodes = (*agreement.validators, *agreement.followers)
-    check_faults(faults, nodes, agreement.buses, str(faults_path))
+    membership = membership_for(day, faults)
+    nodes = (*membership.validators, *membership.followers)
+    check_faults(faults, nodes, membership.buses, str(faults_path))
     if not day.flexible:
         raise InputError(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
@@ -104,7 +104,7 @@ def _simulate_trial(trial: _Trial) -> SimulatedDay:
     faults, attest = trial.faults, None
     if faults.attested:
         invalid_evidence = {entry.node: entry.kind for entry in faults.evidence}
-        validators = agreement_for(trial.day, faults).validators
+        validators = membership_for(trial.day, faults).validators
         attest = simulate_attestation(invalid_evidence, validators, trial.seed)
     return simulate_day(trial.day, trial.seed, faults, attest=attest)
 

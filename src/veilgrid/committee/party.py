@@ -142,7 +142,7 @@ class CommitteeParty:
             verify_keys=verify_keys,
             randomness=randomness,
             records=[record for record in records if isinstance(record, RoundEntered | RoundEnded)],
-            intake_ns=timeouts.intake_ns,
+            input_timeout_ns=timeouts.input_timeout_ns,
             timeout_ns=timeouts.timeout_ns,
             retry_count=timeouts.retry_count,
             mailbox_of=self._create_mailbox,

@@ -29,7 +29,7 @@ class SoftwareAttestationFiles(NamedTuple):
 
 
 def with_attestation(
-    machine: Machine, me: NodeId, agreement: LedgerMembership, provider: Provider, policy: Path
+    machine: Machine, me: NodeId, membership: LedgerMembership, provider: Provider, policy: Path
 ) -> Machine:
     """Wrap a state machine so that it presents evidence and, if it is a validator, verifies it.
 
@@ -39,7 +39,7 @@ def with_attestation(
         The state machine of the process's role.
     me
         The name of the process.
-    agreement
+    membership
         The ledger's membership, which lists the validators and holds the process's public key.
     provider
         The provider of this process's attestation evidence.
@@ -47,10 +47,10 @@ def with_attestation(
         The policy file of a validator, which is reloaded when it changes.
     """
     quote = make_quote_function(provider, time.time)
-    if str(me) not in agreement.validators:
-        return AttestingParticipant(machine, me, agreement, quote)
+    if str(me) not in membership.validators:
+        return AttestingParticipant(machine, me, membership, quote)
     assessor = PolicyVerifier(policy, SystemRandomness(), time.time)
-    return AttestingValidator(machine, me, agreement, quote, assessor)
+    return AttestingValidator(machine, me, membership, quote, assessor)
 
 
 def create_software_attestation(folder: Path) -> SoftwareAttestationFiles:

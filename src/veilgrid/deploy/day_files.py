@@ -98,7 +98,7 @@ def snapshot_at_gate_closure(
         data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
         scenario = read_day(settings, data_folder, planning_run, inputs)
         warnings = [str(warning) for warning in needing_attention(scenario.remarks)]
-        scenario, measured, errors = _prepare_bid(
+        scenario, measured, errors = _prepare_site_data(
             settings, scenario, data_folder, planning_run, inputs
         )
         for warning in dict.fromkeys(scenario.remarks):
@@ -232,7 +232,7 @@ def _carried_energy(settings: Settings, planning_run: PlanningRun) -> dict[str, 
     }
 
 
-def _prepare_bid(
+def _prepare_site_data(
     settings: Settings,
     scenario: Scenario,
     data_folder: Path,
@@ -246,9 +246,9 @@ def _prepare_bid(
     if inputs is not None and (
         settings.deployment.service_offset or (data_folder / HISTORY_FOLDER).is_dir()
     ):
-        from veilgrid.deploy.service.forecasts import forecast_bid
+        from veilgrid.deploy.service.forecasts import forecast_site
 
-        scenario, errors, warnings = forecast_bid(settings, scenario, table_names_in(files))
+        scenario, errors, warnings = forecast_site(settings, scenario, table_names_in(files))
         for warning in warnings:
             _log.warning("%s: %s", planning_run.name, warning)
     reports, diagnostics = read_reports(reports_folder(settings), scenario.horizon), Diagnostics()

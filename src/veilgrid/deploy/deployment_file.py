@@ -7,8 +7,8 @@ called *sources*, submit. A *site* is the load and the devices at one bus, and i
 *member* of the energy community.
 
 Some keys of the file have older names: ``register`` is the file of public parameters, ``closes``
-the time of gate closure, ``patience_s`` the timeout, ``bulletin_port`` the port for daily inputs
-(prices, limits and membership), and ``hosted_members`` the field ``operator_run_members``.
+the time of gate closure, ``patience_s`` the timeout, and ``bulletin_port`` the port for daily
+inputs (prices, limits and membership).
 """
 
 import re
@@ -140,7 +140,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         What one bill covers, and how long after its end it waits for missing readings.
     changing_sources
         Whether a committee's parties accept the meters that the coordinator adds and removes.
-    operator_run_members
+    hosted_members
         The buses of members that run no process of their own: the operator runs their sites, and
         they are billed.
     """
@@ -175,7 +175,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     currency: str = ""
     billing_period: Literal["month", "week", "day"] = "month"
     billing_wait_hours: float = 48.0
-    operator_run_members: tuple[str, ...] = msgspec.field(default=(), name="hosted_members")
+    hosted_members: tuple[str, ...] = ()
     changing_sources: bool = False
     process: tuple[ProcessEntry, ...]
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraints import Block, BlockBuilder, assemble_blocks
+from veilgrid.grid.constraint_builder import Block, BlockBuilder, assemble_blocks
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site

@@ -24,7 +24,7 @@ from scipy import sparse
 
 from veilgrid.errors import Finding
 from veilgrid.grid._on_off import EnergySet, OnOffEnergy, find_viable_energies, nearest_energy
-from veilgrid.grid.constraints import Block, BlockBuilder
+from veilgrid.grid.constraint_builder import Block, BlockBuilder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.windows import Window, check_window, window_mask, window_sums, windows_in

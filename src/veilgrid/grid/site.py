@@ -9,7 +9,7 @@ from typing import NamedTuple, NewType
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraints import assemble_blocks
+from veilgrid.grid.constraint_builder import assemble_blocks
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats

@@ -13,7 +13,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.errors import Finding
-from veilgrid.grid.constraints import CAPABILITY_SIDES
+from veilgrid.grid.constraint_builder import CAPABILITY_SIDES
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.devices import Battery, Device, ElectricVehicleCharger, Inverter, Photovoltaic
 from veilgrid.grid.horizon import Horizon

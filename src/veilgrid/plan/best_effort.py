@@ -15,7 +15,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.grid.constraints import assemble_blocks
+from veilgrid.grid.constraint_builder import assemble_blocks
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats

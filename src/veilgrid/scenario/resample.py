@@ -21,7 +21,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.downloads.time_columns import TIME_COLUMNS
 from veilgrid.scenario.downloads.uneven import durations, overlaps
-from veilgrid.scenario.timestamps import TimestampError, parse_times, repeat_daily
+from veilgrid.scenario.timestamps import TimestampProblem, parse_times, repeat_daily
 from veilgrid.tables.reader import Diagnostics, Table, format_more_rows, format_names, parse_number
 
 __all__ = ["TIME_COLUMNS", "RowAlignment", "TimeOptions", "align_rows", "read_values"]
@@ -292,7 +292,7 @@ def _align_parsed_times(
     role: str,
     texts: Sequence[str],
     rows: _TimedRows,
-    errors: Sequence[TimestampError],
+    errors: Sequence[TimestampProblem],
     horizon: Horizon,
     time_options: TimeOptions,
     diagnostics: Diagnostics,

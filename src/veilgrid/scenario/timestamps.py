@@ -65,7 +65,7 @@ OFFSET_ADVICE: Final = "write times with their offset, as 2026-05-04T00:15+02:00
 
 
 @dataclass(frozen=True, slots=True)
-class TimestampError:
+class TimestampProblem:
     """An error that prevents timestamps from being aligned with a horizon.
 
     It is returned, not raised. ``positions`` holds the indices of the affected rows within the
@@ -77,7 +77,7 @@ class TimestampError:
     advice: str = FORMAT_ADVICE
 
 
-def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampError]]:
+def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampProblem]]:
     """Return the minutes from the start of the horizon to each time, and the errors.
 
     An invalid time is NaN. Times without an offset are in the horizon's time zone. The
@@ -90,7 +90,7 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
     if invalid := [index for index, pair in enumerate(interpretations) if pair == (None, None)]:
         text = texts[invalid[0]]
         errors.append(
-            TimestampError(invalid, f"is {text[:40]!r}, a time is needed" if text else "is empty")
+            TimestampProblem(invalid, f"is {text[:40]!r}, a time is needed" if text else "is empty")
         )
     if not valid:
         return minutes, errors
@@ -100,7 +100,7 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
     orders = [times for times in orders if len(times) == len(valid)]
     if not orders:
         problem = "has the day first in some rows and the month first in others"
-        return minutes, [TimestampError(range(len(texts)), problem)]
+        return minutes, [TimestampProblem(range(len(texts)), problem)]
 
     def plausibility(times: Sequence[datetime]) -> tuple[int, int]:
         """Prefer the date order with consecutive days, then that with more rows in the horizon."""
@@ -119,7 +119,7 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
     return _without_jitter(minutes), errors
 
 
-def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampError:
+def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampProblem:
     """Return the result of :func:`parse_times` if all times are valid, else an error."""
     minutes, errors = parse_times(texts, horizon)
     return errors[0] if errors else minutes
@@ -226,7 +226,7 @@ def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
 
 def _minutes_since_start(
     times: Sequence[datetime], horizon: Horizon
-) -> tuple[Floats, list[TimestampError]]:
+) -> tuple[Floats, list[TimestampProblem]]:
     start, zone = datetime.fromisoformat(horizon.start), horizon.zone
     minutes, seen = np.zeros(len(times)), Counter[datetime]()
     ambiguous: list[int] = []
@@ -250,13 +250,13 @@ def _minutes_since_start(
         index for index in skipped if times[index].minute or minutes[index] in others
     ):
         problem = f"is {times[skipped[0]]}, which daylight saving skips in {horizon.time_zone}"
-        errors.append(TimestampError(skipped, problem, OFFSET_ADVICE))
+        errors.append(TimestampProblem(skipped, problem, OFFSET_ADVICE))
     ordinary = np.delete(minutes, [*ambiguous, *skipped])[::direction]
     ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
     ambiguous = [index for index in ambiguous if 0.0 <= minutes[index] <= horizon.minutes]
     if any(seen[times[index]] > 1 for index in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
         problem = f"is {times[ambiguous[0]]}, which occurs twice that day, and rows are unsorted"
-        errors.append(TimestampError(ambiguous, problem, OFFSET_ADVICE))
+        errors.append(TimestampProblem(ambiguous, problem, OFFSET_ADVICE))
     for error in errors:
         minutes[list(error.positions)] = np.nan
     return minutes, errors

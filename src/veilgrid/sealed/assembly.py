@@ -5,7 +5,7 @@ problems. The arguments are created by the program that starts the processes, wh
 in a local run.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
 lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
 A *price unit* is the highest tariff, rounded up to a power of two.
 """
@@ -20,7 +20,7 @@ from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.machine import NodeId
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import SiteKeys
-from veilgrid.sealed.messages import AdmmStates, Agreement, Record
+from veilgrid.sealed.messages import AdmmStates, DayConfig, Record
 from veilgrid.sealed.party.factory import party_class
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.schedule import TaskSchedule
@@ -31,8 +31,8 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer, SupportsSigning
 
 
-class PackedAgreement(msgspec.Struct, frozen=True):
-    """The day's agreement in the serialisable form that is passed to processes.
+class PackedDayConfig(msgspec.Struct, frozen=True):
+    """The day's configuration in the serialisable form that is passed to processes.
 
     Attributes
     ----------
@@ -52,22 +52,22 @@ class PackedAgreement(msgspec.Struct, frozen=True):
     agent_key: bytes = b""
 
     @classmethod
-    def of(cls, agreement: Agreement) -> "PackedAgreement":
-        """Convert an agreement to its serialisable form."""
+    def of(cls, day_config: DayConfig) -> "PackedDayConfig":
+        """Convert a day's configuration to its serialisable form."""
         return cls(
-            agreement.day,
-            [str(name) for name in agreement.parties],
-            agreement.degree,
-            list(agreement.encryption_keys),
-            dict(agreement.site_keys),
-            {bus: str(name) for bus, name in agreement.groups.items()},
-            str(agreement.agent or ""),
-            agreement.agent_key,
+            day_config.day,
+            [str(name) for name in day_config.parties],
+            day_config.degree,
+            list(day_config.encryption_keys),
+            dict(day_config.site_keys),
+            {bus: str(name) for bus, name in day_config.groups.items()},
+            str(day_config.agent or ""),
+            day_config.agent_key,
         )
 
-    def unpack(self) -> Agreement:
-        """Return the agreement."""
-        return Agreement(
+    def unpack(self) -> DayConfig:
+        """Return the day's configuration."""
+        return DayConfig(
             self.day,
             tuple(NodeId(name) for name in self.parties),
             self.degree,
@@ -91,7 +91,7 @@ class PartyArguments(msgspec.Struct, frozen=True):
         its shares of the sites' inputs.
     """
 
-    agreement: PackedAgreement = msgspec.field(name="agreed")
+    day_config: PackedDayConfig = msgspec.field(name="agreed")
     public: bytes
     decryption_key: bytes = msgspec.field(name="box_key")
     timeout_ns: int = msgspec.field(default=20_000_000_000, name="patience_ns")
@@ -112,7 +112,7 @@ class SiteArguments(msgspec.Struct, frozen=True):
         The keys from which the sites derive the salts of their payment commitments.
     """
 
-    agreement: PackedAgreement = msgspec.field(name="agreed")
+    day_config: PackedDayConfig = msgspec.field(name="agreed")
     public: bytes
     sites: dict[int, bytes]
     standalone_plans: dict[int, bytes] = msgspec.field(name="plans_alone")
@@ -130,7 +130,7 @@ class AgentArguments(msgspec.Struct, frozen=True):
         The price unit of the fixed-point representation.
     """
 
-    agreement: PackedAgreement = msgspec.field(name="agreed")
+    day_config: PackedDayConfig = msgspec.field(name="agreed")
     unit: float
     signing_seed: bytes
 
@@ -148,10 +148,10 @@ def build_party(
 
     warm_up()
     public_day = unpack_public(arguments.public)
-    agreement = arguments.agreement.unpack()
-    return party_class(agreement)(
+    day_config = arguments.day_config.unpack()
+    return party_class(day_config)(
         me,
-        agreement,
+        day_config,
         TaskSchedule.of(public_day),
         public_day.shapes,
         Tolerances.of(public_day),
@@ -181,7 +181,7 @@ def build_sites(
     }
     return SiteGroup(
         me,
-        arguments.agreement.unpack(),
+        arguments.day_config.unpack(),
         TaskSchedule.of(public_day),
         sites,
         {bus: decode_doubles(encoded) for bus, encoded in arguments.standalone_plans.items()},
@@ -198,13 +198,13 @@ def build_agent(
     arguments: AgentArguments,
     records: Sequence[AgentRecord],
     randomness: Randomness,
-    signer: SupportsSigning,  # noqa: ARG001 - the day's agreement names another key
+    signer: SupportsSigning,  # noqa: ARG001 - the day's configuration names another key
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SettlementAgent:
     """Build the settlement agent; this is the factory that its process calls."""
     return SettlementAgent(
         me,
-        arguments.agreement.unpack(),
+        arguments.day_config.unpack(),
         arguments.unit,
         signer=Signer(Secret(arguments.signing_seed)),
         randomness=randomness,

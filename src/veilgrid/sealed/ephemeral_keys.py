@@ -9,8 +9,8 @@ for at most ``degree`` parties.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. The *agreement* lists the day's participants, their keys and ``degree``, the number of
-parties that may be corrupt.
+gate closure. The ``day_config`` lists the day's participants, their keys and ``degree``, the number
+of parties that may be corrupt.
 """
 
 from typing import Final
@@ -19,7 +19,7 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement, KeyAnnouncement
+from veilgrid.sealed.messages import DayConfig, KeyAnnouncement
 from veilgrid.secret import Secret
 
 KEYS_TIMER: Final = "day keys"
@@ -44,26 +44,26 @@ def _is_usable(key: bytes) -> bool:
 class EphemeralKeys:
     """The parties' ephemeral public keys, as known to a site process or the settlement agent."""
 
-    def __init__(self, agreement: Agreement) -> None:
-        self._agreement = agreement
-        self._reports: dict[str, dict[NodeId, bytes]] = {party: {} for party in agreement.parties}
+    def __init__(self, day_config: DayConfig) -> None:
+        self._day_config = day_config
+        self._reports: dict[str, dict[NodeId, bytes]] = {party: {} for party in day_config.parties}
 
     def record(self, sender: NodeId, announcement: KeyAnnouncement) -> None:
         """Record a key that a party announced for itself or forwarded for another."""
-        if announcement.day == self._agreement.day and _is_usable(announcement.key):
+        if announcement.day == self._day_config.day and _is_usable(announcement.key):
             self._reports.get(announcement.party, {})[sender] = announcement.key
 
     def _accepted_key(self, party: NodeId) -> bytes | None:
         """Return the key that a party announced itself, else one that a quorum forwarded."""
         reports = self._reports[party]
         keys = list(reports.values())
-        common = (key for key in keys if keys.count(key) > self._agreement.degree)
+        common = (key for key in keys if keys.count(key) > self._day_config.degree)
         return reports.get(party) or next(common, None)
 
     @property
     def are_all_known(self) -> bool:
         """True if the key of every party is known."""
-        return all(self._accepted_key(party) is not None for party in self._agreement.parties)
+        return all(self._accepted_key(party) is not None for party in self._day_config.parties)
 
     @property
     def are_enough_known(self) -> bool:
@@ -72,13 +72,13 @@ class EphemeralKeys:
         If more long-term keys were used and later stolen, the bids could be decrypted.
         """
         known = [
-            party for party in self._agreement.parties if self._accepted_key(party) is not None
+            party for party in self._day_config.parties if self._accepted_key(party) is not None
         ]
-        return len(known) >= len(self._agreement.parties) - self._agreement.degree
+        return len(known) >= len(self._day_config.parties) - self._day_config.degree
 
     @property
     def keys(self) -> tuple[bytes, ...]:
         """The parties' keys in order."""
-        agreement = self._agreement
-        pairs = zip(agreement.parties, agreement.encryption_keys, strict=True)
+        day_config = self._day_config
+        pairs = zip(day_config.parties, day_config.encryption_keys, strict=True)
         return tuple(self._accepted_key(party) or long_term_key for party, long_term_key in pairs)

@@ -13,7 +13,7 @@ from typing import Final
 from nacl.public import PrivateKey
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement
+from veilgrid.sealed.messages import DayConfig
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer, SupportsSigning
 
@@ -73,9 +73,9 @@ class Keys:
             Signer(Secret(random_bytes(32))),
         )
 
-    def agreement(self, day_name: bytes, degree: int, group: NodeId = SITES) -> Agreement:
+    def day_config(self, day_name: bytes, degree: int, group: NodeId = SITES) -> DayConfig:
         """Return the public list of participants and keys, with all sites in process ``group``."""
-        return Agreement(
+        return DayConfig(
             day_name,
             tuple(NodeId(f"party-{number}") for number in range(1, len(self.decryption_keys) + 1)),
             degree,

@@ -335,7 +335,7 @@ Record = (
 
 
 @dataclass(frozen=True)
-class Agreement:
+class DayConfig:
     """The public list of a sealed day's participants and their keys.
 
     Attributes

@@ -1,7 +1,7 @@
 """The quorum rule: accept a value once ``degree + 1`` parties report it.
 
 Up to ``degree`` computing parties may be corrupt, so one of any ``degree + 1`` is honest. A *day*
-is the MPC run that plans one day, and its *agreement* lists the parties and ``degree``.
+is the MPC run that plans one day, and its ``day_config`` lists the parties and ``degree``.
 """
 
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import AbortNotice, Agreement
+from veilgrid.sealed.messages import AbortNotice, DayConfig
 
 _Report = TypeVar("_Report")
 
@@ -19,10 +19,10 @@ ABORT_TIMEOUT_NS: Final = 60_000_000_000
 """Name and duration of the timer for a further abort notice if the first ones disagree."""
 
 
-def quorum_value(reports: Mapping[NodeId, _Report], agreement: Agreement) -> _Report | None:
+def quorum_value(reports: Mapping[NodeId, _Report], day_config: DayConfig) -> _Report | None:
     """Return the value that more than ``degree`` parties report identically, or None."""
     values = list(reports.values())
-    return next((value for value in values if values.count(value) > agreement.degree), None)
+    return next((value for value in values if values.count(value) > day_config.degree), None)
 
 
 class AbortNoticeCollector:
@@ -38,16 +38,16 @@ class AbortNoticeCollector:
         self.conclusion: AbortNotice | None = None
         self._notices: dict[NodeId, AbortNotice] = {}
 
-    def record(self, sender: NodeId, abort_notice: AbortNotice, agreement: Agreement) -> bool:
+    def record(self, sender: NodeId, abort_notice: AbortNotice, day_config: DayConfig) -> bool:
         """Record a notice; return whether further notices can no longer change the culprits.
 
         A culprit must be accused by more than ``degree`` parties. One of the first notices may come
         from a corrupt party and accuse anybody, so if they disagree, a later notice decides.
         """
-        if abort_notice.day != agreement.day or abort_notice.is_retryable:
+        if abort_notice.day != day_config.day or abort_notice.is_retryable:
             return False
         self._notices[sender] = abort_notice
-        notices, degree = list(self._notices.values()), agreement.degree
+        notices, degree = list(self._notices.values()), day_config.degree
         if len(notices) <= degree:
             return False
         accused = [name for notice in notices for name in set(notice.culprits)]
@@ -61,5 +61,5 @@ class AbortNoticeCollector:
         return (
             bool(culprits)
             or len(without_culprit) > degree
-            or len(notices) == len(agreement.parties)
+            or len(notices) == len(day_config.parties)
         )

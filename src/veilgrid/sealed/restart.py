@@ -5,7 +5,7 @@ carries a nonce, a corrupt party can neither invent nor replay one to use up an 
 restarts.
 
 An *attempt* is one run of the day's protocol; a timeout or a restart can begin another. A *group*
-is a process that runs one or more sites. The *agreement* lists the day's participants and their
+is a process that runs one or more sites. The ``day_config`` lists the day's participants and their
 keys.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.sealed.messages import Agreement, RejoinRequest
+from veilgrid.sealed.messages import DayConfig, RejoinRequest
 from veilgrid.signature import SupportsSigning, verify
 
 RESTARTS_MAX: Final = 2
@@ -22,9 +22,11 @@ RESTARTS_MAX: Final = 2
 _DOMAIN: Final = "sealed/1/restart"
 
 
-def signing_bus(agreement: Agreement, group: str) -> int | None:
+def signing_bus(day_config: DayConfig, group: str) -> int | None:
     """Return the bus whose key signs for a site process, which is its lowest one."""
-    return min((bus for bus, process in agreement.groups.items() if process == group), default=None)
+    return min(
+        (bus for bus, process in day_config.groups.items() if process == group), default=None
+    )
 
 
 def sign_restart(request: RejoinRequest, signer: SupportsSigning) -> RejoinRequest:
@@ -32,12 +34,12 @@ def sign_restart(request: RejoinRequest, signer: SupportsSigning) -> RejoinReque
     return msgspec.structs.replace(request, signature=signer.sign(_DOMAIN, _payload(request)))
 
 
-def is_signed_restart(request: RejoinRequest, agreement: Agreement) -> bool:
+def is_signed_restart(request: RejoinRequest, day_config: DayConfig) -> bool:
     """Return whether the process that a request names has signed it for this day."""
-    bus = signing_bus(agreement, request.group)
-    if bus is None or request.day != agreement.day:
+    bus = signing_bus(day_config, request.group)
+    if bus is None or request.day != day_config.day:
         return False
-    return verify(agreement.site_keys[bus], _DOMAIN, _payload(request), request.signature)
+    return verify(day_config.site_keys[bus], _DOMAIN, _payload(request), request.signature)
 
 
 def _payload(request: RejoinRequest) -> bytes:

@@ -1,7 +1,7 @@
 """Plan a sealed day in one process: build all state machines, run them and collect the plan.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
 lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
 A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
 site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit*
@@ -114,18 +114,18 @@ def build_machines(
         if run_state
         else Keys.generate(party_count, len(public_day.shapes), randomness)
     )
-    agreement = keys.agreement(
+    day_config = keys.day_config(
         run_state.day if run_state else RunState.generate_day_name(randomness), degree
     )
     records = run_state.records if run_state else {}
     verify_keys = {
         name: signer.verify_key
-        for name, signer in zip(agreement.parties, keys.signers, strict=True)
+        for name, signer in zip(day_config.parties, keys.signers, strict=True)
     }
     machines: dict[NodeId, Machine] = {
-        name: party_class(agreement)(
+        name: party_class(day_config)(
             name,
-            agreement,
+            day_config,
             TaskSchedule.of(public_day),
             public_day.shapes,
             Tolerances.of(public_day),
@@ -136,13 +136,13 @@ def build_machines(
             records=records.get(name, ()),
         )
         for name, decryption_key, signer in zip(
-            agreement.parties, keys.decryption_keys, keys.signers, strict=True
+            day_config.parties, keys.decryption_keys, keys.signers, strict=True
         )
     }
     pool = ThreadPoolExecutor()
     group = SiteGroup(
         SITES,
-        agreement,
+        day_config,
         TaskSchedule.of(public_day),
         sites,
         standalone_plans,
@@ -155,7 +155,7 @@ def build_machines(
     machines[SITES] = group
     machines[AGENT_NODE] = SettlementAgent(
         AGENT_NODE,
-        agreement,
+        day_config,
         public_day.public_parameters.price_unit,
         signer=keys.agent,
         randomness=randomness,

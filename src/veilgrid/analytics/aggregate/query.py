@@ -342,7 +342,7 @@ def _choose_scale(
 
 def compute_aggregate(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> MpcCoroutine[dict[str, Any]]:
     """Compute and open the statistic, and the deviation classes if they are tracked."""
-    accepted = batch.is_counted | batch.is_replaced
+    accepted = batch.is_counted | batch.uses_fallback
     weights = np.where(accepted, plan.weights, 0)
     statistic = yield from _compute_statistic(mpc, batch, plan, weights)
     opened = [statistic.numerators]
@@ -350,7 +350,7 @@ def compute_aggregate(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> MpcCorouti
         opened.append((yield from _classify_sources(mpc, batch, plan, weights)))
     numbers = yield from mpc.open(concatenate(opened))
     result = pack_result(statistic, numbers, np.flatnonzero(batch.is_counted).tolist(), batch.flags)
-    return result | {"replaced": np.flatnonzero(batch.is_replaced).tolist()}
+    return result | {"replaced": np.flatnonzero(batch.uses_fallback).tolist()}
 
 
 def pack_result(

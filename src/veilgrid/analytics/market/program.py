@@ -209,5 +209,5 @@ class TwoSidedRound:
             layout=layout,
             data=np.ascontiguousarray(data),
             is_counted=np.repeat(batch.is_counted[order], 2),
-            is_replaced=np.repeat(batch.is_replaced[order], 2),
+            uses_fallback=np.repeat(batch.uses_fallback[order], 2),
         )

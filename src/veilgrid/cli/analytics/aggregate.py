@@ -36,7 +36,8 @@ _PATH = click.Path(path_type=Path)
 @click.option(
     "--trim",
     type=float,
-    help="Fraction of the weight trimmed at each end. Default: 0.3; 0.4 for ratios to baselines.",
+    help="Fraction of the weight trimmed at each end. Default: 0.3; 0.4 if every source has an "
+    "expected reading (baseline), in which case the ratios reading / baseline are trimmed.",
 )
 @click.option(
     "--side",
@@ -50,7 +51,7 @@ _PATH = click.Path(path_type=Path)
     type=float,
     default=0.95,
     show_default=True,
-    help="Confidence level of the interval and of the risk-adjusted value.",
+    help="Confidence level of the interval and of the one-sided confidence bound.",
 )
 @click.option(
     "--tolerance",
@@ -120,7 +121,9 @@ _PATH = click.Path(path_type=Path)
 )
 @click.option(
     "--noise",
-    help="Who adds the differential privacy noise: committee (default), parties, devices or local.",
+    help="Who adds the differential privacy noise: the parties jointly under MPC (committee, the "
+    "default), each party (parties), every device a small part (devices), or every device all of "
+    "it (local).",
 )
 @click.option(
     "--releases", type=int, help="Number of results per day that share epsilon. Default: 1."
@@ -143,9 +146,9 @@ def aggregate(readings: Path, out: Path | None, as_json: bool, **options: Any) -
     """Compute a private aggregate of meter readings with secure multi-party computation (MPC).
 
     READINGS is a CSV file or workbook with the columns source, value, tier, lower and upper, and
-    optionally baseline and reliability. Each reading is secret-shared among the computing parties,
-    which check it against its bounds and reveal only the aggregate. All parties run on this
-    machine; use `veilgrid committee` to spread them over several organisations.
+    optionally baseline (the expected reading) and reliability. Each reading is secret-shared among
+    the computing parties, which check it against its bounds and reveal only the aggregate. All
+    parties run on this machine; use `veilgrid committee` to spread them over several organisations.
     """
     try:
         with terminal_observer("aggregate") as observer:

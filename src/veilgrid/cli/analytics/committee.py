@@ -46,7 +46,8 @@ def committee() -> None:
 
     A committee is a group of three to seven organisations that computes private statistics in every
     interval. Start its processes with `veilgrid up` or `veilgrid node`; data sources submit their
-    readings with `veilgrid send`.
+    readings with `veilgrid send`. One organisation runs the coordinator, a server that starts the
+    rounds and relays the sources' encrypted shares, which it cannot read.
     """
 
 
@@ -72,7 +73,8 @@ def committee() -> None:
 @click.option(
     "--trim",
     type=float,
-    help="Fraction of the weight trimmed at each end. Default: 0.3; 0.4 for ratios to baselines.",
+    help="Fraction of the weight trimmed at each end. Default: 0.3; 0.4 if every source has an "
+    "expected reading (baseline), in which case the ratios reading / baseline are trimmed.",
 )
 @click.option(
     "--side",

@@ -75,9 +75,10 @@ def market(bids: tuple[Path, ...], out: Path | None, as_json: bool, **options: A
     """Clear a peer-to-peer energy market as a double auction on secret-shared bids.
 
     BIDS is a CSV file or workbook with the columns participant, side (buy or sell), price and
-    quantity, and optionally weight and capability. Several files are cleared as consecutive rounds;
-    a participant flagged for manipulation in one round has a lower weight in the next. Positive
-    payments are paid and negative payments are received.
+    quantity, and optionally weight (a factor on the quantity) and capability (a verified limit on
+    the quantity). Several files are cleared as consecutive rounds; a participant flagged for
+    manipulation in one round has a lower weight in the next. Positive payments are paid and
+    negative payments are received.
     """
     try:
         with terminal_observer("market") as observer:

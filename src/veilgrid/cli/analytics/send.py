@@ -117,8 +117,9 @@ def send(
     """Send a reading or a market order to the committee named in the INVITATION file.
 
     The value is secret-shared before it leaves this process, so neither a single party nor the
-    coordinator can read it. On first use the source generates its own keys, which stay on this
-    machine. The command waits for the round's signed result and reports whether the value counted.
+    server that relays it (the coordinator) can read it. On first use the source generates its own
+    keys, which stay on this machine. The command waits for the round's signed result and reports
+    whether the value counted.
 
     Examples:
       veilgrid send meter-17.invitation --value 3.2

@@ -270,9 +270,9 @@ def sensitivity(
     """Measure how much each source and each weighting parameter influences an aggregate.
 
     HISTORY is a table with one row per round and source and the columns round, source, value, tier,
-    lower and upper, and optionally baseline. It is replayed in cleartext. With --events, the
-    parameters are also tuned: each row of that table names a source that was faulty in a round,
-    gives the round's true value, or both.
+    lower and upper, and optionally baseline (the expected reading). It is replayed in cleartext.
+    With --events, the parameters are also tuned: each row of that table names a source that was
+    faulty in a round, gives the round's true value, or both.
     """
     try:
         weighting = Weighting(trim=trim, tiers=tiers, decay=decay, cap=cap)

@@ -42,7 +42,9 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=click.Choice(SHARING_KEYS),
     default="pro-rata",
     show_default=True,
-    help="Rule by which the feed-in is allocated.",
+    help="Rule by which the feed-in is allocated: in proportion to demand (pro-rata), by fixed "
+    "shares (static), by fixed shares and then the remainder pro rata (hybrid), or by fixed shares "
+    "again and again until nothing remains (repeated).",
 )
 @click.option(
     "--members",

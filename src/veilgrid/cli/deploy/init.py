@@ -79,7 +79,7 @@ _MASKED_WARNING = (
     "--ledger",
     type=click.Choice(LEDGERS),
     default="embedded",
-    help="Consensus engine of the ledger. Default: embedded.",
+    help="Consensus engine of the ledger. Default: embedded, the built-in pBFT.",
 )
 @click.option("--workers", type=int, help="Number of third-party solvers. Default: 2 if masked.")
 @click.option(
@@ -101,12 +101,13 @@ _MASKED_WARNING = (
     help="Write an attestation policy that requires hardware evidence.",
 )
 @click.option(
-    "--seal", is_flag=True, help="Encrypt secret keys under the root key of software attestation."
+    "--seal", is_flag=True, help="Encrypt secret keys at rest, under the key of --software-root."
 )
 @click.option(
     "--software-root",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Root key file of software attestation, created if missing. Default: next to the keys.",
+    help="Key file that stands in for trusted hardware when attestation is simulated for "
+    "development. It is created if missing. Default: next to the keys.",
 )
 @click.option(
     "--request",

@@ -64,7 +64,8 @@ _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator",
     "--accept-weaker-privacy",
     "accepts_weaker_privacy",
     is_flag=True,
-    help="Install BUNDLE even if it weakens the scheme, the threshold, attestation or group size.",
+    help="Install BUNDLE even if it weakens the scheme, the threshold or attestation, or lowers "
+    "the smallest number of sites whose sum may be revealed.",
 )
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")

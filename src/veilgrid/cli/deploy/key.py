@@ -99,7 +99,8 @@ def rotate(
 ) -> int:
     """Issue new TLS keys and certificates to each NODE, or to all processes.
 
-    Organisations that hold their own keys get only new certificates. Their bundles are packed
+    Organisations that hold their own keys get only new certificates. Their bundles, the files
+    of certificates and settings that they install with `veilgrid join`, are packed
     again, with the present deployment.toml, so this also distributes a change of that file.
     """
     _check_days(valid_days)

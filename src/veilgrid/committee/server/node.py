@@ -97,7 +97,7 @@ def party_timeouts(settings: Settings, config: QueryConfig) -> RoundTimeouts:
     """Return the parties' timeouts for sources and for each other."""
     timeout_s = settings.deployment.timeout_s
     return RoundTimeouts(
-        intake_ns=int((config.file.window_s + timeout_s) * 1e9),
+        input_timeout_ns=int((config.file.window_s + timeout_s) * 1e9),
         timeout_ns=int(timeout_s * 1e9 / _TIMEOUT_PERIODS),
         retry_count=_TIMEOUT_PERIODS,
     )

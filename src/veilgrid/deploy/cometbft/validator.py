@@ -38,11 +38,11 @@ _log = logging.getLogger("veilgrid.node")
 
 
 def with_cometbft(
-    protocol: ProtocolSpec, settings: Settings, agreement: LedgerMembership
+    protocol: ProtocolSpec, settings: Settings, membership: LedgerMembership
 ) -> ProtocolSpec:
     """Return a validator's protocol with a CometBFT engine as its background task.
 
-    ``agreement`` is the ledger's membership: its validators, its clients and their keys.
+    ``membership`` lists the ledger's validators, its clients and their keys.
 
     Raises
     ------
@@ -57,9 +57,9 @@ def with_cometbft(
 
     async def run_engine(node_process: NodeProcess) -> None:
         chain = AbciApplication(
-            agreement.genesis,
-            application_of(agreement),
-            day=agreement.day,
+            membership.genesis,
+            application_of(membership),
+            day=membership.day,
             on_ordered=lambda ordered: node_process.post(Received(ENGINE, ordered)),
         )
         home = journal_path(settings, protocol.day).with_suffix(".cometbft")
@@ -67,7 +67,7 @@ def with_cometbft(
         with tempfile.TemporaryDirectory(prefix="veilgrid-") as name:
             sockets = Path(name)
             async with await serve(chain, sockets / "application"):
-                with _running_engine(binary, home, sockets, settings, agreement) as engine:
+                with _running_engine(binary, home, sockets, settings, membership) as engine:
                     await _forward_requests(queue, sockets / "rpc", engine)
         raise SetupError(f"CometBFT has ended; {home / 'log'} says: {log_tail(home / 'log')}")
 
@@ -117,13 +117,13 @@ def _submit(path: Path, request: Request) -> None:
 
 @contextlib.contextmanager
 def _running_engine(
-    binary: Path, home: Path, sockets: Path, settings: Settings, agreement: LedgerMembership
+    binary: Path, home: Path, sockets: Path, settings: Settings, membership: LedgerMembership
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run the engine; it reads the validator's key from pipes, so that no file holds it."""
     with contextlib.ExitStack() as stack:
         pipes = [stack.enter_context(_pipe_with(_key_file(settings))) for _ in range(2)]
         try:
-            _write_home(home, _config(settings, sockets, pipes), _genesis(agreement))
+            _write_home(home, _config(settings, sockets, pipes), _genesis(membership))
             engine = subprocess.Popen(  # noqa: S603 - the engine that was found
                 (str(binary), "node", "--home", str(home)),
                 stdin=subprocess.DEVNULL,
@@ -195,7 +195,7 @@ def _engine_address(host: str, port: int | None) -> str:
     return f"{f'[{host}]' if ':' in host else host}:{(port or 0) + COMETBFT_PORT_OFFSET}"
 
 
-def _genesis(agreement: LedgerMembership) -> dict[str, Any]:
+def _genesis(membership: LedgerMembership) -> dict[str, Any]:
     evidence = {
         "max_age_num_blocks": "100000",
         "max_age_duration": str(48 * 3600 * 10**9),
@@ -203,7 +203,7 @@ def _genesis(agreement: LedgerMembership) -> dict[str, Any]:
     }
     return {
         "genesis_time": "2026-01-01T00:00:00Z",
-        "chain_id": chain_id_of(agreement.genesis, agreement.day),
+        "chain_id": chain_id_of(membership.genesis, membership.day),
         "consensus_params": {
             "block": {"max_bytes": str(BLOCK_LENGTH_MAX), "max_gas": "-1"},
             "evidence": evidence,
@@ -211,7 +211,7 @@ def _genesis(agreement: LedgerMembership) -> dict[str, Any]:
         },
         "validators": [
             {"pub_key": _key("Pub", replica.verify_key), "power": "1", "name": replica.node}
-            for replica in agreement.genesis.replicas
+            for replica in membership.genesis.replicas
         ],
     }
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from veilgrid.deploy.daily.feeds import Rate, parse_duration_s, parse_number, parse_timestamp
+from veilgrid.deploy.daily.price_feeds import Rate, parse_duration_s, parse_number, parse_timestamp
 from veilgrid.deploy.http_client import fetch
 
 _PAGE_SIZE: Final = 50

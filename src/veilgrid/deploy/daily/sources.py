@@ -11,14 +11,14 @@ import numpy as np
 
 from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
-from veilgrid.deploy.daily.feeds import (
+from veilgrid.deploy.daily.openadr import Ven, event_rates
+from veilgrid.deploy.daily.price_feeds import (
     Rate,
     interval_values,
     parse_feed,
-    power_factor,
+    power_unit_factor,
     price_factor,
 )
-from veilgrid.deploy.daily.openadr import Ven, event_rates
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.http_client import fetch, tls_context
 from veilgrid.errors import ConfigError, Finding, VeilgridError
@@ -171,7 +171,7 @@ def _read(
         if not rates:
             return []
         unit = source.unit or declared_unit
-        factor = power_factor(unit) if is_limit else price_factor(unit, typical.currency)
+        factor = power_unit_factor(unit) if is_limit else price_factor(unit, typical.currency)
         return [rate._replace(value=factor * rate.value) for rate in rates]
 
     def by_interval(rates: list[Rate]) -> Floats:

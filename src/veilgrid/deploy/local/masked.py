@@ -2,8 +2,7 @@
 
 In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
 validators of a ledger verify the solutions. A *step* is one such round of verified solutions:
-usually an ADMM iteration, but it may also be a check of the optimality gap. The variable
-``agreement`` holds the ledger's membership: the participants, their roles and their keys.
+usually an ADMM iteration, but it may also be a check of the optimality gap.
 """
 
 import tempfile
@@ -67,13 +66,13 @@ class _ProcessArguments(msgspec.Struct, frozen=True):
 
 
 def _specs(
-    day: Day, agreement: LedgerMembership, attestation_folder: Path
+    day: Day, membership: LedgerMembership, attestation_folder: Path
 ) -> Iterator[ProcessSpec]:
     """Yield the process of each role; none receives another site's optimisation problem."""
     day, limits = fix_run_time_and_conditional_decisions(day), Limits.of(day.network)
     root, policy, measurement = create_software_attestation(attestation_folder)
-    for node, role in roles_of(agreement).items():
-        arguments = role_arguments(node, day, limits, agreement)
+    for node, role in roles_of(membership).items():
+        arguments = role_arguments(node, day, limits, membership)
         yield ProcessSpec(
             node=node,
             role=role,
@@ -94,18 +93,18 @@ def build_process(
 ) -> Machine:
     """Build the state machine of any role, with software attestation; a factory for processes."""
     machine = build_role(me, arguments.role, records, signer, randomness, verify_keys)
-    agreement = with_keys(arguments.role.membership, verify_keys)
-    if not needs_evidence(me, agreement):
+    membership = with_keys(arguments.role.membership, verify_keys)
+    if not needs_evidence(me, membership):
         return machine
     provider = SoftwareProvider.load(Path(arguments.root), arguments.measurement)
-    return with_attestation(machine, me, agreement, provider, Path(arguments.policy))
+    return with_attestation(machine, me, membership, provider, Path(arguments.policy))
 
 
 class MaskedProcesses:
     """The running processes that plan one day with the ``masked`` scheme."""
 
-    def __init__(self, deployment: Deployment, agreement: LedgerMembership) -> None:
-        self.deployment, self.agreement = deployment, agreement
+    def __init__(self, deployment: Deployment, membership: LedgerMembership) -> None:
+        self.deployment, self.membership = deployment, membership
         self._reported_steps = 0
 
     def is_running(self, name: str) -> bool:
@@ -125,14 +124,14 @@ class MaskedProcesses:
 
     def _outcomes(self) -> list[DayResult | StepEnded]:
         outcomes: list[DayResult | StepEnded] = self.deployment.outcomes(
-            NodeId(self.agreement.operator), DayResult | StepEnded
+            NodeId(self.membership.operator), DayResult | StepEnded
         )
         return outcomes
 
     @property
     def seconds(self) -> float:
         """The time from the start of the operator's state machine to its last outcome."""
-        return self.deployment.seconds(NodeId(self.agreement.operator))
+        return self.deployment.seconds(NodeId(self.membership.operator))
 
     def wait(self, timeout_s: float, on_step: Callable[[StepEnded], None] | None = None) -> bool:
         """Wait for the end of planning; return False on timeout or if the operator exited."""
@@ -143,7 +142,7 @@ class MaskedProcesses:
                 if on_step is not None:
                     on_step(step)
             self._reported_steps = len(steps)
-            has_exited = not self.deployment.is_running(NodeId(self.agreement.operator))
+            has_exited = not self.deployment.is_running(NodeId(self.membership.operator))
             return self.result is not None or has_exited
 
         return self.deployment.wait_until(is_over, timeout_s) and self.result is not None
@@ -169,17 +168,17 @@ def running_processes(
 
     Attestation evidence is signed in software with a temporary root key, not by hardware.
     """
-    agreement = membership_of(
+    membership = membership_of(
         day,
         validator_count=counts.validators,
         worker_count=counts.workers,
         site_process_count=counts.site_processes,
         timeouts=timeouts,
     )
-    agreement = msgspec.structs.replace(agreement, is_attested=True)
+    membership = msgspec.structs.replace(membership, is_attested=True)
     with tempfile.TemporaryDirectory(prefix="veilgrid-evidence-") as attestation_folder:
-        specs = list(_specs(day, agreement, Path(attestation_folder)))
+        specs = list(_specs(day, membership, Path(attestation_folder)))
         with Deployment(specs, folder=folder) as deployment:
             deployment.start(start_timeout_s)
             deployment.keep_running(on_exit)
-            yield MaskedProcesses(deployment, agreement)
+            yield MaskedProcesses(deployment, membership)

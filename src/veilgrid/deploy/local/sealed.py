@@ -6,7 +6,7 @@ distributes it, and collects each site's private outputs.
 
 A *sealed day* is one such planning run. A site's *bid* is its secret-shared optimisation problem,
 to which it commits before the first iteration. In the code, a *group* is a process that runs sites,
-and the *agreement* is the list of participants with their public keys.
+and the ``day_config`` is the list of participants with their public keys.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -44,7 +44,7 @@ from veilgrid.runtime.supervisor.spec import ProcessResult, ProcessSpec
 from veilgrid.runtime.supervisor.wiring import Wiring
 from veilgrid.sealed.assembly import (
     AgentArguments,
-    PackedAgreement,
+    PackedDayConfig,
     PartyArguments,
     SiteArguments,
 )
@@ -121,10 +121,10 @@ def sealed_specs(
     """Return the processes of a day: the parties, the site processes and the settlement agent."""
     keys, groups = participants.keys, participants.buses_by_process(day)
     process_of_bus = {bus: group for group, buses in groups.items() for bus in buses}
-    agreement = replace(
-        keys.agreement(participants.name, participants.degree), groups=process_of_bus
+    day_config = replace(
+        keys.day_config(participants.name, participants.degree), groups=process_of_bus
     )
-    packed_agreement, packed_public = PackedAgreement.of(agreement), pack_public(public)
+    packed_agreement, packed_public = PackedDayConfig.of(day_config), pack_public(public)
     baseline_plans = baseline_plans or standalone_plans(day)
 
     def spec(node: NodeId, role: str, factory: str, records: str, arguments: Any) -> ProcessSpec:
@@ -162,7 +162,7 @@ def sealed_specs(
                 packed_agreement, packed_public, bytes(decryption_key), participants.timeout_ns
             ),
         )
-        for name, decryption_key in zip(agreement.parties, keys.decryption_keys, strict=True)
+        for name, decryption_key in zip(day_config.parties, keys.decryption_keys, strict=True)
     ]
     sites = [
         spec(

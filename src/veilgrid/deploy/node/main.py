@@ -220,7 +220,7 @@ class DailyRunner:
         Returns the settings. It is called before each planning run, so edited files take effect.
     options
         The options of each run; ``keeps_serving`` is ignored.
-    rehearsals
+    trial_run_count
         If positive, plan this many days without waiting for gate closures, and then exit.
     """
 
@@ -229,14 +229,14 @@ class DailyRunner:
         read_settings: Callable[[], Settings],
         options: RunOptions,
         status_registry: StatusRegistry,
-        rehearsals: int = 0,
+        trial_run_count: int = 0,
     ) -> None:
         self._read_settings, self._options, self._status_registry = (
             read_settings,
             options,
             status_registry,
         )
-        self._rehearsals = rehearsals
+        self._trial_run_count = trial_run_count
         self._stopped = threading.Event()
         self._service = DailyInputsService(read_settings)
         self.result: dict[str, Any] = {}
@@ -269,14 +269,16 @@ class DailyRunner:
             gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
             gc.collect()
             worst_code = max(worst_code, code)
-            if code == EXIT_BUG or planned == self._rehearsals:
+            if code == EXIT_BUG or planned == self._trial_run_count:
                 return worst_code
             upcoming = next_run(self._read_settings().deployment, planning_run)
-            if self._rehearsals or not self._await_gate_closure(upcoming, run if code else None):
+            if self._trial_run_count or not self._await_gate_closure(
+                upcoming, run if code else None
+            ):
                 planning_run = upcoming
             if self._stopped.is_set():
                 break
-        return worst_code if self._rehearsals else 0
+        return worst_code if self._trial_run_count else 0
 
     def _output_folder(self, settings: Settings) -> Path:
         return self._options.out or settings.deployment_path.parent / "plans"
@@ -302,7 +304,7 @@ class DailyRunner:
         end_s = next_run(self._read_settings().deployment, planning_run).gate_closure_s
         deadline_s = end_s
         _log.info("the planning run %s is due", planning_run.name)
-        if self._rehearsals:
+        if self._trial_run_count:
             end_s, deadline_s = math.inf, time.time() + 2 * self._options.wait_s
         while True:
             try:
@@ -369,9 +371,9 @@ class DailyRunner:
         settings = snapshot_at_gate_closure(settings, planning_run, inputs)
         self._status_registry.update(warnings=(*warnings, *data_warnings(settings)))
         options = RunOptions(
-            wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
+            wait_s=self._options.wait_s if self._trial_run_count else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,
-            keeps_serving=not self._rehearsals,
+            keeps_serving=not self._trial_run_count,
             out=output_folder / planning_run.run_id,
         )
         day = DayRunner(
@@ -394,7 +396,9 @@ class DailyRunner:
         """Publish or fetch the daily inputs; return them with the run to which they belong."""
         pause = self._pause_until(end_s)
         if settings.me.role == "operator":
-            daily_inputs = self._service.publish(planning_run, pause, retries=not self._rehearsals)
+            daily_inputs = self._service.publish(
+                planning_run, pause, retries=not self._trial_run_count
+            )
         else:
             daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
         day_ahead_run = preceding_day_ahead_run(settings.deployment, planning_run)
@@ -414,7 +418,7 @@ class DailyRunner:
 
     def _pause_until(self, end_s: float) -> WaitCallback:
         """Return a function that waits for the daily inputs until a deadline, and logs why."""
-        if self._rehearsals:
+        if self._trial_run_count:
             end_s = time.time() + self._options.wait_s
         logged: set[tuple[int, str]] = set()
         warn_at_s = time.monotonic() + WAIT_WARNING_S

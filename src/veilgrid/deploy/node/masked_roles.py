@@ -1,8 +1,7 @@
 """Build each role of the ``masked`` scheme from the files of a deployment [deploy 3].
 
 In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
-validators of a ledger verify the solutions. The variable ``agreement`` holds the ledger's
-membership: the participants, their roles and their keys.
+validators of a ledger verify the solutions.
 """
 
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from veilgrid.deploy.node.role import (
     ProcessRole,
     attestation_provider,
     check_membership,
-    ledger_agreement,
+    ledger_membership,
     site_plan_json,
     with_ordering_engine,
 )
@@ -39,33 +38,33 @@ def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessR
     day = fix_run_time_and_conditional_decisions(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
-    agreement = ledger_agreement(settings, day.name, buses, day.flexible)
-    agreement = msgspec.structs.replace(agreement, timeouts=TIMEOUTS)
+    membership = ledger_membership(settings, day.name, buses, day.flexible)
+    membership = msgspec.structs.replace(membership, timeouts=TIMEOUTS)
     me, signer = settings.node, settings.signer()
     machines: list[Machine] = []
 
     def build(records: Sequence[Any]) -> Machine:
-        arguments = role_arguments(me, day, limits, agreement)
+        arguments = role_arguments(me, day, limits, membership)
         machine = build_role(me, arguments, records, signer, SystemRandomness(), verify_keys={})
-        if needs_evidence(me, agreement):
+        if needs_evidence(me, membership):
             machine = with_attestation(
-                machine, me, agreement, attestation_provider(settings), settings.policy_path
+                machine, me, membership, attestation_provider(settings), settings.policy_path
             )
         machines.append(machine)
         return machine
 
     protocol = ProtocolSpec(
-        day=agreement.day,
+        day=membership.day,
         messages=messages.MESSAGES,
         records=messages.RECORDS,
         build=build,
         peer_roles=ROLES,
-        quorum=("validator", agreement.genesis.quorum),
+        quorum=("validator", membership.genesis.quorum),
         required_roles=frozenset(),
         is_result=lambda outcome: isinstance(outcome, DayResult | DayClosed),
     )
     if settings.me.role != "site":
-        return ProcessRole(with_ordering_engine(protocol, settings, agreement))
+        return ProcessRole(with_ordering_engine(protocol, settings, membership))
     return ProcessRole(protocol, read_plans=lambda: _site_plans(machines[-1], base_mva))
 
 

@@ -1,7 +1,7 @@
 """Membership checks, day names and site plans, which all coordination schemes share [deploy 3].
 
-A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. The
-*agreement* is the ledger's membership. A bus's *edge device* is the local agent that plans the load
+A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. A
+bus's *edge device* is the local agent that plans the load
 and devices there, which make up a *site*.
 """
 
@@ -104,7 +104,7 @@ def _verify_key(entry: ProcessEntry) -> bytes:
     return bytes.fromhex(entry.verify_key)
 
 
-def ledger_agreement(
+def ledger_membership(
     settings: Settings, name: str, buses: Sequence[str], flexible: Sequence[int]
 ) -> LedgerMembership:
     """Return the membership of a day's ledger, which is the same in every process's files.
@@ -126,7 +126,7 @@ def ledger_agreement(
 
 
 def with_ordering_engine(
-    protocol: ProtocolSpec, settings: Settings, agreement: LedgerMembership
+    protocol: ProtocolSpec, settings: Settings, membership: LedgerMembership
 ) -> ProtocolSpec:
     """Add CometBFT to a validator's protocol if the deployment's ledger runs on it.
 
@@ -135,13 +135,13 @@ def with_ordering_engine(
     SetupError
         CometBFT or the Python packages for its interface are not installed.
     """
-    if not agreement.uses_cometbft or settings.me.role != "validator":
+    if not membership.uses_cometbft or settings.me.role != "validator":
         return protocol
     try:
         from veilgrid.deploy.cometbft.validator import with_cometbft
     except ImportError:
         raise SetupError("a ledger on CometBFT needs the extra veilgrid[cometbft]") from None
-    return with_cometbft(protocol, settings, agreement)
+    return with_cometbft(protocol, settings, membership)
 
 
 def attestation_provider(settings: Settings) -> Provider:

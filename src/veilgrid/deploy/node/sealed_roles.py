@@ -3,7 +3,7 @@
 Parties, sites and the settlement agent come from the factories that a local run uses. This module
 supplies their arguments from the folder's files, and adds the ledger and attestation if configured.
 
-A *sealed day* is one planning run, and its *agreement* is the list of participants with their
+A *sealed day* is one planning run, and its ``day_config`` is the list of participants with their
 public keys. A *group* is the sites of one process. The *settlement agent* collects and pays out the
 sites' payments, and runs in the operator's process.
 """
@@ -23,7 +23,7 @@ from veilgrid.deploy.node.role import (
     ProcessRole,
     attestation_provider,
     check_membership,
-    ledger_agreement,
+    ledger_membership,
     node_by_bus,
     nodes_with_role,
     run_name,
@@ -56,7 +56,7 @@ from veilgrid.sealed.ledger.roles import (
     SealedOperator,
     SealedValidator,
 )
-from veilgrid.sealed.messages import AgentOutcome, Agreement, PartyOutcome
+from veilgrid.sealed.messages import AgentOutcome, DayConfig, PartyOutcome
 from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
@@ -77,14 +77,14 @@ def derive_encryption_key(verify_key: bytes) -> bytes:
     return bytes(VerifyKey(verify_key).to_curve25519_public_key())
 
 
-def _sealed_agreement(settings: Settings, inputs: SealedInputs) -> Agreement:
+def _day_config(settings: Settings, inputs: SealedInputs) -> DayConfig:
     """Return the membership of a sealed day, which is the same in every process's files."""
     keys = {entry.node: bytes.fromhex(entry.verify_key) for entry in settings.deployment.process}
     groups, parties = node_by_bus(settings), nodes_with_role(settings, "party")
     node_of_bus = {bus: groups[name] for bus, name in enumerate(inputs.buses)}
     degree = settings.deployment.degree
     agent = next(iter(nodes_with_role(settings, "operator")), None)
-    return Agreement(
+    return DayConfig(
         session_name(settings, inputs.day),
         tuple(NodeId(name) for name in parties),
         (len(parties) - 1) // 2 if degree is None else degree,
@@ -100,11 +100,11 @@ def build_sealed_role(settings: Settings) -> ProcessRole:
     """Return the protocol and the result readers of this process for one day."""
     inputs = read_sealed_inputs(settings)
     check_membership(settings, inputs.buses, SEALED_ROLES, is_flexible=bool(inputs.public.flexible))
-    agreement, ledger = _sealed_agreement(settings, inputs), _optional_ledger(settings, inputs)
+    day_config, ledger = _day_config(settings, inputs), _optional_ledger(settings, inputs)
     if settings.me.role == "operator":
-        return _operator_role(settings, inputs, agreement, ledger)
+        return _operator_role(settings, inputs, day_config, ledger)
     if settings.me.role == "validator":
-        return _validator_role(settings, inputs, agreement)
+        return _validator_role(settings, inputs, day_config)
     is_site = settings.me.role == "site"
     site_outcomes: list[SiteOutcome] = []
 
@@ -118,10 +118,10 @@ def build_sealed_role(settings: Settings) -> ProcessRole:
 
     def build_unattested(records: Sequence[Any]) -> Machine:
         if not is_site:
-            party = _build_party(settings, agreement, inputs, records)
+            party = _build_party(settings, day_config, inputs, records)
             return party if ledger is None else ReportingParty(party, ledger)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
-        group = _build_sites(settings, agreement, inputs, site_records)
+        group = _build_sites(settings, day_config, inputs, site_records)
         if ledger is None:
             return group
         return RecordingSites(settings.node, group, ledger, settings.signer(), records)
@@ -186,7 +186,7 @@ def _optional_ledger(settings: Settings, inputs: SealedInputs) -> LedgerMembersh
     """Return the membership of a sealed day's ledger; None if the deployment has none."""
     if not nodes_with_role(settings, "validator"):
         return None
-    return ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
+    return ledger_membership(settings, inputs.day, inputs.buses, inputs.public.flexible)
 
 
 def _with_ledger_evidence(
@@ -223,11 +223,11 @@ def _timeout_ns(settings: Settings) -> int:
 
 
 def _build_party(
-    settings: Settings, agreement: Agreement, inputs: SealedInputs, records: Sequence[Any]
+    settings: Settings, day_config: DayConfig, inputs: SealedInputs, records: Sequence[Any]
 ) -> TaskRunner:
     signer = settings.signer()
     arguments = assembly.PartyArguments(
-        assembly.PackedAgreement.of(agreement),
+        assembly.PackedDayConfig.of(day_config),
         pack_public(inputs.public),
         derive_decryption_key(signer).reveal_to(settings.node),
         _timeout_ns(settings),
@@ -242,11 +242,11 @@ def _build_party(
 
 
 def _build_sites(
-    settings: Settings, agreement: Agreement, inputs: SealedInputs, records: Sequence[Any]
+    settings: Settings, day_config: DayConfig, inputs: SealedInputs, records: Sequence[Any]
 ) -> SiteGroup:
     signer = settings.signer()
     arguments = assembly.SiteArguments(
-        assembly.PackedAgreement.of(agreement),
+        assembly.PackedDayConfig.of(day_config),
         pack_public(inputs.public),
         {bus: pack_site(site) for bus, site in inputs.sites.items()},
         {bus: encode_doubles(plan) for bus, plan in inputs.standalone_plans.items()},
@@ -257,13 +257,13 @@ def _build_sites(
 
 
 def _operator_role(
-    settings: Settings, inputs: SealedInputs, agreement: Agreement, ledger: LedgerMembership | None
+    settings: Settings, inputs: SealedInputs, day_config: DayConfig, ledger: LedgerMembership | None
 ) -> ProcessRole:
     """Return the role of the operator, which learns all payments and has them recorded."""
     signer, me = settings.signer(), settings.node
     machines: list[SettlingOperator | SettlementAgent] = []
     arguments = assembly.AgentArguments(
-        assembly.PackedAgreement.of(agreement),
+        assembly.PackedDayConfig.of(day_config),
         inputs.public.public_parameters.price_unit,
         signer.seed.reveal_to(me),
     )
@@ -275,7 +275,7 @@ def _operator_role(
         if ledger is not None:
             ledger_records = [record for record in records if not isinstance(record, AgentRecord)]
             reports = ReportCollector(
-                ledger.day, agreement.parties, agreement.degree, ledger_records
+                ledger.day, day_config.parties, day_config.degree, ledger_records
             )
             recorder = SealedOperator(me, ledger, reports, signer, ledger_records)
             machine = SettlingOperator(agent, recorder, ledger, ledger_records)
@@ -308,13 +308,13 @@ def _operator_role(
     return ProcessRole(protocol, read_plans=plan, buses=inputs.buses)
 
 
-def _validator_role(settings: Settings, inputs: SealedInputs, agreement: Agreement) -> ProcessRole:
+def _validator_role(settings: Settings, inputs: SealedInputs, day_config: DayConfig) -> ProcessRole:
     """Return the role of a validator of a sealed day's ledger."""
-    ledger = ledger_agreement(settings, inputs.day, inputs.buses, inputs.public.flexible)
+    ledger = ledger_membership(settings, inputs.day, inputs.buses, inputs.public.flexible)
     signer, me, exports = settings.signer(), settings.node, list[bytes]()
 
     def build(records: Sequence[Any]) -> Machine:
-        reports = ReportCollector(ledger.day, agreement.parties, agreement.degree, records)
+        reports = ReportCollector(ledger.day, day_config.parties, day_config.degree, records)
         replica_records = [
             record for record in records if not isinstance(record, OFF_LEDGER_RECORDS)
         ]

@@ -49,10 +49,11 @@ def local_node_files(folder: Path) -> list[Path]:
     local_files = []
     for path in node_files(folder):
         settings = read_settings(path)
+        # The file with the suffix .seed holds the private signing key.
         if (settings.keys_folder / f"{settings.me.node}.seed").is_file():
             local_files.append(path)
     if not local_files:
-        advice = "import a bundle with `veilgrid join`"
+        advice = "run `veilgrid join` to create keys and to install the operator's certificates"
         raise InputError([Finding(str(folder), "holds the keys of no process", advice)])
     return local_files
 

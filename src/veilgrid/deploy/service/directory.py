@@ -32,9 +32,7 @@ class RecordedDay(NamedTuple):
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
     """Return those buses of a site process that belong to members, leaving out vacant ones."""
     return [
-        bus
-        for bus in buses
-        if not _is_run_by_operator(node) or bus in deployment.operator_run_members
+        bus for bus in buses if not _is_run_by_operator(node) or bus in deployment.hosted_members
     ]
 
 

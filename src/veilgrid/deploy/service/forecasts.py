@@ -33,7 +33,7 @@ LOAD, REACTIVE = "load", "reactive"
 _COVERAGE_MIN: Final = 0.5
 
 
-class BidForecast(NamedTuple):
+class SiteForecast(NamedTuple):
     """The day to bid, its error samples (sample, interval; per-unit), and warnings.
 
     The errors of a bus's net demand are under its name, and their parts under :func:`error_key`.
@@ -49,9 +49,9 @@ def error_key(bus: str, part: str) -> str:
     return f"{bus}\x1f{part}"
 
 
-def forecast_bid(
+def forecast_site(
     settings: Settings, scenario: Scenario, dated_tables: Collection[str]
-) -> BidForecast:
+) -> SiteForecast:
     """Forecast every series of the process's sites that has a day of readings in two weeks.
 
     The other series keep their values, and so do the ``dated_tables``, which the member has
@@ -90,7 +90,7 @@ def forecast_bid(
             "(see docs/member.md)"
         )
     if not with_history:
-        return BidForecast(scenario, {}, warnings)
+        return SiteForecast(scenario, {}, warnings)
     all_missing = np.full(start + count, np.nan)
     series = dict.fromkeys(typical, all_missing)
     series |= {key: np.append(readings[key], all_missing[start:]) for key in with_history}
@@ -127,7 +127,7 @@ def forecast_bid(
             forecast.load_errors[row],
         )
         errors[error_key(bus, REACTIVE)] = derived if is_derived else forecast.reactive_errors[row]
-    return BidForecast(expected, errors, warnings)
+    return SiteForecast(expected, errors, warnings)
 
 
 def _reactive_ratio(typical: dict[SeriesKey, Floats], bus: str) -> float:

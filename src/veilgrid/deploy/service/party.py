@@ -114,7 +114,7 @@ class PartyService(JobHost):
             verify_keys=self.verify_keys(),
             randomness=SystemRandomness(),
             gateways=(),  # No node is trusted to declare a site's input missing.
-            intake_ns=round(input_timeout_s * 1e9),
+            input_timeout_ns=round(input_timeout_s * 1e9),
             # A party that has all inputs must wait longer than one that still expects some.
             timeout_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),
         )

@@ -218,11 +218,11 @@ def party_rejection_reason(directory: Directory, job: BillJob) -> str:
     Fees, shares and the members whose sites the operator runs (``hosted_members``) may have changed
     since the period, so it leaves those to the members.
     """
-    deployment = replace(directory.settings.deployment, operator_run_members=())
+    deployment = replace(directory.settings.deployment, hosted_members=())
     operator_run_buses = [
         a.bus for a in job.accounts.values() if not member_buses(deployment, a.node, [a.bus])
     ]
-    deployment = replace(deployment, operator_run_members=tuple(operator_run_buses))
+    deployment = replace(deployment, hosted_members=tuple(operator_run_buses))
     return _check_well_formed(directory, job) or _check_against_daily_inputs(
         directory, deployment, job
     )

@@ -199,7 +199,7 @@ class BulkBatch:
         The engine, or its cleartext counterpart.
     data : (client, element, 2)
         This party's shares.
-    is_counted, is_replaced : (client,)
+    is_counted, uses_fallback : (client,)
         Whether a client's own input counts, and whether its fallback is used instead.
     flags
         The reason for each rejected client: ``missing``, ``unreadable``, ``contradictory`` or
@@ -214,7 +214,7 @@ class BulkBatch:
     layout: Layout
     data: UInt64Array | BlockwiseShares
     is_counted: Mask
-    is_replaced: Mask
+    uses_fallback: Mask
     flags: dict[str, str] = field(default_factory=dict)
     pads: UInt64Array = field(default_factory=lambda: np.zeros((0, 2), np.uint64))
 
@@ -250,7 +250,7 @@ class BulkBatch:
             layout=self.layout.for_rows(rows),
             data=shares,
             is_counted=self.is_counted[rows],
-            is_replaced=self.is_replaced[rows],
+            uses_fallback=self.uses_fallback[rows],
         )
 
     def _project(self, name: str, factors: UInt64Array) -> UInt64Array:
@@ -275,7 +275,7 @@ class BulkBatch:
         factors = encode_words(weights.reshape(-1)).reshape(*weights.shape, 2)
         values = self._project(name, factors)
         lower = np.broadcast_to(np.asarray(part.lower, np.int64), self.is_counted.shape)
-        offsets = encode_words(np.where(self.is_counted | self.is_replaced, lower, 0))
+        offsets = encode_words(np.where(self.is_counted | self.uses_fallback, lower, 0))
         return self.mpc.wrap(PRIME_FIELD.add(values, offsets), part.bound)
 
     def rows(self, name: str) -> Shares:

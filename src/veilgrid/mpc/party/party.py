@@ -75,7 +75,7 @@ class Party:
         The computation to run.
     signer, verify_keys
         This party's signing key, and every party's verification key.
-    mailbox, intake_ns
+    mailbox, input_timeout_ns
         The store for clients' secret-shared inputs, and the duration of the input phase (*intake*),
         after which the program starts without the missing ones.
     session
@@ -102,7 +102,7 @@ class Party:
         verify_keys: Mapping[NodeId, bytes],
         randomness: Randomness,
         mailbox: Mailbox | None = None,
-        intake_ns: int = 0,
+        input_timeout_ns: int = 0,
         session: bytes = b"session",
         public: bytes = b"",
         timeout_ns: int = 10_000_000_000,
@@ -116,7 +116,7 @@ class Party:
         self._numbers = {name: index + 1 for index, name in enumerate(parties)}
         self.program, self._signer, self._keys = program, signer, dict(verify_keys)
         self.randomness, self.session, self._public = randomness, session, public
-        self._mailbox, self._intake_ns = mailbox, intake_ns
+        self._mailbox, self._input_timeout_ns = mailbox, input_timeout_ns
         self.timeout_ns, self._retry_count = timeout_ns, retry_count
         self._previous_keys, self._preprocessing = previous_keys, preprocessing
         self.state = PartyState(
@@ -158,8 +158,8 @@ class Party:
             return []
         state.is_started = True
         is_waiting = mailbox is not None and len(mailbox.received) < len(mailbox.clients)
-        if is_waiting and not is_intake_over and self._intake_ns > 0:
-            return [SetTimer(_INTAKE, self._intake_ns)]
+        if is_waiting and not is_intake_over and self._input_timeout_ns > 0:
+            return [SetTimer(_INTAKE, self._input_timeout_ns)]
         state.coroutine = self._run_session()
         return [*self._advance(None), *self._advance_if_complete()]
 

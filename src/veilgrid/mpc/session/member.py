@@ -76,7 +76,7 @@ class CommitteeMember:
         missing. By default this is only the coordinator.
     records
         The journal records, oldest first.
-    intake_ns, timeout_ns, retry_count
+    input_timeout_ns, timeout_ns, retry_count
         See :class:`~veilgrid.mpc.party.party.Party`.
     mailbox_of
         Creates the mailbox of a round; large batches of clients use a subclass.
@@ -96,7 +96,7 @@ class CommitteeMember:
         randomness: Randomness,
         gateways: Sequence[NodeId] | None = None,
         records: Sequence[Record] = (),
-        intake_ns: int = 1_000_000_000,
+        input_timeout_ns: int = 1_000_000_000,
         timeout_ns: int = 10_000_000_000,
         retry_count: int = 3,
         mailbox_of: Callable[..., Mailbox] = Mailbox,
@@ -106,7 +106,7 @@ class CommitteeMember:
         self._gateways = (coordinator,) if gateways is None else tuple(gateways)
         self._coordinator, self._program_of, self._clients = coordinator, program_of, dict(clients)
         self._decryption_key, self._signer, self._keys = decryption_key, signer, dict(verify_keys)
-        self._randomness, self._intake_ns = randomness, intake_ns
+        self._randomness, self._input_timeout_ns = randomness, input_timeout_ns
         self._timeout_ns, self._retry_count = timeout_ns, retry_count
         self.last: RoundEntered | None = None
         self._verdict: RoundVerdict | None = None
@@ -219,7 +219,7 @@ class CommitteeMember:
             verify_keys=self._keys,
             randomness=self._randomness,
             mailbox=self._mailbox,
-            intake_ns=self._intake_ns,
+            input_timeout_ns=self._input_timeout_ns,
             session=session,
             timeout_ns=self._timeout_ns,
             retry_count=self._retry_count,

@@ -167,20 +167,20 @@ class RoundTimeouts(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    intake_ns
+    input_timeout_ns
         How long a member waits for the clients' submissions.
     timeout_ns, retry_count
         The timeout before a missing message is requested again, and the number of requests.
     """
 
-    intake_ns: int = 5_000_000_000
+    input_timeout_ns: int = msgspec.field(default=5_000_000_000, name="intake_ns")
     timeout_ns: int = msgspec.field(default=10_000_000_000, name="patience_ns")
     retry_count: int = msgspec.field(default=3, name="patience_count")
 
     @property
     def verdicts_ns(self) -> int:
         """The coordinator's timeout, longer than a member takes to abort on a silent party."""
-        return self.intake_ns + (self.retry_count + 4) * self.timeout_ns
+        return self.input_timeout_ns + (self.retry_count + 4) * self.timeout_ns
 
 
 def secure_round(
@@ -410,7 +410,7 @@ def _build_machines(
             signer=signers[name],
             verify_keys=keys,
             randomness=committee.randomness,
-            intake_ns=timeouts.intake_ns,
+            input_timeout_ns=timeouts.input_timeout_ns,
             timeout_ns=timeouts.timeout_ns,
             retry_count=timeouts.retry_count,
             mailbox_of=mailbox_of,
@@ -498,7 +498,7 @@ def build_member(
         verify_keys=verify_keys,
         randomness=randomness,
         records=records,
-        intake_ns=arguments.timing.intake_ns,
+        input_timeout_ns=arguments.timing.input_timeout_ns,
         timeout_ns=arguments.timing.timeout_ns,
         retry_count=arguments.timing.retry_count,
         mailbox_of=task.mailboxes(),

@@ -11,7 +11,7 @@ collects and pays out the sites' payments. The *operator* proposes the ledger's 
 *validators* are its pBFT replicas. A *price unit* is the highest tariff, rounded up to a power of
 two.
 
-Up to ``degree`` parties may be corrupt. The ``agreement`` is the ledger's membership, in which each
+Up to ``degree`` parties may be corrupt. In the ledger's membership, each
 site is a *client*, and a ``view`` is the ledger's state of one day. The record has two *steps*,
 which the ledger calls iterations: one for the public outputs and one for the commitments.
 """
@@ -170,13 +170,13 @@ def sign_commitment(
     )
 
 
-def is_authentic(signed: SignedCommitment, agreement: LedgerMembership) -> bool:
+def is_authentic(signed: SignedCommitment, membership: LedgerMembership) -> bool:
     """Return whether a site of the day signed this commitment."""
-    if signed.day != agreement.day or signed.site not in agreement.process_by_bus:
+    if signed.day != membership.day or signed.site not in membership.process_by_bus:
         return False
     if len(signed.commitment) != COMMITMENT_LENGTH:
         return False
-    key = agreement.keys[agreement.process_by_bus[signed.site]]
+    key = membership.keys[membership.process_by_bus[signed.site]]
     return verify(key, COMMITMENT_DOMAIN, _payload(signed), signed.signature)
 
 

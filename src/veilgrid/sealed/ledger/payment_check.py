@@ -36,7 +36,7 @@ class SettlingOperator:
     ----------
     agent, recorder
         The state machines of the settlement agent and of the ledger's operator.
-    agreement
+    membership
         The membership and settings of the ledger.
     records
         The journal records from before a restart.
@@ -46,10 +46,10 @@ class SettlingOperator:
         self,
         agent: SettlementAgent,
         recorder: SealedOperator,
-        agreement: LedgerMembership,
+        membership: LedgerMembership,
         records: Sequence[Any] = (),
     ) -> None:
-        self.agent, self.recorder, self._agreement = agent, recorder, agreement
+        self.agent, self.recorder, self._membership = agent, recorder, membership
         salt_records = [record for record in records if isinstance(record, CommitmentSalts)]
         self._salts = {
             site: salt for salt_record in salt_records for site, salt in salt_record.salts.items()
@@ -85,16 +85,16 @@ class SettlingOperator:
 
     def _store_salts(self, sender: NodeId, message: CommitmentSalts) -> list[Effect]:
         """Store the salts of the sender's own sites."""
-        agreement = self._agreement
+        membership = self._membership
         salts = {
             site: salt
             for site, salt in message.salts.items()
-            if agreement.process_by_bus.get(site) == sender and self._salts.get(site) != salt
+            if membership.process_by_bus.get(site) == sender and self._salts.get(site) != salt
         }
-        if message.day != agreement.day or not salts:
+        if message.day != membership.day or not salts:
             return []
         self._salts |= salts
-        return [Persist(CommitmentSalts(agreement.day, salts))]
+        return [Persist(CommitmentSalts(membership.day, salts))]
 
     def accounts(self, substation: int) -> list[dict[str, Any]]:
         """Return each site's payment, and the status of its commitment under the key ``pledge``.
@@ -102,7 +102,7 @@ class SettlingOperator:
         The ``substation`` receives the sum of all other payments, to which nobody commits.
         """
         payments = self.agent.outcome.payments if self.agent.outcome else {}
-        names = self._agreement.buses
+        names = self._membership.buses
         return [
             {
                 "site": names[bus],

@@ -8,7 +8,7 @@ parties' report, and mark sites whose entries do not match as missing.
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
 gate closure. The *operator* is the ledger client that proposes entries, and the *validators* are
-the pBFT replicas. The ``agreement`` is the ledger's membership and settings, and a ``view`` is its
+the pBFT replicas. A ``view`` is the ledger's
 state of this day. The record has two steps, which the ledger calls iterations: step 1 holds the
 digest of the public outputs, and step 2 that of the commitments. Up to ``degree`` parties may be
 corrupt. A state machine performs no I/O: ``handle`` takes an event and returns effects, which send
@@ -81,14 +81,14 @@ _RECORD_TIMEOUT_FACTOR: Final = 4
 class ReportingParty:
     """A party that reports the result of its day to the operator and the validators."""
 
-    def __init__(self, party: TaskRunner, agreement: LedgerMembership) -> None:
-        self.party, self._agreement = party, agreement
+    def __init__(self, party: TaskRunner, membership: LedgerMembership) -> None:
+        self.party, self._membership = party, membership
         self._report: ResultReport | None = None
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        agreement = self._agreement
-        recipients = (agreement.operator, *agreement.validators)
+        membership = self._membership
+        recipients = (membership.operator, *membership.validators)
         if isinstance(event, Received) and isinstance(event.message, ResendRequest):
             can_answer = event.sender in recipients and self._report is not None
             return [Send(event.sender, self._report)] if can_answer else []
@@ -97,10 +97,10 @@ class ReportingParty:
             match effect:
                 case Decide(PartyOutcome() as outcome):
                     self._report = ResultReport.of(
-                        agreement.day, agreement.buses, self.party, outcome
+                        membership.day, membership.buses, self.party, outcome
                     )
                 case Decide(AbortNotice()):
-                    self._report = ResultReport.without_result(agreement.day)
+                    self._report = ResultReport.without_result(membership.day)
             if isinstance(effect, Decide) and self._report is not None:
                 effects += send_all(recipients, self._report)
             effects.append(effect)
@@ -112,8 +112,8 @@ class Recorder(ABC):
 
     view: DayView
 
-    def __init__(self, agreement: LedgerMembership) -> None:
-        self._agreement, self._is_over = agreement, False
+    def __init__(self, membership: LedgerMembership) -> None:
+        self._membership, self._is_over = membership, False
         self._done: set[tuple[Any, ...]] = set()
 
     def handle(self, event: Event) -> list[Effect]:
@@ -144,7 +144,7 @@ class Recorder(ABC):
     def _stop(self) -> list[Effect]:
         """End a day that has nothing to record."""
         self._is_over = True
-        day = self._agreement.day.encode()
+        day = self._membership.day.encode()
         return [Decide(AbortNotice(day, 0, "the day ended without a result", []))]
 
 
@@ -160,22 +160,22 @@ class RecordingSites(Recorder):
         self,
         me: NodeId,
         group: SiteGroup,
-        agreement: LedgerMembership,
+        membership: LedgerMembership,
         signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
-        super().__init__(agreement)
+        super().__init__(membership)
         self.group, self._signer = group, signer
         self._clients = [
-            client_of(bus) for bus, process in agreement.process_by_bus.items() if process == me
+            client_of(bus) for bus, process in membership.process_by_bus.items() if process == me
         ]
-        self._ledger = LedgerClient(me, agreement, self._clients, signer, records)
+        self._ledger = LedgerClient(me, membership, self._clients, signer, records)
         self.view = self._ledger.view
         self._commitments: list[SignedCommitment] = []
         self._outcome: SiteOutcome | None = None
 
     def _receive(self, event: Event) -> list[Effect]:
-        agreement = self._agreement
+        membership = self._membership
         match event:
             case TimerFired(name) if name == START:
                 return [*self._ledger.start(), *self._forward(event)]
@@ -184,7 +184,7 @@ class RecordingSites(Recorder):
             case TimerFired(name) if name == _RECORD_TIMER:
                 return self._finish(is_recorded=False)
             case Received(sender, ResendRequest()):
-                is_recorder = sender in (agreement.operator, *agreement.validators)
+                is_recorder = sender in (membership.operator, *membership.validators)
                 return self._send_commitments([sender]) if is_recorder and self._commitments else []
             case Received() | TimerFired():
                 effects = self._ledger.handle(event)
@@ -201,28 +201,28 @@ class RecordingSites(Recorder):
         return effects
 
     def _on_outcome(self, outcome: SiteOutcome) -> list[Effect]:
-        agreement, salts = self._agreement, self.group.salts()
+        membership, salts = self._membership, self.group.salts()
         self._outcome = outcome
         self._commitments = [
             sign_commitment(
-                agreement.day, site, round(outcome.payments[bus] * 1e6), salts[bus], self._signer
+                membership.day, site, round(outcome.payments[bus] * 1e6), salts[bus], self._signer
             )
-            for bus, site in enumerate(agreement.buses)
+            for bus, site in enumerate(membership.buses)
             if bus in outcome.payments
         ]
-        timeout_ns = _RECORD_TIMEOUT_FACTOR * agreement.timeouts.bids_ns
+        timeout_ns = _RECORD_TIMEOUT_FACTOR * membership.timeouts.bids_ns
         effects: list[Effect] = [SetTimer(_RECORD_TIMER, timeout_ns)]
-        return [*effects, *self._send_commitments((agreement.operator, *agreement.validators))]
+        return [*effects, *self._send_commitments((membership.operator, *membership.validators))]
 
     def _send_commitments(self, recipients: Sequence[str]) -> list[Effect]:
         """Send the commitments, and their salts to the operator, which knows the amounts."""
-        agreement, salts = self._agreement, self.group.salts()
-        site_salts = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
-        salts_message = CommitmentSalts(agreement.day, site_salts)
+        membership, salts = self._membership, self.group.salts()
+        site_salts = {site: salts[bus] for bus, site in enumerate(membership.buses) if bus in salts}
+        salts_message = CommitmentSalts(membership.day, site_salts)
         effects = send_all(
-            [name for name in recipients if name == agreement.operator], salts_message
+            [name for name in recipients if name == membership.operator], salts_message
         )
-        return [*effects, *send_all(recipients, CommitmentBatch(agreement.day, self._commitments))]
+        return [*effects, *send_all(recipients, CommitmentBatch(membership.day, self._commitments))]
 
     def _take_due_actions(self) -> list[Effect]:
         """Write any entries that are due, and check whether the record is complete."""
@@ -234,13 +234,13 @@ class RecordingSites(Recorder):
         effects: list[Effect] = []
         digests = self.group.bid_digests
         for client in self._clients if view.is_bidding else []:
-            bus = self._agreement.buses.index(bus_of(client))
+            bus = self._membership.buses.index(bus_of(client))
             if client in view.bids or bus not in digests:
                 continue
-            if self._agreement.is_attested and client not in view.admitted:
+            if self._membership.is_attested and client not in view.admitted:
                 continue
             if self._is_first_time("bid", client):
-                bid = Bid(self._agreement.day, digests[bus])
+                bid = Bid(self._membership.day, digests[bus])
                 effects += self._ledger.clients.submit(client, bid)
         return effects
 
@@ -260,17 +260,17 @@ class SealedOperator(Recorder):
     def __init__(
         self,
         me: NodeId,
-        agreement: LedgerMembership,
+        membership: LedgerMembership,
         reports: ReportCollector,
         signer: SupportsSigning,
         records: Sequence[Any],
     ) -> None:
-        super().__init__(agreement)
+        super().__init__(membership)
         self.me, self.reports, self._are_bids_late = me, reports, False
         ledger_records = [
             record for record in records if not isinstance(record, OFF_LEDGER_RECORDS)
         ]
-        self._ledger = LedgerClient(me, agreement, [str(me)], signer, ledger_records)
+        self._ledger = LedgerClient(me, membership, [str(me)], signer, ledger_records)
         self.view = self._ledger.view
         batches = [record for record in records if isinstance(record, CommitmentBatch)]
         self.commitments = {
@@ -278,12 +278,14 @@ class SealedOperator(Recorder):
         }
 
     def _receive(self, event: Event) -> list[Effect]:
-        agreement = self._agreement
+        membership = self._membership
         match event:
             case TimerFired(name) if name == START:
-                flexible = {agreement.buses[index] for index in agreement.flexible}
-                inflexible = tuple(client_of(bus) for bus in agreement.buses if bus not in flexible)
-                opening = OpenDay(agreement.day, agreement.clients, 0, inflexible)
+                flexible = {membership.buses[index] for index in membership.flexible}
+                inflexible = tuple(
+                    client_of(bus) for bus in membership.buses if bus not in flexible
+                )
+                opening = OpenDay(membership.day, membership.clients, 0, inflexible)
                 return [*self._ledger.start(), *self._ledger.clients.submit(str(self.me), opening)]
             case TimerFired(name) if name == RETRY_TIMER:
                 return (
@@ -298,7 +300,7 @@ class SealedOperator(Recorder):
                 return self.reports.record(sender, report)
             case Received(sender, CommitmentBatch() as batch):
                 return self._store_commitments(sender, batch)
-            case Received(sender, ResendRequest()) if sender in agreement.validators:
+            case Received(sender, ResendRequest()) if sender in membership.validators:
                 return send_all([sender], self._collected_commitments())
             case Received() | TimerFired():
                 return self._ledger.handle(event) or []
@@ -306,24 +308,24 @@ class SealedOperator(Recorder):
 
     def _store_commitments(self, sender: NodeId, batch: CommitmentBatch) -> list[Effect]:
         """Store the first commitment of each site."""
-        agreement = self._agreement
-        new = _new_commitments(batch, sender, agreement, self.commitments)
+        membership = self._membership
+        new = _new_commitments(batch, sender, membership, self.commitments)
         self.commitments |= {signed.site: signed for signed in new}
-        return [Persist(CommitmentBatch(agreement.day, new))] if new else []
+        return [Persist(CommitmentBatch(membership.day, new))] if new else []
 
     def _collected_commitments(self) -> CommitmentBatch:
         present = [bus_of(client) for client in self.view.active_sites]
         commitments = [self.commitments[bus] for bus in present if bus in self.commitments]
-        return CommitmentBatch(self._agreement.day, commitments)
+        return CommitmentBatch(self._membership.day, commitments)
 
     def _request_missing(self) -> list[Effect]:
         """Request the messages that were lost in a restart or never arrived."""
-        request, effects = ResendRequest(self._agreement.day), list[Effect]()
+        request, effects = ResendRequest(self._membership.day), list[Effect]()
         if self.reports.accepted is None:
             effects += send_all(self.reports.parties, request)
         processes = {
-            self._agreement.process_by_bus[bus]
-            for bus in self._agreement.buses
+            self._membership.process_by_bus[bus]
+            for bus in self._membership.buses
             if bus not in self.commitments and client_of(bus) not in self.view.excluded
         }
         return (
@@ -333,7 +335,7 @@ class SealedOperator(Recorder):
         )
 
     def _take_due_actions(self) -> list[Effect]:
-        view, report, day = self.view, self.reports.accepted, self._agreement.day
+        view, report, day = self.view, self.reports.accepted, self._membership.day
         if self._is_over or report is None:
             return []
         if not report.outputs_digest:
@@ -353,7 +355,7 @@ class SealedOperator(Recorder):
         collected = self._collected_commitments().commitments
         if len(collected) < len(view.active_sites):
             return []
-        sends = send_all(self._agreement.validators, CommitmentBatch(day, collected))
+        sends = send_all(self._membership.validators, CommitmentBatch(day, collected))
         proposal = self._propose(payments_proposal(day, collected))
         return [*sends, *proposal] if proposal else []
 
@@ -362,10 +364,10 @@ class SealedOperator(Recorder):
         due = {client_of(bus) for bus in report.bids} - set(self.view.excluded)
         effects: list[Effect] = []
         if self._is_first_time("wait"):
-            effects.append(SetTimer(_BIDS_TIMER, self._agreement.timeouts.bids_ns))
+            effects.append(SetTimer(_BIDS_TIMER, self._membership.timeouts.bids_ns))
         is_due = due <= set(self.view.bids) or self._are_bids_late
         if is_due and self.view.bids and self._is_first_time("close"):
-            effects += self._ledger.clients.submit(str(self.me), CloseBids(self._agreement.day))
+            effects += self._ledger.clients.submit(str(self.me), CloseBids(self._membership.day))
         return effects
 
     def _propose(self, proposal: ProposeIteration) -> list[Effect]:
@@ -384,11 +386,11 @@ class SealedValidator(Recorder):
     def __init__(
         self,
         replica: DayReplica,
-        agreement: LedgerMembership,
+        membership: LedgerMembership,
         reports: ReportCollector,
         records: Sequence[Any] = (),
     ) -> None:
-        super().__init__(agreement)
+        super().__init__(membership)
         self._replica, self.reports, self.view = replica, reports, replica.view
         batches = [record for record in records if isinstance(record, CommitmentBatch)]
         self._received_commitments = {
@@ -398,26 +400,26 @@ class SealedValidator(Recorder):
         self._are_commitments_late = False
 
     def __getattr__(self, name: str) -> Any:
-        """Forward attribute access to the replica, which the attestation gate needs."""
+        """Forward attribute access to the replica, for the wrapper that checks attestation."""
         if name == "_replica":
             raise AttributeError(name)
         return getattr(self._replica, name)
 
     def _receive(self, event: Event) -> list[Effect]:
-        agreement = self._agreement
+        membership = self._membership
         match event:
             case Received(sender, ResultReport() as report):
                 return self.reports.record(sender, report)
-            case Received(sender, CommitmentBatch() as batch) if sender == agreement.operator:
-                if batch.day == agreement.day:
+            case Received(sender, CommitmentBatch() as batch) if sender == membership.operator:
+                if batch.day == membership.day:
                     self._proposed_commitments = [
-                        signed for signed in batch.commitments if is_authentic(signed, agreement)
+                        signed for signed in batch.commitments if is_authentic(signed, membership)
                     ]
                 return []
             case Received(sender, CommitmentBatch() as batch):
-                new = _new_commitments(batch, sender, agreement, self._received_commitments)
+                new = _new_commitments(batch, sender, membership, self._received_commitments)
                 self._received_commitments |= {signed.site: signed for signed in new}
-                return [Persist(CommitmentBatch(agreement.day, new))] if new else []
+                return [Persist(CommitmentBatch(membership.day, new))] if new else []
             case Received(_, ResendRequest()):
                 return []
             case TimerFired(name) if name == _COMMITMENTS_TIMER:
@@ -425,11 +427,11 @@ class SealedValidator(Recorder):
                 return []
         effects: list[Effect] = self._replica.handle(event)
         if isinstance(event, TimerFired) and event.name == RETRY_TIMER and not self._is_over:
-            request = ResendRequest(agreement.day)
+            request = ResendRequest(membership.day)
             if self.reports.accepted is None:
                 effects += send_all(self.reports.parties, request)
             elif self.view.iteration == 2:
-                effects += send_all([agreement.operator], request)
+                effects += send_all([membership.operator], request)
         return effects
 
     def _take_due_actions(self) -> list[Effect]:
@@ -447,11 +449,11 @@ class SealedValidator(Recorder):
             return self._mark_absent(mismatched)
         effects: list[Effect] = []
         if view.iteration == 2 and self._is_first_time("pledges"):
-            effects.append(SetTimer(_COMMITMENTS_TIMER, self._agreement.timeouts.site_ns))
+            effects.append(SetTimer(_COMMITMENTS_TIMER, self._membership.timeouts.site_ns))
         return [*effects, *self._vote_on_proposal(report), *self._mark_silent_absent()]
 
     def _mark_absent(self, clients: Iterable[str]) -> list[Effect]:
-        day, effects = self._agreement.day, list[Effect]()
+        day, effects = self._membership.day, list[Effect]()
         for client in clients:
             if self._is_first_time("absent", client):
                 effects += self._submit(ReportAbsent(day, client))
@@ -470,7 +472,7 @@ class SealedValidator(Recorder):
 
     def _vote_on_proposal(self, report: ResultReport) -> list[Effect]:
         """Check the operator's proposal against the parties' report and the commitments."""
-        proposal, day = self.view.proposal, self._agreement.day
+        proposal, day = self.view.proposal, self._membership.day
         if not isinstance(proposal, ProposeIteration):
             return []
         if self.view.iteration == 1:
@@ -496,26 +498,26 @@ class SealedValidator(Recorder):
         replica = self._replica.replica
         checkpoint_chain, records = replica.lineage, replica.service.records
         count = checkpoint_chain.stable.summary.record_count if checkpoint_chain is not None else 0
-        if checkpoint_chain is None or not _covers_day(records[:count], self._agreement.day):
+        if checkpoint_chain is None or not _covers_day(records[:count], self._membership.day):
             return []
         self._is_over = True
-        export = encode_export(self._agreement.genesis, checkpoint_chain, list(records[:count]))
+        export = encode_export(self._membership.genesis, checkpoint_chain, list(records[:count]))
         return [Decide(RecordingOutcome({"status": self._status}, export))]
 
 
 def _new_commitments(
     batch: CommitmentBatch,
     sender: NodeId,
-    agreement: LedgerMembership,
+    membership: LedgerMembership,
     known: Mapping[str, SignedCommitment],
 ) -> list[SignedCommitment]:
     """Return the authentic commitments of a process's sites for which none is known yet."""
     return [
         signed
         for signed in batch.commitments
-        if agreement.process_by_bus.get(signed.site) == sender
+        if membership.process_by_bus.get(signed.site) == sender
         and signed.site not in known
-        and is_authentic(signed, agreement)
+        and is_authentic(signed, membership)
     ]
 
 

@@ -2,8 +2,8 @@
 
 A *task* is one of the consecutive MPC computations that make up a day. An *attempt* is one run of
 the day's protocol; a timeout or a restart can begin another. Each task of each attempt has its own
-session identifier. The *agreement* lists the day's participants, and in ``groups`` the process of
-each site. The *settlement agent* collects and pays out the sites' payments.
+session identifier. The ``day_config`` lists the day's participants, and in ``groups`` the process
+of each site. The *settlement agent* collects and pays out the sites' payments.
 """
 
 from dataclasses import dataclass, field, replace
@@ -12,7 +12,7 @@ from typing import Any, Final
 from veilgrid.machine import Event, NodeId, Received
 from veilgrid.mpc.messages import RelayedBroadcast, Submission
 from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS, bus_of
-from veilgrid.sealed.messages import AbortNotice, Agreement
+from veilgrid.sealed.messages import AbortNotice, DayConfig
 
 _EARLY_MAX: Final = 256
 """The number of messages from one party that are buffered for a task or an attempt."""
@@ -29,20 +29,20 @@ class EarlyMessages:
     _next_attempt: list[Received] = field(default_factory=list)
     _counts: dict[tuple[bytes, object], int] = field(default_factory=dict)
 
-    def buffer(self, event: Event, session: bytes, agreement: Agreement, task: int) -> None:
+    def buffer(self, event: Event, session: bytes, day_config: DayConfig, task: int) -> None:
         """Buffer a message of the next task, or of the first two tasks of the next attempt."""
         if not isinstance(event, Received):
             return
-        following = replace(agreement, attempt=agreement.attempt + 1)
+        following = replace(day_config, attempt=day_config.attempt + 1)
         if session in (following.session(0), following.session(1)):
-            if self._has_room(event, session, agreement):
+            if self._has_room(event, session, day_config):
                 self._next_attempt.append(event)
-        elif session == agreement.session(task + 1) and self._has_room(event, session, agreement):
+        elif session == day_config.session(task + 1) and self._has_room(event, session, day_config):
             self._by_task.setdefault(task + 1, []).append(event)
 
-    def _has_room(self, event: Received, session: bytes, agreement: Agreement) -> bool:
+    def _has_room(self, event: Received, session: bytes, day_config: DayConfig) -> bool:
         """Count a message against its sender's quota, and return whether it fits."""
-        owner, quota = _quota_of(event, agreement)
+        owner, quota = _quota_of(event, day_config)
         count = self._counts.get((session, owner), 0)
         if count >= quota:
             return False
@@ -69,7 +69,7 @@ class EarlyMessages:
         return buffered
 
 
-def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
+def _quota_of(event: Received, day_config: DayConfig) -> tuple[object, int]:
     """Return the quota that a message counts against, and its size; zero if not allowed."""
     if not isinstance(event.message, Submission):
         return event.sender, _EARLY_MAX
@@ -77,7 +77,7 @@ def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
         bus = bus_of(event.message.client)
     except ValueError:
         return event.sender, 0
-    process = agreement.agent if bus == SETTLEMENT_AGENT_BUS else agreement.groups.get(bus)
+    process = day_config.agent if bus == SETTLEMENT_AGENT_BUS else day_config.groups.get(bus)
     return bus, int(process == event.sender)
 
 

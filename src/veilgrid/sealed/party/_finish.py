@@ -1,7 +1,7 @@
 """The outcome of a sealed day at one party, and each recipient's part of it [sealed 4.6].
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The *agreement*
+ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
 lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
 Its ``groups`` name the process of each site. With four parties, the protocol runs on three; the
 fourth is the *standby*.
@@ -15,7 +15,7 @@ from veilgrid.machine import NodeId, Received, Send
 from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS
 from veilgrid.sealed.messages import (
     AbortNotice,
-    Agreement,
+    DayConfig,
     EndOfDayNotice,
     PartyOutcome,
     RejoinRequest,
@@ -23,30 +23,30 @@ from veilgrid.sealed.messages import (
 from veilgrid.sealed.party.attempts import client_processes
 
 
-def outputs_for(agreement: Agreement, name: NodeId, outputs: dict[int, bytes]) -> dict[int, bytes]:
+def outputs_for(day_config: DayConfig, name: NodeId, outputs: dict[int, bytes]) -> dict[int, bytes]:
     """Return one process's private outputs, under one-time pads; parties receive all of them."""
-    processes = {**agreement.groups, SETTLEMENT_AGENT_BUS: agreement.agent}
-    is_party = name in agreement.parties
+    processes = {**day_config.groups, SETTLEMENT_AGENT_BUS: day_config.agent}
+    is_party = name in day_config.parties
     return {bus: data for bus, data in outputs.items() if is_party or processes[bus] == name}
 
 
-def end_notice(agreement: Agreement, name: NodeId, notice: EndOfDayNotice) -> Send:
+def end_notice(day_config: DayConfig, name: NodeId, notice: EndOfDayNotice) -> Send:
     """Return the message that notifies one process of how the day ended."""
     return Send(
         name,
         msgspec.structs.replace(
-            notice, private_outputs=outputs_for(agreement, name, notice.private_outputs)
+            notice, private_outputs=outputs_for(day_config, name, notice.private_outputs)
         ),
     )
 
 
-def is_late_request(agreement: Agreement, event: Received) -> bool:
+def is_late_request(day_config: DayConfig, event: Received) -> bool:
     """Return whether a message comes from a restarted process that missed the end of the day."""
     match event:
         case Received(sender, RejoinRequest()):
-            return sender in client_processes(agreement)
+            return sender in client_processes(day_config)
         case Received(sender, AbortNotice(is_retryable=True)):
-            return sender in agreement.parties
+            return sender in day_config.parties
         case _:
             return False
 
@@ -74,7 +74,7 @@ class OutcomeTracker:
         self.result = PartyOutcome(public, round_count, message_delay_count, notice, standby)
         return self.result
 
-    def reaches_quorum(self, agreement: Agreement, sender: NodeId, notice: EndOfDayNotice) -> bool:
+    def reaches_quorum(self, day_config: DayConfig, sender: NodeId, notice: EndOfDayNotice) -> bool:
         """Record a party's report, and return whether more than ``degree`` parties agree on it."""
         self.reports[sender] = notice
-        return list(self.reports.values()).count(notice) > agreement.degree
+        return list(self.reports.values()).count(notice) > day_config.degree

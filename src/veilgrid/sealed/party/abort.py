@@ -3,7 +3,7 @@
 A party that aborts because another one did attaches that party's notice. The receiver then checks
 the original reason against its own observations.
 
-The parties are the computing parties of an MPC protocol, and the *agreement* lists them. An
+The parties are the computing parties of an MPC protocol, and the ``day_config`` lists them. An
 *attempt* is one run of the day's protocol; a timeout or a restart can begin another.
 """
 
@@ -14,7 +14,7 @@ import msgspec
 
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party
-from veilgrid.sealed.messages import AbortNotice, Agreement
+from veilgrid.sealed.messages import AbortNotice, DayConfig
 from veilgrid.signature import SupportsSigning, verify
 
 _DOMAIN: Final = "sealed/1/stopped"
@@ -42,15 +42,15 @@ def author_of(
 
 
 def root_cause(
-    author: NodeId, notice: AbortNotice, agreement: Agreement, keys: Mapping[NodeId, bytes]
+    author: NodeId, notice: AbortNotice, day_config: DayConfig, keys: Mapping[NodeId, bytes]
 ) -> tuple[NodeId, AbortNotice]:
     """Return the notice that caused this one, with its author; by default the notice itself."""
     try:
         cause = msgspec.msgpack.decode(notice.cause, type=AbortNotice)
     except msgspec.DecodeError:
         return author, notice
-    cause_author = author_of(cause, agreement.parties, keys)
-    is_current = (cause.day, cause.attempt) == (agreement.day, agreement.attempt)
+    cause_author = author_of(cause, day_config.parties, keys)
+    is_current = (cause.day, cause.attempt) == (day_config.day, day_config.attempt)
     is_root_cause = is_current and not cause.cause and (cause.is_retryable or cause.is_timeout)
     return (cause_author, cause) if cause_author is not None and is_root_cause else (author, notice)
 

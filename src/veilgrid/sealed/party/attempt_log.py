@@ -6,7 +6,7 @@ same at every honest party. No operation carries a share or a result.
 
 An *attempt* is one run of the day's MPC protocol by three of the four parties, its *members*; the
 fourth is the *standby*. A *rotation* tries each standby once. A *group* is a process that runs one
-or more sites. The *agreement* lists the day's participants and their keys.
+or more sites. The ``day_config`` lists the day's participants and their keys.
 """
 
 import hashlib
@@ -25,7 +25,7 @@ from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import Effect, Event, NodeId, Persist, Received, Send, SetTimer, TimerFired
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.messages import Agreement, LogMessage, LogRecord, RejoinRequest
+from veilgrid.sealed.messages import DayConfig, LogMessage, LogRecord, RejoinRequest
 from veilgrid.sealed.restart import RESTARTS_MAX, is_signed_restart
 from veilgrid.signature import SupportsSigning, verify
 
@@ -102,8 +102,8 @@ class LogState(msgspec.Struct, frozen=True):
 class AttemptRules:
     """The replicated application. ``models/attempts.pml`` is a model of these rules."""
 
-    def __init__(self, agreement: Agreement) -> None:
-        self._agreement = agreement
+    def __init__(self, day_config: DayConfig) -> None:
+        self._day_config = day_config
 
     def genesis(self) -> LogState:
         """Return the state at the start of a day."""
@@ -115,7 +115,7 @@ class AttemptRules:
             report = msgspec.msgpack.decode(operation, type=Abort | Finish)
         except _DECODE_ERRORS:
             return state, b""
-        party = self._agreement.parties.index(NodeId(context.client)) + 1
+        party = self._day_config.parties.index(NodeId(context.client)) + 1
         is_open = not state.decision and not state.is_exhausted
         if not is_open or report.attempt != state.attempt or party == state.standby:
             return state, b""
@@ -137,7 +137,7 @@ class AttemptRules:
             restart is not None
             and not state.has_seen(restart)
             and state.may_restart(restart.group)
-            and is_signed_restart(restart, self._agreement)
+            and is_signed_restart(restart, self._day_config)
         ):  # No party is at fault, so the same three continue.
             return replace(following, restarts=(*state.restarts, (restart.group, restart.nonce)))
         failed = elimination.after_failure(state.failed_standbys, state.standby)
@@ -181,19 +181,19 @@ class AttemptLog:
     def __init__(
         self,
         me: NodeId,
-        agreement: Agreement,
+        day_config: DayConfig,
         signer: SupportsSigning,
         verify_keys: Mapping[NodeId, bytes],
         party_timeout_ns: int,
         records: Sequence[LogRecord],
     ) -> None:
         self._me = me
-        replicas = tuple(pbft.Member(name, verify_keys[name]) for name in agreement.parties)
-        genesis, keys = pbft.Configuration(0, replicas, ()), _DaySignatures(signer, agreement.day)
+        replicas = tuple(pbft.Member(name, verify_keys[name]) for name in day_config.parties)
+        genesis, keys = pbft.Configuration(0, replicas, ()), _DaySignatures(signer, day_config.day)
         journal = [msgspec.msgpack.decode(record.payload, type=RECORDS) for record in records]
         timeout_ns = party_timeout_ns // 4
         settings = ReplicaSettings(view_timeout_ns=timeout_ns, status_ns=timeout_ns)
-        rules = AttemptRules(agreement)
+        rules = AttemptRules(day_config)
         self._replica = Replica(me, genesis, keys, rules, journal, settings, keys.verify)
         self._client = Client(
             me, genesis, keys, journal, timeout_ns=timeout_ns, broadcasts=True, verify=keys.verify

@@ -3,8 +3,9 @@
 An *attempt* is one run of the day's MPC protocol; a timeout or a restart can begin another. A
 *task* is one of the consecutive MPC computations that make up a day. Task 0 is gate closure, at
 which sites commit to their optimisation problems, called *bids*. A *group* is a process that runs
-one or more sites. The *settlement agent* collects and pays out the sites' payments. The *agreement*
-lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
+one or more sites. The *settlement agent* collects and pays out the sites' payments. The
+``day_config`` lists the day's participants, their keys and ``degree``, the number of parties that
+may be corrupt.
 """
 
 from collections.abc import Iterable
@@ -12,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import AbortNotice, Agreement, AttemptRecord
+from veilgrid.sealed.messages import AbortNotice, AttemptRecord, DayConfig
 from veilgrid.sealed.restart import RESTARTS_MAX
 
 ATTEMPTS_MAX: Final = 3
@@ -59,10 +60,10 @@ class AttemptTracker:
         """Return whether a site process may cause another attempt by restarting."""
         return self.restarted_groups.count(group) < RESTARTS_MAX
 
-    def missing_parties(self, agreement: Agreement) -> list[str]:
+    def missing_parties(self, day_config: DayConfig) -> list[str]:
         """Return the parties without an abort notice, which are down or still computing."""
         known = {*self.retryable_notices, *self.final_notices}
-        return [str(party) for party in agreement.parties if party not in known]
+        return [str(party) for party in day_config.parties if party not in known]
 
     def record_notice(self, author: NodeId, notice: AbortNotice) -> None:
         """Record a party's first abort notice of each kind."""
@@ -87,7 +88,7 @@ class AttemptTracker:
         explained = [explanations[name] for name in culprits if name in explanations]
         return names, explained[0] if explained and not names else None
 
-    def verdict(self, agreement: Agreement, me: NodeId) -> tuple[str, list[str]]:
+    def verdict(self, day_config: DayConfig, me: NodeId) -> tuple[str, list[str]]:
         """Return the reason for ending the day, and the parties at fault.
 
         An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps
@@ -95,11 +96,11 @@ class AttemptTracker:
         """
         accusations = [notice.culprits for notice in self.final_notices.values()]
         for notice in self.final_notices.values():
-            if accusations.count(notice.culprits) > agreement.degree:
+            if accusations.count(notice.culprits) > day_config.degree:
                 return notice.reason, notice.culprits
-        own_notice, missing = self.retryable_notices[me], self.missing_parties(agreement)
+        own_notice, missing = self.retryable_notices[me], self.missing_parties(day_config)
         culprits = [
-            name for name in own_notice.culprits if name in agreement.parties and name != me
+            name for name in own_notice.culprits if name in day_config.parties and name != me
         ]
         if culprits or not missing:
             return own_notice.reason, culprits
@@ -121,15 +122,15 @@ def are_bids_incomplete(notices: list[AbortNotice]) -> bool:
     return max(tasks) < 2 and min(tasks) < 1
 
 
-def client_processes(agreement: Agreement) -> set[NodeId]:
+def client_processes(day_config: DayConfig) -> set[NodeId]:
     """Return the site processes and the settlement agent, which are notified of attempts."""
-    agents = set() if agreement.agent is None else {agreement.agent}
-    return {*agreement.groups.values(), *agents}
+    agents = set() if day_config.agent is None else {day_config.agent}
+    return {*day_config.groups.values(), *agents}
 
 
-def has_valid_bid(agreement: Agreement, group: str, absent: Iterable[int]) -> bool:
+def has_valid_bid(day_config: DayConfig, group: str, absent: Iterable[int]) -> bool:
     """Return whether a site process has a site whose bid counts."""
     missing = set(absent)
     return any(
-        str(process) == group and bus not in missing for bus, process in agreement.groups.items()
+        str(process) == group and bus not in missing for bus, process in day_config.groups.items()
     )

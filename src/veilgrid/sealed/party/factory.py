@@ -1,20 +1,20 @@
 """Choose the state machine of a computing party by the number of parties.
 
-The *agreement* lists the day's participants, their keys and ``degree``, the number of parties that
-may be corrupt.
+The ``day_config`` lists the day's participants, their keys and ``degree``, the number of parties
+that may be corrupt.
 """
 
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.messages import Agreement
+from veilgrid.sealed.messages import DayConfig
 from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.party.task_runner import TaskRunner
 
 
-def party_class(agreement: Agreement) -> type[TaskRunner]:
+def party_class(day_config: DayConfig) -> type[TaskRunner]:
     """Return the class with guaranteed output for four parties, else security with abort.
 
     Four parties achieve guaranteed output by player elimination.
     """
-    uses_elimination = elimination.is_used(len(agreement.parties), agreement.degree)
+    uses_elimination = elimination.is_used(len(day_config.parties), day_config.degree)
     return EliminationParty if uses_elimination else SealedParty

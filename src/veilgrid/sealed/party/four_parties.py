@@ -9,7 +9,7 @@ fourth party is the *standby*. A *task* is one of the consecutive MPC computatio
 day. Its *mailbox* holds the sites' inputs, and the *schedule* derives the next task from the public
 outputs. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate
 closure. A *group* is a process that runs one or more sites. The *settlement agent* collects and
-pays out the sites' payments. The *agreement* lists the day's participants, their keys and
+pays out the sites' payments. The ``day_config`` lists the day's participants, their keys and
 ``degree``, the number of parties that may be corrupt. A state machine performs no I/O: ``handle``
 takes an event and returns effects, which send a message, write to the journal, set a timer or
 output the outcome.
@@ -83,7 +83,7 @@ class EliminationParty(TaskRunner):
     def _restore(self, records: Sequence[Record]) -> None:
         log_records = [record for record in records if isinstance(record, LogRecord)]
         keys = self._signer, self._verify_keys
-        self._log = AttemptLog(self.me, self.agreement, *keys, self._timeout_ns, log_records)
+        self._log = AttemptLog(self.me, self.day_config, *keys, self._timeout_ns, log_records)
         self._results: dict[bytes, AttemptResult] = {}
         self._abort_notices: dict[NodeId, AbortNotice] = {}
         self._entered_attempt, self._has_reported = -1, False
@@ -105,7 +105,7 @@ class EliminationParty(TaskRunner):
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. The log continues after the end, for parties that lag behind."""
-        parties = self.agreement.parties
+        parties = self.day_config.parties
         match event:
             case TimerFired(name) if name == START:
                 return self._start()
@@ -122,7 +122,7 @@ class EliminationParty(TaskRunner):
             case Received(sender, AbortNotice() as notice) if sender in parties:
                 return self._on_abort_notice(sender, notice)
             case Received(sender, RejoinRequest() as request) if sender in client_processes(
-                self.agreement
+                self.day_config
             ):
                 return self._on_rejoin_request(sender, request)
             case Received(_, Submission(session=self._bids.session) as bid):
@@ -153,11 +153,11 @@ class EliminationParty(TaskRunner):
         effects.append(SetTimer(_GATE_CLOSURE_TIMER, self._deadline_ns))
         if not self._has_restarted:
             effects += [*self._announce_key(), *self._follow_log()]
-            is_other_triple = self.last_standby in self.agreement.parties[:-1]
+            is_other_triple = self.last_standby in self.day_config.parties[:-1]
             return [*effects, *(self._abort([self.last_standby]) if is_other_triple else [])]
         # Sites respond by resending their bids, in case the crash lost them.
         effects += self._send_to_clients(self._key_announcement)
-        self.agreement = replace(self.agreement, attempt=self._entered_attempt)
+        self.day_config = replace(self.day_config, attempt=self._entered_attempt)
         # The restart lost the keys and shares of this attempt.
         if self._entered_attempt == self._log.state.attempt:
             effects += self._abort([str(self.me)])
@@ -185,12 +185,12 @@ class EliminationParty(TaskRunner):
         return [persist_committed_bids(self._bids, b""), *self._run_task()]
 
     def _on_bids(self, result: bytes) -> list[Effect]:
-        attempt = self.agreement.attempt
+        attempt = self.day_config.attempt
         if attempt == 0:
             return super()._on_bids(result)
         self.schedule.restart_from_bids()
         self._attempt_notice = NewAttemptNotice(
-            self.agreement.day, attempt, repeats_bidding=False, bids_result=result
+            self.day_config.day, attempt, repeats_bidding=False, bids_result=result
         )
         return self._send_to_clients(self._attempt_notice)
 
@@ -214,11 +214,11 @@ class EliminationParty(TaskRunner):
     def _enter_attempt(self, attempt: int, standby: int) -> list[Effect]:
         """Begin an attempt, as a member or as the standby, and persist that before taking part."""
         self._entered_attempt, self._has_reported = attempt, False
-        self.agreement = replace(self.agreement, attempt=attempt)
+        self.day_config = replace(self.day_config, attempt=attempt)
         self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
         self._computation = self._previous_computation = self._attempt_notice = None
         self._bids.computing_parties = elimination.triple_without(standby)
-        self._members = tuple(self.agreement.parties[k - 1] for k in self._bids.computing_parties)
+        self._members = tuple(self.day_config.parties[k - 1] for k in self._bids.computing_parties)
         early = self._early_messages.pop_for_attempt()
         effects: list[Effect] = [Persist(AttemptRecord(attempt))] if attempt else []
         if standby == self._party_number:
@@ -235,7 +235,7 @@ class EliminationParty(TaskRunner):
     def _abort(self, accused: Sequence[str], restart: RejoinRequest | None = None) -> list[Effect]:
         """Leave the present attempt, and ask for the next one."""
         self._computation = self._previous_computation = None
-        parties = self.agreement.parties
+        parties = self.day_config.parties
         number = parties.index(NodeId(accused[0])) + 1 if accused else None
         return self._report(Abort(self._entered_attempt, number, restart))
 
@@ -250,18 +250,18 @@ class EliminationParty(TaskRunner):
 
     def _on_rejoin_request(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Answer a process that has started, with the ephemeral key or with a new attempt."""
-        if request.day != self.agreement.day:
+        if request.day != self.day_config.day:
             return []
         if request.is_new and not self._is_gate_closed:
             return [Send(group, self._key_announcement)]
-        if group == self.agreement.agent:
+        if group == self.day_config.agent:
             return []  # The agent is notified when the day ends.
         if request.is_new:
             return [
                 self._exclusion_notice(group, "gate closure was over when this process started")
             ]
         state = self._log.state
-        is_authentic = request.group == group and is_signed_restart(request, self.agreement)
+        is_authentic = request.group == group and is_signed_restart(request, self.day_config)
         will_be_notified = self._computation is None or (
             self._entered_attempt > 0 and self.schedule.task.kind == BIDS
         )
@@ -269,7 +269,7 @@ class EliminationParty(TaskRunner):
             return []
         if resent := self._resend_attempt_notice(group, request):
             return resent
-        if not has_valid_bid(self.agreement, group, self.schedule.absent):
+        if not has_valid_bid(self.day_config, group, self.schedule.absent):
             return [self._exclusion_notice(group, "no bid of this process counts")]
         if not state.may_restart(group):
             return [self._exclusion_notice(group, "this process was lost too often")]
@@ -291,11 +291,11 @@ class EliminationParty(TaskRunner):
             self._entered_attempt = state.attempt + 1  # This party enters no further attempt.
             self._computation = self._previous_computation = None
             return self._fetch_result() if is_first_call else []
-        self.agreement = replace(self.agreement, attempt=decided.end_notice.attempt)
-        groups = sorted(set(self.agreement.groups.values()))
+        self.day_config = replace(self.day_config, attempt=decided.end_notice.attempt)
+        groups = sorted(set(self.day_config.groups.values()))
         # A site process that has just restarted follows no task, and needs the whole outcome.
-        notices = [end_notice(self.agreement, group, decided.end_notice) for group in groups]
-        standby = self.agreement.parties[state.standby - 1]
+        notices = [end_notice(self.day_config, group, decided.end_notice) for group in groups]
+        standby = self.day_config.parties[state.standby - 1]
         *published, decide = self._publish(decided.end_notice, decided.last_result, standby)
         return [*published, *notices, decide]
 
@@ -313,15 +313,15 @@ class EliminationParty(TaskRunner):
 
     def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """End the day without a plan once two other parties have, one of which is honest."""
-        if notice.day == self.agreement.day:
+        if notice.day == self.day_config.day:
             self._abort_notices[sender] = notice
-        if len(self._abort_notices) <= self.agreement.degree or self._log.state.decision:
+        if len(self._abort_notices) <= self.day_config.degree or self._log.state.decision:
             return []
         return self._give_up("two other parties have ended the day without a result")
 
     def _give_up(self, reason: str) -> list[Effect]:
         return self._end_without_result(
-            self._abort_notice(reason, []), AttemptRecord(self.agreement.attempt)
+            self._abort_notice(reason, []), AttemptRecord(self.day_config.attempt)
         )
 
 

@@ -9,7 +9,7 @@ ADMM under MPC. A *task* is one of the consecutive MPC computations that make up
 An *attempt* is one run of the day's protocol; a timeout or a restart can begin another. A site's
 *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A *group* is a
 process that runs one or more sites. The *settlement agent* collects and pays out the sites'
-payments. The *agreement* lists the day's participants, their keys and ``degree``, the number of
+payments. The ``day_config`` lists the day's participants, their keys and ``degree``, the number of
 parties that may be corrupt. A state machine performs no I/O: ``handle`` takes an event and returns
 effects, which send a message, write to the journal, set a timer or output the outcome.
 """
@@ -81,7 +81,7 @@ class SealedParty(TaskRunner):
                     self._attempts = AttemptTracker(
                         list(record.restarted_groups), list(record.nonces)
                     )
-                    self.agreement = replace(self.agreement, attempt=record.attempt)
+                    self.day_config = replace(self.day_config, attempt=record.attempt)
                 case CommittedBidsRecord():
                     self.schedule = copy.deepcopy(self._initial_schedule)
                     self._mailboxes[0], self._bids_result = (
@@ -102,15 +102,15 @@ class SealedParty(TaskRunner):
                     else [*self._announce_key(), *self._prepare_task()]
                 )
             case Received(sender, RejoinRequest() as request) if sender in client_processes(
-                self.agreement
+                self.day_config
             ):
                 return self._on_rejoin_request(sender, request)
             case TimerFired(name) if name.startswith((_REJOIN_DEADLINE_TIMER, _GIVE_UP_TIMER)):
                 return self._on_wait_timer(name)
-            case Received(sender, AbortNotice() as notice) if sender in self.agreement.parties:
+            case Received(sender, AbortNotice() as notice) if sender in self.day_config.parties:
                 return self._on_abort_notice(sender, notice)
             case Received(sender, EndOfDayNotice() as notice_of_end) if (
-                sender in self.agreement.parties
+                sender in self.day_config.parties
             ):
                 return self._on_end_notice(sender, notice_of_end)
             case _:
@@ -136,7 +136,7 @@ class SealedParty(TaskRunner):
         self, culprits: list[str], reason: str, cause: tuple[NodeId, AbortNotice] | None
     ) -> list[Effect]:
         """Abort because a party is silent, or because another aborted, whose notice is attached."""
-        may_retry = self._attempts.may_retry_after(self.agreement.attempt)
+        may_retry = self._attempts.may_retry_after(self.day_config.attempt)
         encoded = b"" if cause is None else msgspec.msgpack.encode(cause[1])
         if cause is not None and not culprits:
             reason = describe_dispute(*cause)
@@ -153,7 +153,7 @@ class SealedParty(TaskRunner):
         restart: RejoinRequest | None = None,
     ) -> list[Effect]:
         """Abort this attempt; the arguments are the fields of the abort notice."""
-        agreement = self.agreement
+        day_config = self.day_config
         notice = self._abort_notice(
             reason,
             culprits,
@@ -164,16 +164,16 @@ class SealedParty(TaskRunner):
         )
         if not is_retryable:
             return self._end_without_result(
-                notice, self._attempts.journal_record(agreement.attempt)
+                notice, self._attempts.journal_record(day_config.attempt)
             )
         effects = [*self._send_to_clients(notice), *self._send_to_parties(notice)]
         self._attempts.is_waiting, self._computation, self._previous_computation = True, None, None
         self._attempts.retryable_notices[self.me] = notice
         # A party that returns at the last moment for one peer would be too late for another.
         effects.append(
-            SetTimer(f"{_REJOIN_DEADLINE_TIMER} {agreement.attempt}", 5 * self._timeout_ns // 2)
+            SetTimer(f"{_REJOIN_DEADLINE_TIMER} {day_config.attempt}", 5 * self._timeout_ns // 2)
         )
-        effects.append(SetTimer(f"{_GIVE_UP_TIMER} {agreement.attempt}", 3 * self._timeout_ns))
+        effects.append(SetTimer(f"{_GIVE_UP_TIMER} {day_config.attempt}", 3 * self._timeout_ns))
         return [*effects, *self._retry_if_all_aborted()]
 
     def _announce_restart(self) -> list[Effect]:
@@ -183,7 +183,7 @@ class SealedParty(TaskRunner):
             return [Decide(self._outcome_tracker.result)]
         if self._has_given_up:
             return self._abort(NO_RESULT_REASON, [], is_retryable=False)
-        if not self._attempts.may_retry_after(self.agreement.attempt):
+        if not self._attempts.may_retry_after(self.day_config.attempt):
             return self._abort("a party was lost too often", [str(self.me)], is_retryable=False)
         return self._abort("a party restarted", [str(self.me)], is_retryable=True)
 
@@ -191,9 +191,9 @@ class SealedParty(TaskRunner):
         """Begin another attempt for a site process that has restarted and lost its state."""
         if request.is_new:
             return self._on_new_process(group, request)
-        if group == self.agreement.agent:
+        if group == self.day_config.agent:
             return [Send(group, self._attempt_notice)] if self._attempt_notice else []
-        if request.day != self.agreement.day or self._attempts.is_waiting:
+        if request.day != self.day_config.day or self._attempts.is_waiting:
             return []  # Another attempt follows anyway.
         if request.group != group or not self._is_new_restart(request):
             return []
@@ -205,24 +205,24 @@ class SealedParty(TaskRunner):
 
     def _is_new_restart(self, restart: RejoinRequest) -> bool:
         is_counted = restart.nonce in self._attempts.nonces
-        return not is_counted and is_signed_restart(restart, self.agreement)
+        return not is_counted and is_signed_restart(restart, self.day_config)
 
     def _on_new_process(self, group: NodeId, request: RejoinRequest) -> list[Effect]:
         """Send this party's ephemeral key to a new site process, unless the gate is closed."""
-        if request.day != self.agreement.day or self._attempts.is_waiting:
+        if request.day != self.day_config.day or self._attempts.is_waiting:
             return []  # The keys are announced to everyone when the next attempt begins.
         if self.schedule.task.kind == BIDS and not self._is_running:
             attempt_notice = (
                 [] if self._attempt_notice is None else [Send(group, self._attempt_notice)]
             )
             return [*attempt_notice, Send(group, self._key_announcement)]
-        if group == self.agreement.agent:
+        if group == self.day_config.agent:
             return []  # The agent is notified when the day ends.
         return [self._exclusion_notice(group, "gate closure was over when this process started")]
 
     def _restart_rejection_reason(self, group: str) -> str:
         """Return why a restarted site process gets no new attempt, or an empty string."""
-        if not has_valid_bid(self.agreement, group, self.schedule.absent):
+        if not has_valid_bid(self.day_config, group, self.schedule.absent):
             return "no bid of this process counts"
         return "" if self._attempts.may_restart(group) else "this process was lost too often"
 
@@ -234,17 +234,17 @@ class SealedParty(TaskRunner):
 
     def _on_end_notice(self, sender: NodeId, notice: EndOfDayNotice) -> list[Effect]:
         """Accept the outcome of the day once more than ``degree`` parties report it."""
-        if not self._attempts.is_waiting or notice.day != self.agreement.day:
+        if not self._attempts.is_waiting or notice.day != self.day_config.day:
             return []
-        has_quorum = self._outcome_tracker.reaches_quorum(self.agreement, sender, notice)
+        has_quorum = self._outcome_tracker.reaches_quorum(self.day_config, sender, notice)
         return self._end(notice) if has_quorum else []
 
     def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
-        agreement, attempts = self.agreement, self._attempts
-        author = author_of(notice, agreement.parties, self._verify_keys)
-        if author is None or author == self.me or notice.day != agreement.day:
+        day_config, attempts = self.day_config, self._attempts
+        author = author_of(notice, day_config.parties, self._verify_keys)
+        if author is None or author == self.me or notice.day != day_config.day:
             return []
-        if notice.attempt == agreement.attempt + 1:
+        if notice.attempt == day_config.attempt + 1:
             self._early_messages.buffer_abort_notice(author, notice)
             return []
         is_late = (
@@ -252,12 +252,12 @@ class SealedParty(TaskRunner):
             and author == sender
             and author not in attempts.retryable_notices
         )
-        if notice.attempt != agreement.attempt or (is_late and notice.is_retryable):
+        if notice.attempt != day_config.attempt or (is_late and notice.is_retryable):
             return []
         attempts.record_notice(author, notice)
         if not attempts.is_waiting:
             return self._on_first_abort_notice(author, notice)
-        have_others_ended = len(attempts.final_notices) > agreement.degree
+        have_others_ended = len(attempts.final_notices) > day_config.degree
         return self._give_up() if have_others_ended else self._retry_if_all_aborted()
 
     def _on_first_abort_notice(self, author: NodeId, notice: AbortNotice) -> list[Effect]:
@@ -267,9 +267,9 @@ class SealedParty(TaskRunner):
         """
         if not (notice.is_retryable or notice.is_timeout):
             return []
-        author, cause = root_cause(author, notice, self.agreement, self._verify_keys)
+        author, cause = root_cause(author, notice, self.day_config, self._verify_keys)
         self._attempts.record_notice(author, cause)
-        if cause.restart is not None and is_signed_restart(cause.restart, self.agreement):
+        if cause.restart is not None and is_signed_restart(cause.restart, self.day_config):
             if self._is_new_restart(cause.restart) and not self._restart_rejection_reason(
                 cause.restart.group
             ):
@@ -292,17 +292,17 @@ class SealedParty(TaskRunner):
     def _retry_if_all_aborted(self) -> list[Effect]:
         """Begin the next attempt once all parties have stopped, from the bids if all have them."""
         abort_notices = list(self._attempts.retryable_notices.values())
-        if not self._attempts.is_waiting or len(abort_notices) < len(self.agreement.parties):
+        if not self._attempts.is_waiting or len(abort_notices) < len(self.day_config.parties):
             return []
         has_bids = 0 in self._mailboxes and self.schedule.task.number > 0
         repeats_bidding = are_bids_incomplete(abort_notices) or not has_bids
         # Forward the notices, so that if one party can begin the next attempt, all of them can.
-        others = [party for party in self.agreement.parties if party != self.me]
+        others = [party for party in self.day_config.parties if party != self.me]
         notices = self._attempts.retryable_notices.items()
         effects: list[Effect] = [
             Send(to, notice) for name, notice in notices for to in others if to != name
         ]
-        self.agreement = replace(self.agreement, attempt=self.agreement.attempt + 1)
+        self.day_config = replace(self.day_config, attempt=self.day_config.attempt + 1)
         self._attempts.reset()
         buffered = self._early_messages.pop_for_attempt()
         if repeats_bidding:
@@ -310,9 +310,11 @@ class SealedParty(TaskRunner):
         else:
             self.schedule.restart_from_bids()
             self._mailboxes = {0: self._mailboxes[0]}
-        attempt = self.agreement.attempt
+        attempt = self.day_config.attempt
         bids_result = b"" if repeats_bidding else self._bids_result
-        attempt_notice = NewAttemptNotice(self.agreement.day, attempt, repeats_bidding, bids_result)
+        attempt_notice = NewAttemptNotice(
+            self.day_config.day, attempt, repeats_bidding, bids_result
+        )
         effects.append(
             Persist(self._attempts.journal_record(attempt, repeats_bidding=repeats_bidding))
         )
@@ -328,7 +330,7 @@ class SealedParty(TaskRunner):
 
     def _on_wait_timer(self, name: str) -> list[Effect]:
         kind, _, attempt = name.partition(" ")
-        if attempt != str(self.agreement.attempt):
+        if attempt != str(self.day_config.attempt):
             return []
         self._attempts.is_past_rejoin_deadline = True
         return self._give_up() if kind == _GIVE_UP_TIMER else []
@@ -337,5 +339,5 @@ class SealedParty(TaskRunner):
         """End the day, because a party did not come back or the others have ended it."""
         if not self._attempts.is_waiting:
             return []
-        reason, culprits = self._attempts.verdict(self.agreement, self.me)
+        reason, culprits = self._attempts.verdict(self.day_config, self.me)
         return self._abort(reason, culprits, is_retryable=False)

@@ -11,7 +11,7 @@ closure. A *mailbox* holds the sites' submissions to one task, and the *schedule
 task from the public outputs. A site's *shape* is the public structure of its problem: its
 dimensions and sparsity pattern. A *group* is a process that runs one or more sites. The *settlement
 agent* collects and pays out the sites' payments; it and the sites are the parties' *clients*. The
-*members* are the parties that run the present attempt. The *agreement* lists the day's
+*members* are the parties that run the present attempt. The ``day_config`` lists the day's
 participants, their keys and ``degree``, the number of parties that may be corrupt. A state machine
 performs no I/O: ``handle`` takes an event and returns effects, which send a message, write to the
 journal, set a timer or output the outcome.
@@ -53,9 +53,9 @@ from veilgrid.sealed.iteration.inputs import (
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.messages import (
     AbortNotice,
-    Agreement,
     AttemptRecord,
     CommittedBidsRecord,
+    DayConfig,
     EndOfDayNotice,
     EphemeralKeyRecord,
     KeyAnnouncement,
@@ -93,7 +93,7 @@ class TaskRunner(ABC):
     ----------
     me
         This party's name.
-    agreement
+    day_config
         The participants and their public keys.
     schedule
         The schedule at the start of the day; a copy for this party alone.
@@ -113,7 +113,7 @@ class TaskRunner(ABC):
     def __init__(
         self,
         me: NodeId,
-        agreement: Agreement,
+        day_config: DayConfig,
         schedule: TaskSchedule,
         shapes: tuple[ProblemShape, ...],
         tolerances: Tolerances,
@@ -125,7 +125,7 @@ class TaskRunner(ABC):
         timeout_ns: int = 20_000_000_000,
         records: Sequence[Record] = (),
     ) -> None:
-        self.me, self.agreement, self.schedule = me, agreement, schedule
+        self.me, self.day_config, self.schedule = me, day_config, schedule
         self._shapes, self._tolerances = shapes, tolerances
         self._long_term_key, self._signer, self._verify_keys = (
             decryption_key,
@@ -133,8 +133,8 @@ class TaskRunner(ABC):
             dict(verify_keys),
         )
         self._randomness, self._timeout_ns = randomness, timeout_ns
-        self._party_number = agreement.parties.index(me) + 1
-        self._members = agreement.parties
+        self._party_number = day_config.parties.index(me) + 1
+        self._members = day_config.parties
         self._mailboxes: dict[int, Mailbox] = {}
         self._computation: Party | None = None
         self._previous_computation: Party | None = None
@@ -185,7 +185,7 @@ class TaskRunner(ABC):
                 return self._on_timer(name.removeprefix(_COMPUTATION_TIMER_PREFIX))
             case Received(_, Submission() as submission):
                 return self._on_submission(event, submission)
-            case Received(sender, message) if sender in self.agreement.parties:
+            case Received(sender, message) if sender in self.day_config.parties:
                 return self._on_mpc_message(event, message)
             case _:
                 return []
@@ -203,20 +203,20 @@ class TaskRunner(ABC):
 
     @property
     def _key_announcement(self) -> KeyAnnouncement:
-        return KeyAnnouncement(self.agreement.day, str(self.me), public_key(self._ephemeral_key))
+        return KeyAnnouncement(self.day_config.day, str(self.me), public_key(self._ephemeral_key))
 
     def _send_to_clients(self, message: object) -> list[Effect]:
-        return [Send(name, message) for name in sorted(client_processes(self.agreement))]
+        return [Send(name, message) for name in sorted(client_processes(self.day_config))]
 
     def _send_to_parties(self, message: object) -> list[Effect]:
-        return [Send(name, message) for name in self.agreement.parties if name != self.me]
+        return [Send(name, message) for name in self.day_config.parties if name != self.me]
 
     # -- one task -------------------------------------------------------------------------------
 
     @property
     def _task_tag(self) -> str:
         """The name of the present task in timers."""
-        return f"{self.agreement.attempt}/{self.schedule.task.number}"
+        return f"{self.day_config.attempt}/{self.schedule.task.number}"
 
     @property
     def _deadline_ns(self) -> int:
@@ -239,7 +239,7 @@ class TaskRunner(ABC):
             self._mailboxes,
             self._shapes,
             self._tolerances,
-            self.agreement.session,
+            self.day_config.session,
         )
         public = public_values_digest(self.schedule)
         if self._previous_computation is not None:
@@ -247,12 +247,12 @@ class TaskRunner(ABC):
         self._computation = Party(
             self.me,
             self._members,
-            self.agreement.degree,
+            self.day_config.degree,
             program,
             signer=self._signer,
             verify_keys=self._verify_keys,
             randomness=self._randomness,
-            session=self.agreement.session(task.number),
+            session=self.day_config.session(task.number),
             public=public,
             timeout_ns=self._timeout_ns // 2,
             retry_count=_RETRANSMIT_REQUESTS,
@@ -273,13 +273,13 @@ class TaskRunner(ABC):
 
     def _new_mailbox(self, session: bytes = b"") -> Mailbox:
         """Return an empty mailbox for the present task, or for the bids of an earlier session."""
-        agreement, schedule = self.agreement, self.schedule
-        session = session or agreement.session(schedule.task.number)
-        clients = clients_of(schedule, agreement, self._shapes)
+        day_config, schedule = self.day_config, self.schedule
+        session = session or day_config.session(schedule.task.number)
+        clients = clients_of(schedule, day_config, self._shapes)
         if schedule.task.kind != BIDS:
             names = {name: client_of(bus_of(name), BID_LABEL) for name in clients}
             return LaterMailbox(self._mailboxes[schedule.bid_task], session, clients, names)
-        committee = self._party_number, len(agreement.parties), agreement.degree
+        committee = self._party_number, len(day_config.parties), day_config.degree
         return Mailbox(*committee, session, clients, self._ephemeral_key, self._long_term_key)
 
     def _restored_bids(self, record: CommittedBidsRecord) -> Mailbox:
@@ -319,7 +319,7 @@ class TaskRunner(ABC):
         return self._forward_effects(self._computation.handle(event))
 
     def _buffer(self, event: Event, session: bytes) -> list[Effect]:
-        self._early_messages.buffer(event, session, self.agreement, self.schedule.task.number)
+        self._early_messages.buffer(event, session, self.day_config, self.schedule.task.number)
         return []
 
     def _run_task(self) -> list[Effect]:
@@ -353,7 +353,7 @@ class TaskRunner(ABC):
         return forwarded
 
     def _on_finished(self, finished: Finished) -> list[Effect]:
-        agreement, task = self.agreement, self.schedule.task
+        day_config, task = self.day_config, self.schedule.task
         mailbox = self._mailboxes[task.number]
         self.round_count += finished.round_count
         self._message_delay_count += finished.round_count + (2 if mailbox.clients else 0)
@@ -365,7 +365,7 @@ class TaskRunner(ABC):
         if self.schedule.task.kind == DONE:
             public = msgspec.msgpack.encode(self.schedule.outcome())
             notice = EndOfDayNotice(
-                agreement.day, agreement.attempt, task.number + 1, public, outputs
+                day_config.day, day_config.attempt, task.number + 1, public, outputs
             )
             return self._on_last_task(notice, result)
         if task.kind == BIDS:
@@ -375,26 +375,26 @@ class TaskRunner(ABC):
                 *self._prepare_task(),
             ]
         return [
-            *self._output_messages(agreement.attempt, task.number, result, outputs),
+            *self._output_messages(day_config.attempt, task.number, result, outputs),
             *self._prepare_task(),
         ]
 
     def _on_bids(self, result: bytes) -> list[Effect]:
         """Send the result of gate closure to the sites."""
-        return self._output_messages(self.agreement.attempt, 0, result, {})
+        return self._output_messages(self.day_config.attempt, 0, result, {})
 
     def _output_messages(
         self, attempt: int, task: int, result: bytes, outputs: dict[int, bytes]
     ) -> list[Effect]:
-        agreement = self.agreement
+        day_config = self.day_config
         return [
             Send(
                 group,
                 TaskOutput(
-                    agreement.day, task, result, outputs_for(agreement, group, outputs), attempt
+                    day_config.day, task, result, outputs_for(day_config, group, outputs), attempt
                 ),
             )
-            for group in sorted(set(agreement.groups.values()))
+            for group in sorted(set(day_config.groups.values()))
         ]
 
     def _drop_old_mailboxes(self) -> None:
@@ -413,8 +413,8 @@ class TaskRunner(ABC):
 
         ``standby`` names the one of four parties that took no part in the attempt.
         """
-        agent = self.agreement.agent
-        agent_notice = [] if agent is None else [end_notice(self.agreement, agent, notice)]
+        agent = self.day_config.agent
+        agent_notice = [] if agent is None else [end_notice(self.day_config, agent, notice)]
         notices = self._output_messages(
             notice.attempt, notice.task - 1, result, notice.private_outputs
         )
@@ -461,11 +461,11 @@ class TaskRunner(ABC):
     ) -> AbortNotice:
         """Return this party's signed abort notice for the current task."""
         unsigned = AbortNotice(
-            self.agreement.day,
+            self.day_config.day,
             self.schedule.task.number,
             reason,
             culprits,
-            self.agreement.attempt,
+            self.day_config.attempt,
             is_retryable=is_retryable,
             is_timeout=is_timeout,
             cause=cause,
@@ -485,11 +485,11 @@ class TaskRunner(ABC):
         """Send the outcome to a participant that returns after the day has ended."""
         if not isinstance(event, Received):
             return []
-        if is_late_request(self.agreement, event):
+        if is_late_request(self.day_config, event):
             if self._outcome_tracker.result is None:
                 return [self._exclusion_notice(event.sender, NO_RESULT_REASON)]
             return [
-                end_notice(self.agreement, event.sender, self._outcome_tracker.result.end_notice)
+                end_notice(self.day_config, event.sender, self._outcome_tracker.result.end_notice)
             ]
         # A party that is still in the last task cannot end without this one's messages.
         computation = self._computation

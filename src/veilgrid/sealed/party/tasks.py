@@ -2,9 +2,9 @@
 
 A *task* is one of the consecutive MPC computations that make up a day;
 :mod:`veilgrid.sealed.task_kinds` describes the kinds. The *schedule* derives each task from the
-public outputs so far, and the *agreement* lists the participants and their keys. A *mailbox* holds
-the sites' submissions to one task. A site's *bid* is its secret-shared optimisation problem, to
-which it commits at gate closure. A site's *shape* is the public structure of its problem: its
+public outputs so far, and the ``day_config`` lists the participants and their keys. A *mailbox*
+holds the sites' submissions to one task. A site's *bid* is its secret-shared optimisation problem,
+to which it commits at gate closure. A site's *shape* is the public structure of its problem: its
 dimensions and sparsity pattern. A site's *fallback* is its uncoordinated schedule, which it follows
 if it is excluded. The *network step* is the ADMM update that projects the sites' states onto the
 network's limits and yields the prices. An iteration maps its *start state* to an *updated state* by
@@ -55,7 +55,7 @@ from veilgrid.sealed.iteration.program import (
     solution_program,
     state_program,
 )
-from veilgrid.sealed.messages import Agreement
+from veilgrid.sealed.messages import DayConfig
 from veilgrid.sealed.proofs.infeasibility import SuspectedInfeasibility, infeasibility_program
 from veilgrid.sealed.proofs.settlement import LastReports, certificate_program
 from veilgrid.sealed.proofs.spot_check import CheckedIteration, SpotCheckInputs, spot_check_program
@@ -73,17 +73,19 @@ from veilgrid.sealed.task_kinds import (
 
 
 def clients_of(
-    schedule: TaskSchedule, agreement: Agreement, shapes: tuple[ProblemShape, ...]
+    schedule: TaskSchedule, day_config: DayConfig, shapes: tuple[ProblemShape, ...]
 ) -> dict[str, EnrolledClient]:
     """Return the clients that submit inputs to the current task, with their keys and lengths."""
     task = schedule.task
     label = BID_LABEL if task.kind == BIDS else f"{task.kind} {task.number}"
     clients = {
-        client_of(bus, label): EnrolledClient(agreement.site_keys[bus], length)
+        client_of(bus, label): EnrolledClient(day_config.site_keys[bus], length)
         for bus, length in schedule.input_lengths(shapes).items()
     }
-    if task.kind == BIDS and agreement.agent is not None:
-        clients[client_of(SETTLEMENT_AGENT_BUS, BID_LABEL)] = EnrolledClient(agreement.agent_key, 1)
+    if task.kind == BIDS and day_config.agent is not None:
+        clients[client_of(SETTLEMENT_AGENT_BUS, BID_LABEL)] = EnrolledClient(
+            day_config.agent_key, 1
+        )
     return clients
 
 

@@ -6,11 +6,11 @@ receives its own.
 
 In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
 ADMM under MPC. A *bid* is the problem to which a site commits at gate closure. An *attempt* is one
-run of the day's protocol; a timeout or a restart can begin another. The *agreement* lists the day's
-participants, their keys and ``degree``, the number of parties that may be corrupt. A *price unit*
-is the highest tariff, rounded up to a power of two. A state machine performs no I/O: ``handle``
-takes an event and returns effects, which send a message, write to the journal, set a timer or
-output the outcome.
+run of the day's protocol; a timeout or a restart can begin another. The ``day_config`` lists the
+day's participants, their keys and ``degree``, the number of parties that may be corrupt. A *price
+unit* is the highest tariff, rounded up to a power of two. A state machine performs no I/O:
+``handle`` takes an event and returns effects, which send a message, write to the journal, set a
+timer or output the outcome.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,7 +39,7 @@ from veilgrid.sealed.messages import (
     AbortNotice,
     AgentOutcome,
     AgentSubmissionRecord,
-    Agreement,
+    DayConfig,
     EndOfDayNotice,
     KeyAnnouncement,
     NewAttemptNotice,
@@ -79,7 +79,7 @@ class SettlementAgent:
     ----------
     me
         Name of the process.
-    agreement
+    day_config
         The day's participants, including this settlement agent and its key.
     unit : currency per per-unit and interval
         The price unit of the fixed-point representation.
@@ -90,14 +90,14 @@ class SettlementAgent:
     def __init__(
         self,
         me: NodeId,
-        agreement: Agreement,
+        day_config: DayConfig,
         unit: float,
         *,
         signer: SupportsSigning,
         randomness: Randomness,
         records: Sequence[AgentRecord] = (),
     ) -> None:
-        self.me, self.agreement, self._unit = me, agreement, unit
+        self.me, self.day_config, self._unit = me, day_config, unit
         self._signer, self._randomness = signer, randomness
         self._commitment: AgentSubmissionRecord | None = None
         self.outcome: AgentOutcome | None = None
@@ -105,12 +105,12 @@ class SettlementAgent:
         self._end_notices: dict[NodeId, EndOfDayNotice] = {}
         self._abort_notices = AbortNoticeCollector()
         self._is_over = self._is_waiting_for_keys = False
-        self._ephemeral_keys = EphemeralKeys(agreement)
+        self._ephemeral_keys = EphemeralKeys(day_config)
         for record in records:
             match record:
                 case AgentSubmissionRecord(attempt):
                     self._commitment = record
-                    self.agreement = replace(agreement, attempt=attempt)
+                    self.day_config = replace(day_config, attempt=attempt)
                 case AgentOutcome():
                     self.outcome = record
 
@@ -118,7 +118,7 @@ class SettlementAgent:
         """Advance by one event."""
         if self._is_over:
             return []
-        parties = self.agreement.parties
+        parties = self.day_config.parties
         match event:
             case TimerFired(name) if name == START:
                 return self._begin()
@@ -157,8 +157,8 @@ class SettlementAgent:
 
     def _request_state(self, *, is_new: bool = False) -> list[Effect]:
         """Ask for the state of the day, or for ephemeral keys that were sent before a restart."""
-        request = RejoinRequest(self.agreement.day, self.agreement.attempt, is_new)
-        return [Send(party, request) for party in self.agreement.parties]
+        request = RejoinRequest(self.day_config.day, self.day_config.attempt, is_new)
+        return [Send(party, request) for party in self.day_config.parties]
 
     def _commit(self) -> list[Effect]:
         """Commit once the parties' ephemeral keys are known or the timeout has expired."""
@@ -169,46 +169,46 @@ class SettlementAgent:
 
     def _commit_now(self) -> list[Effect]:
         """Give the parties the seeds of the pads, by submitting a zero that is never used."""
-        agreement, self._is_waiting_for_keys = self.agreement, False
+        day_config, self._is_waiting_for_keys = self.day_config, False
         submission, seeds = submit_with_seeds(
-            agreement.session(0),
+            day_config.session(0),
             client_of(SETTLEMENT_AGENT_BUS, BID_LABEL),
             [0],
-            degree=agreement.degree,
+            degree=day_config.degree,
             encryption_keys=self._ephemeral_keys.keys,
             signer=self._signer,
             randomness=self._randomness,
         )
         data = seeds.data.reveal_to("own encrypted journal")
-        self._commitment = AgentSubmissionRecord(agreement.attempt, data, submission)
+        self._commitment = AgentSubmissionRecord(day_config.attempt, data, submission)
         return [Persist(self._commitment), *self._broadcast(submission)]
 
     def _broadcast(self, submission: Submission) -> list[Effect]:
-        return [Send(party, submission) for party in self.agreement.parties]
+        return [Send(party, submission) for party in self.day_config.parties]
 
     def _on_attempt_notice(self, sender: NodeId, notice: NewAttemptNotice) -> list[Effect]:
         """Commit again if gate closure is repeated; otherwise the commitment stands."""
-        agreement = self.agreement
-        if notice.day != agreement.day or notice.attempt <= agreement.attempt:
+        day_config = self.day_config
+        if notice.day != day_config.day or notice.attempt <= day_config.attempt:
             return []
         self._attempt_notices[sender] = notice
-        if quorum_value(self._attempt_notices, agreement) != notice or not notice.repeats_bidding:
+        if quorum_value(self._attempt_notices, day_config) != notice or not notice.repeats_bidding:
             return []
         self._attempt_notices.clear()
-        self.agreement = replace(agreement, attempt=notice.attempt)
+        self.day_config = replace(day_config, attempt=notice.attempt)
         return self._commit()
 
     def _on_end_notice(self, sender: NodeId, notice: EndOfDayNotice) -> list[Effect]:
         """Unmask the payments once more than ``degree`` parties report the same output."""
-        if notice.day != self.agreement.day:
+        if notice.day != self.day_config.day:
             return []
         self._end_notices[sender] = notice
-        if quorum_value(self._end_notices, self.agreement) != notice:
+        if quorum_value(self._end_notices, self.day_config) != notice:
             return []
         payments: dict[int, float] = {}
         if SETTLEMENT_AGENT_BUS in notice.private_outputs and self._commitment is not None:
-            session = replace(self.agreement, attempt=notice.attempt).session(notice.task - 1)
-            n, degree = len(self.agreement.parties), self.agreement.degree
+            session = replace(self.day_config, attempt=notice.attempt).session(notice.task - 1)
+            n, degree = len(self.day_config.parties), self.day_config.degree
             seeds = Seeds(n, degree, Secret(self._commitment.seeds))
             amounts = seeds.remove_pads(notice.private_outputs[SETTLEMENT_AGENT_BUS], session)
             scale = self._unit / 2.0 ** (COST_BITS + 1)
@@ -219,7 +219,7 @@ class SettlementAgent:
 
     def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """End once more than ``degree`` parties report that the day was aborted."""
-        is_conclusive = self._abort_notices.record(sender, notice, self.agreement)
+        is_conclusive = self._abort_notices.record(sender, notice, self.day_config)
         if not is_conclusive and self._abort_notices.conclusion is not None:
             return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)]
         return self._stop() if is_conclusive else []

@@ -13,7 +13,7 @@ gap: what its best response to the prices would save it. In a *spot check*, ever
 its inputs to some past iterations follow from its bid. The *ray* is the congestion part of the
 prices, which serves as a Farkas certificate of infeasibility. A site's *fallback* is its
 uncoordinated schedule, which it follows if it is excluded. An *attempt* is one run of the day's
-protocol; a timeout or a restart can begin another. The *agreement* lists the day's participants,
+protocol; a timeout or a restart can begin another. The ``day_config`` lists the day's participants,
 their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
 I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
 a timer or output the outcome.
@@ -72,8 +72,8 @@ from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.messages import (
     AbortNotice,
     AdmmStates,
-    Agreement,
     AttemptRecord,
+    DayConfig,
     EndOfDayNotice,
     KeyAnnouncement,
     NewAttemptNotice,
@@ -123,7 +123,7 @@ class SiteGroup:
     ----------
     me
         Name of the process.
-    agreement
+    day_config
         The day's participants.
     schedule
         The public sequence of tasks at the start of the day, as a copy that only this group uses.
@@ -145,7 +145,7 @@ class SiteGroup:
     def __init__(
         self,
         me: NodeId,
-        agreement: Agreement,
+        day_config: DayConfig,
         schedule: TaskSchedule,
         sites: Mapping[int, Site],
         standalone_plans: Mapping[int, Floats],
@@ -156,7 +156,7 @@ class SiteGroup:
         records: Sequence[SiteRecord] = (),
         start: AdmmStates | None = None,
     ) -> None:
-        self.me, self.agreement, self.schedule = me, agreement, schedule
+        self.me, self.day_config, self.schedule = me, day_config, schedule
         self._sites, self._standalone_plans, self._keys = (
             dict(sites),
             dict(standalone_plans),
@@ -183,7 +183,7 @@ class SiteGroup:
         self._end_notices: dict[NodeId, EndOfDayNotice] = {}
         self.bid_digests: dict[int, bytes] = {}
         self._bids_to_resend: list[Submission] = []
-        self._ephemeral_keys, self._is_waiting_for_keys = EphemeralKeys(agreement), False
+        self._ephemeral_keys, self._is_waiting_for_keys = EphemeralKeys(day_config), False
         self._restore(records)
         self._set_up_local_sites()
 
@@ -193,12 +193,12 @@ class SiteGroup:
             match record:
                 case AttemptRecord(attempt, _, bids, seeds):
                     self.bid_digests, self._bids_to_resend = dict(bids), record.submissions
-                    n, degree = len(self.agreement.parties), self.agreement.degree
+                    n, degree = len(self.day_config.parties), self.day_config.degree
                     self._seeds = {
                         bus: Seeds(n, degree, Secret(data)) for bus, data in seeds.items()
                     }
                     self._has_restarted = True
-                    self.agreement = replace(self.agreement, attempt=attempt)
+                    self.day_config = replace(self.day_config, attempt=attempt)
                 case AdmmStates():
                     self._last_states = record
                 case PlanRecord():
@@ -224,24 +224,24 @@ class SiteGroup:
             case TimerFired(name) if name == START:
                 return self._request_restart() if self._has_restarted else self._bid()
             case Received(sender, KeyAnnouncement() as announcement) if (
-                sender in self.agreement.parties
+                sender in self.day_config.parties
             ):
                 return self._on_key(sender, announcement)
             case TimerFired(name) if name == KEYS_TIMER and self._is_waiting_for_keys:
                 is_due = self._ephemeral_keys.are_enough_known
                 return self._bid_now() if is_due else self._ask_for_keys()
             case Received(sender, EndOfDayNotice() as end_notice) if (
-                sender in self.agreement.parties
+                sender in self.day_config.parties
             ):
                 return self._on_end_notice(sender, end_notice)
             case Received(_, TaskOutput()) if self._has_restarted:
                 return []
             case Computed((_, number), value) if number == self._job_id:
                 return self._on_computed(value)
-            case Received(sender, TaskOutput() as notice) if sender in self.agreement.parties:
+            case Received(sender, TaskOutput() as notice) if sender in self.day_config.parties:
                 return self._on_task_output(sender, notice)
             case Received(sender, AbortNotice() as abort_notice) if (
-                sender in self.agreement.parties
+                sender in self.day_config.parties
             ):
                 return self._on_abort_notice(sender, abort_notice)
             case TimerFired(name) if (
@@ -249,7 +249,7 @@ class SiteGroup:
             ):
                 return self._end_with_abort(self._abort_notices.conclusion)
             case Received(sender, NewAttemptNotice() as attempt_notice) if (
-                sender in self.agreement.parties
+                sender in self.day_config.parties
             ):
                 return self._on_attempt_notice(sender, attempt_notice)
             case _:
@@ -260,17 +260,17 @@ class SiteGroup:
         if self._final_outcome is not None:
             self._is_over = True
             return [Decide(self._final_outcome)]
-        agreement, nonce = self.agreement, self._randomness.random_bytes(16)
-        signer = self._keys[signing_bus(agreement, self.me) or 0].signer
-        request = RejoinRequest(agreement.day, agreement.attempt, group=self.me, nonce=nonce)
+        day_config, nonce = self.day_config, self._randomness.random_bytes(16)
+        signer = self._keys[signing_bus(day_config, self.me) or 0].signer
+        request = RejoinRequest(day_config.day, day_config.attempt, group=self.me, nonce=nonce)
         messages = (*self._bids_to_resend, sign_restart(request, signer))
-        return [Send(party, message) for message in messages for party in agreement.parties]
+        return [Send(party, message) for message in messages for party in day_config.parties]
 
     def _ask_for_keys(self) -> list[Effect]:
         """Request the ephemeral keys, which may have been announced before this process began."""
-        request = RejoinRequest(self.agreement.day, self.agreement.attempt, is_new=True)
+        request = RejoinRequest(self.day_config.day, self.day_config.attempt, is_new=True)
         return [
-            *(Send(party, request) for party in self.agreement.parties),
+            *(Send(party, request) for party in self.day_config.parties),
             SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS),
         ]
 
@@ -279,18 +279,18 @@ class SiteGroup:
         self._ephemeral_keys.record(sender, key)
         if self._is_waiting_for_keys:
             return self._bid_now() if self._ephemeral_keys.are_all_known else []
-        is_own_key = sender == key.party and key.day == self.agreement.day
+        is_own_key = sender == key.party and key.day == self.day_config.day
         return [Send(sender, bid) for bid in self._bids_to_resend] if is_own_key else []
 
     def _on_end_notice(self, sender: NodeId, end_notice: EndOfDayNotice) -> list[Effect]:
         """Finish with the proved plan, because the day ended while this process was down."""
         if (
             not (self._has_restarted or self._is_waiting_for_keys)
-            or end_notice.day != self.agreement.day
+            or end_notice.day != self.day_config.day
         ):
             return []
         self._end_notices[sender] = end_notice
-        notice, plan_record = quorum_value(self._end_notices, self.agreement), self._plan_record
+        notice, plan_record = quorum_value(self._end_notices, self.day_config), self._plan_record
         if notice is None:
             return []
         public_outputs, last_task = (
@@ -302,8 +302,8 @@ class SiteGroup:
         )
         if plan_record is None or not is_last or not public_outputs["certificate"]:
             reason = "the day ended while this process was down, and its results are lost"
-            return self._end_with_abort(AbortNotice(self.agreement.day, notice.task, reason, []))
-        session = replace(self.agreement, attempt=notice.attempt).session(plan_record.task)
+            return self._end_with_abort(AbortNotice(self.day_config.day, notice.task, reason, []))
+        session = replace(self.day_config, attempt=notice.attempt).session(plan_record.task)
         self._read_amounts(notice.private_outputs, session)
         outcome = msgspec.structs.replace(
             plan_record.plan,
@@ -339,9 +339,9 @@ class SiteGroup:
             for bus, site in self._sites.items()
         }
         submissions = self._submit(bids, BID_LABEL)
-        parties = self.agreement.parties
+        parties = self.day_config.parties
         # Four parties never ask for new bids.
-        if elimination.is_used(len(parties), self.agreement.degree):
+        if elimination.is_used(len(parties), self.day_config.degree):
             sends = [effect for effect in submissions if isinstance(effect, Send)]
             self._bids_to_resend = [send.message for send in sends if send.to == parties[0]]
         return [Persist(self._attempt_record()), *submissions]
@@ -352,12 +352,12 @@ class SiteGroup:
             bus: site_seeds.data.reveal_to("own encrypted journal")
             for bus, site_seeds in self._seeds.items()
         }
-        attempt, resend = self.agreement.attempt, self._bids_to_resend
+        attempt, resend = self.day_config.attempt, self._bids_to_resend
         return AttemptRecord(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
 
     def _submit(self, vectors: Mapping[int, Integers | list[int]], task_label: str) -> list[Effect]:
         """Secret-share one vector per site for the current task."""
-        session = self.agreement.session(self.schedule.task.number)
+        session = self.day_config.session(self.schedule.task.number)
         invariant(session not in self._sessions, "a site sends only one input per session")
         self._sessions.add(session)
         if task_label == BID_LABEL:
@@ -373,7 +373,7 @@ class SiteGroup:
                 for bus, vector in vectors.items()
             ]
             messages = submit_each(session, later)
-        return [Send(party, message) for message in messages for party in self.agreement.parties]
+        return [Send(party, message) for message in messages for party in self.day_config.parties]
 
     def _bid_submission(
         self, session: bytes, bus: int, task_label: str, vector: Integers | list[int]
@@ -384,7 +384,7 @@ class SiteGroup:
             session,
             client,
             vector,
-            degree=self.agreement.degree,
+            degree=self.day_config.degree,
             encryption_keys=self._ephemeral_keys.keys,
             signer=signer,
             randomness=self._randomness,
@@ -402,23 +402,23 @@ class SiteGroup:
         return self._advance()
 
     def _is_current(self, notice: TaskOutput) -> bool:
-        return (notice.day, notice.attempt) == (self.agreement.day, self.agreement.attempt)
+        return (notice.day, notice.attempt) == (self.day_config.day, self.day_config.attempt)
 
     @property
     def _job_id(self) -> tuple[int, int]:
-        return self.agreement.attempt, self.schedule.task.number
+        return self.day_config.attempt, self.schedule.task.number
 
     def _on_attempt_notice(self, sender: NodeId, notice: NewAttemptNotice) -> list[Effect]:
         """Restart from the last states once more than ``degree`` parties announce an attempt."""
-        agreement = self.agreement
-        if notice.day != agreement.day or notice.attempt <= agreement.attempt:
+        day_config = self.day_config
+        if notice.day != day_config.day or notice.attempt <= day_config.attempt:
             return []
         self._attempt_notices[sender] = notice
-        if list(self._attempt_notices.values()).count(notice) <= agreement.degree:
+        if list(self._attempt_notices.values()).count(notice) <= day_config.degree:
             return []
         self._attempt_notices.clear()
         self._task_outputs.clear()
-        self.agreement = replace(agreement, attempt=notice.attempt)
+        self.day_config = replace(day_config, attempt=notice.attempt)
         is_warm = self.schedule.task.iteration > 1
         previous, had_restarted, self._has_restarted = self._local_sites, self._has_restarted, False
         self.schedule = copy.deepcopy(self._initial_schedule)
@@ -437,7 +437,7 @@ class SiteGroup:
 
     def _on_abort_notice(self, sender: NodeId, notice: AbortNotice) -> list[Effect]:
         """Stop once more than ``degree`` parties report an abort."""
-        is_conclusive = self._abort_notices.record(sender, notice, self.agreement)
+        is_conclusive = self._abort_notices.record(sender, notice, self.day_config)
         if is_conclusive and self._abort_notices.conclusion is not None:
             return self._end_with_abort(self._abort_notices.conclusion)
         return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)] if self._abort_notices.conclusion else []
@@ -449,7 +449,7 @@ class SiteGroup:
     def _advance(self) -> list[Effect]:
         """Start the next task once enough parties agree on the output of the last one."""
         task = self.schedule.task
-        notice = quorum_value(self._task_outputs.get(task.number, {}), self.agreement)
+        notice = quorum_value(self._task_outputs.get(task.number, {}), self.day_config)
         if notice is None:
             return []
         result = msgspec.msgpack.decode(notice.result)
@@ -468,7 +468,7 @@ class SiteGroup:
     def _read_outputs(self, outputs: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
         """Unmask the private outputs of this group's sites."""
         task, unit = self.schedule.task, self.schedule.public_parameters.price_unit
-        session = self.agreement.session(task.number)
+        session = self.day_config.session(task.number)
         if task.kind == CERTIFICATE:
             self._read_amounts(outputs, session)
             return
@@ -627,13 +627,13 @@ class SiteGroup:
     def _send_proof(self) -> list[Effect]:
         responses = self._best_responses
         invariant(responses is not None, "the best responses have been computed")
-        agreement, task = self.agreement, self.schedule.task
-        persist = Persist(PlanRecord(agreement.attempt, task.number, self._outcome()))
+        day_config, task = self.day_config, self.schedule.task
+        persist = Persist(PlanRecord(day_config.attempt, task.number, self._outcome()))
         return [persist, *self._submit(self._local_sites.proofs(responses), self._task_label())]  # type: ignore[arg-type]
 
     def salts(self) -> dict[int, bytes]:
         """Return each site's salt of commitments on this day, from its own key [sealed 6.5]."""
-        return {bus: keys.salt(self.agreement.day, bus) for bus, keys in self._keys.items()}
+        return {bus: keys.salt(self.day_config.day, bus) for bus, keys in self._keys.items()}
 
     def _outcome(self) -> SiteOutcome:
         local = self._local_sites

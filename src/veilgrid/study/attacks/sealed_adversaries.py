@@ -108,7 +108,7 @@ class _SendsWrongShares(TaskRunner):
             return effect
         message = effect.message
         if (message.session, message.round) != (
-            self.agreement.session(self.task_number),
+            self.day_config.session(self.task_number),
             self.round_number,
         ):
             return effect

@@ -102,7 +102,7 @@ def known_pads(
     name, total, seen = client_of(site, BID_LABEL), PRIME_FIELD.zeros(count), set()
     for index in coalition:
         party = views.parties[index]
-        session = party.agreement.session(task)
+        session = party.day_config.session(task)
         for members, seed in party.mailbox(bid_task).received[name].seeds.items():
             if members not in seen:
                 seen.add(members)

@@ -60,7 +60,7 @@ class RecordingParty(SealedParty):
     def handle(self, event: Event) -> list[Effect]:
         """Record the message, then handle it like any party."""
         match event:
-            case Received(sender, RoundMessage() as message) if sender in self.agreement.parties:
+            case Received(sender, RoundMessage() as message) if sender in self.day_config.parties:
                 self._record_message(message, sender)
         self._record_kind()
         effects = super().handle(event)
@@ -98,7 +98,7 @@ class RecordingParty(SealedParty):
             self._task_keys[task.number] = f"{task.kind} {earlier}"
 
     def _record_message(self, message: RoundMessage, author: NodeId) -> None:
-        key = (self._task_of(message.session), message.round, self.agreement.parties.index(author))
+        key = (self._task_of(message.session), message.round, self.day_config.parties.index(author))
         if key not in self.transcript and self._word_count < WORDS_MAX and message.shared:
             content = words_of(message.shared)
             self._word_count += content.size
@@ -106,7 +106,7 @@ class RecordingParty(SealedParty):
 
     def _task_of(self, session: bytes) -> int:
         for task_number in range(len(self._sessions), self.schedule.task.number + 2):
-            self._sessions[self.agreement.session(task_number)] = task_number
+            self._sessions[self.day_config.session(task_number)] = task_number
         return self._sessions.get(session, -1)
 
     def _drop_old_mailboxes(self) -> None:

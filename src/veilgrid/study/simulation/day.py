@@ -2,10 +2,10 @@
 
 In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
 untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. The
-*operator* coordinates the day, and the *agreement* lists its participants and settings. The *world*
-is the deterministic simulator that runs all their state machines. A *canary* is a recognisable
-secret that must never appear in a message. The adversary ``twins`` runs two copies of a validator
-under one identity, so that it equivocates.
+*operator* coordinates the day, and the ``membership`` lists its participants and settings. The
+*world* is the deterministic simulator that runs all their state machines. A *canary* is a
+recognisable secret that must never appear in a message. The adversary ``twins`` runs two copies of
+a validator under one identity, so that it equivocates.
 
 A *step* of the world is one simulated event, and a step of the ledger is one round of prices and
 solutions. The *followers* are the participants other than validators, and a *group* is a process
@@ -108,28 +108,28 @@ class SimulatedDay:
 class SettlementChecker(Checker):
     """Check that payments sum to zero and that sites follow the plan that was paid for."""
 
-    def __init__(self, day: Day, agreement: LedgerMembership, honest: Sequence[str]) -> None:
-        self._day, self._agreement, self._honest = day, agreement, honest
+    def __init__(self, day: Day, membership: LedgerMembership, honest: Sequence[str]) -> None:
+        self._day, self._membership, self._honest = day, membership, honest
 
     def finished(self, world: World) -> None:
         """Check the operator's result against the edge devices' set-points."""
-        result = result_of(world, self._agreement)
+        result = result_of(world, self._membership)
         if result is None or result.status != "converged":
             return
         if sum(amount for _, amount in result.payments) != 0:
             raise Violation("payments do not sum to zero")
-        shape = (len(self._agreement.buses), self._day.interval_count)
+        shape = (len(self._membership.buses), self._day.interval_count)
         planned = decode_checked_doubles(result.demand_p, *shape)
         if planned is None:
             raise Violation("a converged day has no plan")
-        for group in dict.fromkeys(self._agreement.process_by_bus.values()):
+        for group in dict.fromkeys(self._membership.process_by_bus.values()):
             machine: Any = world.machine(NodeId(group))
             for name, device in (machine.devices if machine is not None else {}).items():
                 bus = bus_of(name)
                 if bus in result.excluded or name not in self._honest:
                     continue
-                index = self._agreement.buses.index(bus)
-                is_fixed = index not in self._agreement.flexible
+                index = self._membership.buses.index(bus)
+                is_fixed = index not in self._membership.flexible
                 setpoints = device.site.uncontrolled if is_fixed else device.setpoints
                 if setpoints is None:
                     raise Violation(f"site {bus} has no setpoints at the end of the day")
@@ -138,15 +138,15 @@ class SettlementChecker(Checker):
                     raise Violation(f"site {bus} deviates from its plan by {deviation:.1e}")
 
 
-def result_of(world: World, agreement: LedgerMembership) -> DayResult | None:
+def result_of(world: World, membership: LedgerMembership) -> DayResult | None:
     """Return the operator's result of the day, or None if there is none yet."""
-    for outcome in reversed(world.decided(NodeId(agreement.operator))):
+    for outcome in reversed(world.decided(NodeId(membership.operator))):
         if isinstance(outcome, DayResult):
             return outcome
     return None
 
 
-def agreement_for(day: Day, faults: Faults, *, is_attested: bool = False) -> LedgerMembership:
+def membership_for(day: Day, faults: Faults, *, is_attested: bool = False) -> LedgerMembership:
     """Name the processes of a simulated day; keys follow from names."""
     without_keys = membership_of(
         day,
@@ -227,17 +227,17 @@ def simulate_day(
         attestation.
     """
     day, costs = plant_canaries(day, seed)
-    agreement = agreement_for(day, faults, is_attested=attest is not None)
-    factories = machine_factories(day, agreement, seed, faults)
+    membership = membership_for(day, faults, is_attested=attest is not None)
+    factories = machine_factories(day, membership, seed, faults)
     if attest is not None:
-        attested_nodes = [*agreement.validators, *agreement.followers[1:]]
+        attested_nodes = [*membership.validators, *membership.followers[1:]]
         for name in attested_nodes:
             factories[NodeId(name)] = _add_attestation(
-                factories[NodeId(name)], name, agreement, attest
+                factories[NodeId(name)], name, membership, attest
             )
     adversaries = {adversary.node for adversary in faults.liar}
-    honest = [NodeId(name) for name in agreement.validators if name not in adversaries]
-    honest_sites = [client_of(bus) for bus in agreement.buses if client_of(bus) not in adversaries]
+    honest = [NodeId(name) for name in membership.validators if name not in adversaries]
+    honest_sites = [client_of(bus) for bus in membership.buses if client_of(bus) not in adversaries]
     seeds = MaskSeedChecker()
     violations: list[str] = []
     checkers: list[Checker] = [
@@ -249,11 +249,11 @@ def simulate_day(
         seeds,
     ]
     world = World(factories, seed, faults.network_faults, messages=MESSAGES, checkers=checkers)
-    crashes = _CrashInjector(faults, agreement.operator)
+    crashes = _CrashInjector(faults, membership.operator)
 
     def is_over(world: World) -> bool:
         crashes(world)
-        return result_of(world, agreement) is not None
+        return result_of(world, membership) is not None
 
     try:
         if not world.run(min(faults.storm_steps, step_max), is_over):
@@ -261,13 +261,13 @@ def simulate_day(
             world.run(max(step_max - world.step_count, 0), is_over)
     except Violation as violation:
         violations.append(str(violation))
-    for checker in (*checkers, SettlementChecker(day, agreement, honest_sites)):
+    for checker in (*checkers, SettlementChecker(day, membership, honest_sites)):
         try:
             checker.finished(world)
         except Violation as violation:
             violations.append(str(violation))
-    result = result_of(world, agreement)
-    operator: Any = world.machine(NodeId(agreement.operator))
+    result = result_of(world, membership)
+    operator: Any = world.machine(NodeId(membership.operator))
     return SimulatedDay(
         seed=seed,
         digest=world.digest,
@@ -315,27 +315,27 @@ class MaskSeedChecker(Checker):
 
 
 def machine_factories(
-    day: Day, agreement: LedgerMembership, seed: int, faults: Faults
+    day: Day, membership: LedgerMembership, seed: int, faults: Faults
 ) -> dict[NodeId, MachineFactory]:
     """Return a factory for each machine of a day, including Byzantine ones."""
     limits = Limits.of(day.network)
-    keys = {NodeId(name): key for name, key in agreement.keys.items()}
+    keys = {NodeId(name): key for name, key in membership.keys.items()}
     adversaries = {adversary.node: adversary for adversary in faults.liar}
-    arguments = operator_arguments(day, limits, agreement)
-    public = validator_arguments(day, limits, agreement).public
-    operator = NodeId(agreement.operator)
+    arguments = operator_arguments(day, limits, membership)
+    public = validator_arguments(day, limits, membership).public
+    operator = NodeId(membership.operator)
     factories: dict[NodeId, MachineFactory] = {
         operator: lambda records: build_operator(
-            operator, arguments, records, _signer(agreement.operator), keys
+            operator, arguments, records, _signer(membership.operator), keys
         )
     }
     roles = role_factories(faults.liar)
 
     def validator(me: NodeId, records: Sequence[Any]) -> Machine:
-        return roles.validator(me, agreement, unpack_public(public), _signer(me), records)
+        return roles.validator(me, membership, unpack_public(public), _signer(me), records)
 
     def worker(me: NodeId, records: Sequence[Any]) -> Machine:
-        return roles.worker(me, agreement, _signer(me), records)
+        return roles.worker(me, membership, _signer(me), records)
 
     def group(
         me: NodeId, number: int, group_data: SiteProcessArguments, records: Sequence[Any]
@@ -347,28 +347,28 @@ def machine_factories(
             group_data.penalties,
             SeededRandomness(1000 * seed + number),
         )
-        return roles.sites(me, agreement, _signer(me), *site_arguments, records)
+        return roles.sites(me, membership, _signer(me), *site_arguments, records)
 
-    for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
+    for names, make in ((membership.validators, validator), (membership.workers, worker)):
         for me in map(NodeId, names):
-            factories[me] = _add_adversary(partial(make, me), me, agreement, seed, adversaries)
-    for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.process_by_bus.values()))):
+            factories[me] = _add_adversary(partial(make, me), me, membership, seed, adversaries)
+    for number, me in enumerate(map(NodeId, dict.fromkeys(membership.process_by_bus.values()))):
         factories[me] = partial(
-            group, me, number, site_process_arguments(day, limits, agreement, me)
+            group, me, number, site_process_arguments(day, limits, membership, me)
         )
     return factories
 
 
 def _add_attestation(
-    factory: MachineFactory, name: str, agreement: LedgerMembership, attest: AttestationFactory
+    factory: MachineFactory, name: str, membership: LedgerMembership, attest: AttestationFactory
 ) -> MachineFactory:
     """Wrap a state machine so that it requests and presents attestation evidence."""
 
     def build(records: Sequence[Any]) -> Machine:
         quote, verifier = attest(name)
         if verifier is None:
-            return AttestingParticipant(factory(records), NodeId(name), agreement, quote)
-        return AttestingValidator(factory(records), NodeId(name), agreement, quote, verifier)
+            return AttestingParticipant(factory(records), NodeId(name), membership, quote)
+        return AttestingValidator(factory(records), NodeId(name), membership, quote, verifier)
 
     return build
 
@@ -376,7 +376,7 @@ def _add_attestation(
 def _add_adversary(
     factory: MachineFactory,
     name: str,
-    agreement: LedgerMembership,
+    membership: LedgerMembership,
     seed: int,
     adversaries: dict[str, Any],
 ) -> MachineFactory:
@@ -384,14 +384,16 @@ def _add_adversary(
     adversary = adversaries.get(name)
     if adversary is None:
         return factory
-    peers = [NodeId(node) for node in (*agreement.validators, *agreement.followers) if node != name]
+    peers = [
+        NodeId(node) for node in (*membership.validators, *membership.followers) if node != name
+    ]
     if adversary.kind == "silent":
         return lambda records: SilentSince(factory(records), adversary.since)
     if adversary.kind == "replaying":
         rng = random.Random(f"{seed} {name}")
         return lambda records: Replaying(factory(records), rng, peers, 0.05)
     if adversary.kind == "twins":
-        others = [NodeId(node) for node in agreement.validators if node != name]
+        others = [NodeId(node) for node in membership.validators if node != name]
         middle = len(others) // 2
         rest = [peer for peer in peers if peer not in others]
         sides = ([*others[: middle + 1], *rest, NodeId(name)], [*others[middle:], NodeId(name)])

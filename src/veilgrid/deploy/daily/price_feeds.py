@@ -85,7 +85,7 @@ def price_factor(unit: str, currency: str) -> float:
     return _PER_MWH[energy_unit.lower()]
 
 
-def power_factor(unit: str) -> float:
+def power_unit_factor(unit: str) -> float:
     """Return the factor that converts a limit in W, kW or MW to MW."""
     if unit.lower() not in _MW:
         raise ValueError(f'the power unit {unit!r} is unknown; set unit = "kW"')

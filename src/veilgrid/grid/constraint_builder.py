@@ -1,4 +1,7 @@
-"""The linear constraints and costs of a device, and a builder for them."""
+"""A builder and a container for blocks of linear constraints and costs.
+
+The equations of each kind of device are in :mod:`veilgrid.grid.devices`.
+"""
 
 import math
 from dataclasses import dataclass
