@@ -63,7 +63,8 @@ def measure(sites: int, round_trip_ms: float) -> None:
         processes = deployment.stop(Outcome | CommitteeReport | str)
     parties = [process for process in processes if process.node != COORDINATOR]
     for party in parties:
-        assert party.outcomes[-1].result["values"] == sum(inputs.values()).tolist()
+        (outcome,) = (outcome for outcome in party.outcomes if isinstance(outcome, Outcome))
+        assert outcome.result["values"] == sum(inputs.values()).tolist()
     print(
         f"{sites} sites, {round_trip_ms:g} ms round trip: "
         f"{max(party.seconds for party in parties):.2f} s; for each party, "

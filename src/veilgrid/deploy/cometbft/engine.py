@@ -22,6 +22,7 @@ from veilgrid.deploy.cometbft.abci import BLOCK_LENGTH_MAX
 from veilgrid.deploy.cometbft.chain import chain_id_of
 from veilgrid.errors import RunAborted, SetupError
 from veilgrid.ledger.pbft.messages import Configuration, encode
+from veilgrid.runtime.supervisor.fork_server import ends_with_parent
 
 BINARY: Final = "cometbft"
 VERSION_PREFIX: Final = "0.38."
@@ -271,6 +272,7 @@ class LocalNet:
                 stderr=subprocess.STDOUT,
                 env=environment,
                 start_new_session=True,
+                preexec_fn=ends_with_parent(),
             )
 
     def _await_peers(self, indices: range) -> None:
