@@ -228,6 +228,34 @@ def test_rejected_inputs_do_not_hide_a_changed_key(community: Community) -> None
     assert "new signing key for ben-site" in warning
 
 
+def test_leaving_a_member_out_of_one_run_does_not_hide_a_changed_key(community: Community) -> None:
+    daily_inputs, settings = community.open(NEXT, SITES), community.settings("anna-site")
+    text = daily_inputs.inputs.membership_text
+    without_ben = msgspec.structs.replace(
+        daily_inputs.inputs, membership_text=text.replace("ben-site", "other-site")
+    )
+    save_record(settings, LONG.run_id, msgspec.structs.replace(daily_inputs, inputs=without_ben))
+    text = text.replace(community.settings("ben-site").me.verify_key, "a" * 64)
+    inputs = msgspec.structs.replace(daily_inputs.inputs, membership_text=text)
+    notices, (warning,) = membership_changes(settings, NEXT, inputs)
+    assert "ben-site has joined" in notices
+    assert "a new signing key for ben-site" in warning
+
+
+def test_the_operator_cannot_mark_delivered_inputs_as_reused(
+    community: Community, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Billing does not compare the prices of a day that has this mark."""
+    honest = community.open(NEXT, SITES)
+    inputs = msgspec.structs.replace(
+        honest.inputs, run_id=LONG.run_id, warnings=("the operator is unreachable", "another")
+    )
+    response = Response(daily_inputs=msgspec.structs.replace(honest, inputs=inputs))
+    monkeypatch.setattr(member, "call_operator", lambda *_: response)
+    stored = member.fetch_daily_inputs(community.settings("anna-site"), LONG, lambda *_: None)
+    assert stored.inputs.warnings == ("another",)
+
+
 def test_a_declared_size_cannot_replace_a_checked_array() -> None:
     """Every party would have failed on such a shape."""
     (site,) = make_declaration(open_scenario("six-bus"), ["village"]).sites

@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from tests.support.billing_service import BUSES, PARTIES, BillingService
 from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.terms import Member
+from veilgrid.deploy.daily.messages import DailyInputs
+from veilgrid.deploy.daily.store import load_record, save_record
 from veilgrid.deploy.maintenance import BILLING_RETENTION_DAYS
 from veilgrid.deploy.service import bill_runs
 from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
@@ -311,3 +313,21 @@ def test_a_site_rejects_false_statements_and_warns_of_an_estimate_of_its_reading
         check(replayed, 2)
     shutil.rmtree(archive.folder)
     assert "is unchecked" in str(check(metered, 1)[0])
+
+
+def test_unreadable_daily_inputs_do_not_stop_the_services(street):
+    settings = street.settings("anna-site")
+    stored = load_record(settings, str(NEXT), DailyInputs)
+    broken = replace(stored, inputs=replace(stored.inputs, membership_text="= no TOML"))
+    save_record(settings, str(NEXT), broken)
+    assert list(Directory(settings).days) == [DAY]
+
+
+def test_too_few_readings_do_not_use_up_the_runs_of_a_first_bill(street):
+    street.start("operator", *PARTIES, "anna-site", "ben-site")
+    street.run(30)
+    assert street.statuses()[str(DAY)].state == "failed"
+    assert not PeriodRecords(street.settings("anna-site")).by_label
+    street.start("cara-site")
+    street.run(60, lambda: street.statuses()[str(DAY)].state == "closed")
+    assert street.statuses()[str(DAY)].state == "closed"

@@ -635,6 +635,18 @@ def test_a_peer_that_leaves_the_directory_is_cut_off(tmp_path: Path) -> None:
     real(main())
 
 
+def test_a_peer_whose_signing_key_is_replaced_is_cut_off(tmp_path: Path) -> None:
+    async def main() -> None:
+        first, other = await pair(tmp_path, LinkLimits(**FAST))
+        async with nodes(first, other):
+            first.endpoint.update_peers([peer(B, other.endpoint.port, verify_key=bytes(32))])
+            first.say(B, 1)
+            assert "another signature key" in str(await refusal(first))
+            assert (first.endpoint.missing(), other.received) == ([B], [])
+
+    real(main())
+
+
 def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path: Path) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])

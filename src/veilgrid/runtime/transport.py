@@ -202,9 +202,15 @@ class Endpoint:
             self.loop.add_reader(self._listener.fileno(), self._accept)
 
     def update_peers(self, peers: Iterable[Peer]) -> None:
-        """Apply a new directory: connect to new and moved peers, and drop removed ones."""
+        """Apply a new directory: connect to new and moved peers, and drop removed ones.
+
+        A peer whose signing key or role has changed counts as removed and added again.
+        """
         directory = {peer.node: peer for peer in peers if peer.node != self.me}
-        for node in self._peers.keys() - directory.keys():
+        for node, old in self._peers.items():
+            new = directory.get(node)
+            if new is not None and (new.verify_key, new.role) == (old.verify_key, old.role):
+                continue
             if (dialler := self._diallers.pop(node, None)) is not None:
                 dialler.task.cancel()
             link = self._links.pop(node)

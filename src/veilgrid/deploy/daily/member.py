@@ -82,7 +82,7 @@ def fetch_daily_inputs(
             response.daily_inputs is not None
             and response.daily_inputs.inputs.run_id == planning_run.run_id
         ):
-            daily_inputs = response.daily_inputs
+            daily_inputs = _without_reuse_warning(response.daily_inputs)
             break
         if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
             try:
@@ -95,6 +95,17 @@ def fetch_daily_inputs(
         pause(_POLL_S, {operator: response.error} if response.error else {})
     save_record(settings, planning_run.run_id, daily_inputs)
     return daily_inputs
+
+
+def _without_reuse_warning(daily_inputs: DailyInputs) -> DailyInputs:
+    """Remove the warning that marks inputs as those of an earlier day.
+
+    Billing does not check the prices of such a day, so the operator must not be able to set it.
+    """
+    inputs = daily_inputs.inputs
+    warnings = tuple(text for text in inputs.warnings if not text.startswith(_UNREACHABLE))
+    inputs = msgspec.structs.replace(inputs, warnings=warnings)
+    return msgspec.structs.replace(daily_inputs, inputs=inputs)
 
 
 def _declare_sites(
@@ -115,8 +126,7 @@ def _reuse_daily_inputs(settings: Settings, planning_run: PlanningRun) -> DailyI
         horizon = horizon_on(last.inputs.horizon, planning_run.day, settings.deployment.zone)
         if horizon.interval_count == last.inputs.horizon.interval_count:
             warning = f"{_UNREACHABLE}; the prices, limit and members of an earlier day apply"
-            earlier = (text for text in last.inputs.warnings if not text.startswith(_UNREACHABLE))
-            warnings = (*earlier, warning)
+            warnings = (*_without_reuse_warning(last).inputs.warnings, warning)
             inputs = msgspec.structs.replace(
                 last.inputs, run_id=planning_run.run_id, horizon=horizon, warnings=warnings
             )

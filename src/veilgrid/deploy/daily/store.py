@@ -9,6 +9,8 @@ import contextlib
 import hashlib
 import json
 import re
+from collections import ChainMap
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -102,11 +104,12 @@ def membership_changes(
     The operator decides who is a member. A site with a new key may be impersonated by the operator,
     in which case its input would not help to hide the others in a sum.
     """
-    previous = _previous_membership(settings, planning_run)
-    old, new = (
-        {entry.node: entry.verify_key for entry in deployment.process if entry.role == "site"}
-        for deployment in (previous, announced_deployment(settings, inputs))
-    )
+    earlier = [
+        _site_keys(deployment) for deployment in _earlier_memberships(settings, planning_run)
+    ]
+    old, new = earlier[0], _site_keys(announced_deployment(settings, inputs))
+    # Leaving a member out of one run must not hide that its key is different afterwards.
+    last_known = ChainMap(*earlier)
     notices = [f"{node} has joined" for node in new if node not in old]
     notices += [f"{node} has left" for node in old if node not in new]
     if settings.me.role == "site" and settings.node not in new:
@@ -114,13 +117,17 @@ def membership_changes(
     warnings = [
         f"the operator announces a new signing key for {node}; ask its owner whether that is right"
         for node, key in new.items()
-        if old.get(node, key) != key
+        if last_known.get(node, key) != key
     ]
     return notices, warnings
 
 
-def _previous_membership(settings: Settings, planning_run: PlanningRun) -> DeploymentFile:
-    """Return the membership of the last run whose inputs were accepted, or the installed one."""
+def _site_keys(deployment: DeploymentFile) -> dict[str, str]:
+    return {entry.node: entry.verify_key for entry in deployment.process if entry.role == "site"}
+
+
+def _earlier_memberships(settings: Settings, planning_run: PlanningRun) -> Iterator[DeploymentFile]:
+    """Yield the accepted memberships of earlier runs, latest first, and then the installed one."""
     # A re-plan of today may follow the run for tomorrow, so the order of the IDs is not enough.
     closure_of = partial(local_gate_closure, settings.deployment)
     names = (path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
@@ -129,8 +136,8 @@ def _previous_membership(settings: Settings, planning_run: PlanningRun) -> Deplo
     for run_id in sorted(run_ids, key=closure_of, reverse=True):
         if (earlier := load_record(settings, run_id, DailyInputs)) is not None:
             with contextlib.suppress(ConfigError, SetupError):
-                return announced_deployment(settings, earlier.inputs)
-    return settings.deployment
+                yield announced_deployment(settings, earlier.inputs)
+    yield settings.deployment
 
 
 def settings_for_run(

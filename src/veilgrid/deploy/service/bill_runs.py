@@ -196,6 +196,16 @@ class OperatorBilling:
         if reason := self._reason_to_wait(period, record, versions, now_s):
             self._set_status(period, "waiting", reason)
             return []
+        accounts = record.job.accounts.values()
+        needed = min(GROUP_SIZE_MIN, len(accounts))
+        if sum(account.node in versions for account in accounts) < needed:
+            # The parties would reject the run, and it would still count towards the limit.
+            detail = (
+                f"There is no result: fewer than {needed} members have submitted valid readings. "
+                "The run starts when more of them report readings."
+            )
+            self._set_status(period, "failed", detail)
+            return []
         diagnostics = Diagnostics()
         addresses = read_operator_addresses(self._settings, list(record.job.accounts), diagnostics)
         self._records.save(period.label, record)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import DAILY_INPUTS_FOLDER, announced_deployment, load_record
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
-from veilgrid.errors import SetupError
+from veilgrid.errors import ConfigError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.runtime.transport import Peer
@@ -80,7 +80,7 @@ class Directory:
             if (daily_inputs := load_record(self.settings, run_id, DailyInputs)) is None:
                 return None
             processes = announced_deployment(self.settings, daily_inputs.inputs).process
-        except SetupError:
+        except (ConfigError, SetupError):
             return None  # The planning run reports invalid daily inputs.
         sites = tuple(entry for entry in processes if entry.role == "site")
         self._excluded[run_id] = frozenset(daily_inputs.excluded)
