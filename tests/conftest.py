@@ -30,3 +30,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Spare garbage collections all modules and tests, which stay to the end."""
     gc.freeze()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call() -> None:
+    """Let consecutive tests share a fork server, which is replaced if the environment changes."""
+    os.environ.pop("PYTEST_CURRENT_TEST", None)
