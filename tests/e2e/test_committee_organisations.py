@@ -6,7 +6,6 @@ with files of their own, or processes.
 
 import importlib
 import json
-import os
 import shutil
 import signal
 import socket
@@ -26,6 +25,7 @@ import numpy as np
 import pytest
 from click.testing import CliRunner
 
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from veilgrid.cli import cli
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
@@ -59,7 +59,7 @@ class Street:
     """The committee's processes and their folder."""
 
     folder: Path
-    processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
+    processes: dict[str, ForkedCommand] = field(default_factory=dict)
 
     def home(self, node: str) -> Path:
         return self.folder / next(name for name, nodes in NODES.items() if node in nodes)
@@ -86,14 +86,7 @@ class Street:
 
     def start(self, node: str) -> None:
         config = self.home(node) / "nodes" / f"{node}.toml"
-        with (self.folder / f"{node}.log").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "veilgrid", "node", str(config)],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
-            )
+        self.processes[node] = ForkedCommand(self.folder / f"{node}.log", "node", config)
 
     def invitation(self, number: int) -> Path:
         """Return a source's invitation, alone in a folder of its own."""
@@ -123,8 +116,8 @@ class Street:
 
     def end(self) -> list[int]:
         for process in self.processes.values():
-            process.terminate()
-        return [process.wait(30) for process in self.processes.values()]
+            process.send_signal(signal.SIGTERM)
+        return [process.wait() for process in self.processes.values()]
 
 
 @pytest.fixture(scope="module")
@@ -215,9 +208,7 @@ def test_each_figure_is_numpys_on_the_readings_that_counted(street: Street) -> N
 
 def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: Street) -> None:
     street.wait(lambda: bool(street.figures()))
-    victim = street.processes["coop-party"]
-    os.kill(victim.pid, signal.SIGKILL)
-    victim.wait(10)
+    street.processes["coop-party"].kill()
     time.sleep(1)
     street.start("coop-party")
     rounds = send_together(street, range(2, 10), 2, seed=2)
@@ -229,7 +220,7 @@ def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: 
 def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None:
     """Its wide bounds change everybody's encoding, so the others have to register again."""
     street.wait(lambda: bool(street.figures()))
-    dso, pids = street.folder / "dso", {process.pid for process in street.processes.values()}
+    dso, processes = street.folder / "dso", list(street.processes.values())
 
     def wait_for_log(text: str) -> None:
         logs = [street.folder / f"{node}.log" for node in street.processes]
@@ -261,7 +252,7 @@ def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None
     assert len(figure["rejected"]) == COUNT - 2
     with pytest.raises(ConfigError, match="meter-77 is not a source"):
         send_readings(street, 77, [1.0])
-    assert {process.pid for process in street.processes.values() if process.poll() is None} == pids
+    assert [process for process in street.processes.values() if process.is_running] == processes
     assert "Traceback" not in street.logs()
 
 

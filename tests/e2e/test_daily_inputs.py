@@ -2,9 +2,9 @@
 
 import json
 import re
-import subprocess
-import sys
+import signal
 import time
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from tests.support.community import veilgrid
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
 from veilgrid.deploy.next_day import set_toml_keys
@@ -22,23 +23,17 @@ pytestmark = pytest.mark.slow
 
 def plan_one_day(configs: list[Path], home: Path) -> list[int]:
     """Run the processes until all have written their plans, and return their exit codes."""
-    processes, deadline_s = [], time.monotonic() + 600
-    with (home / "log").open("wb") as log:
-        try:
-            for config in configs:
-                command = ["-m", "veilgrid", "node", config, "--rehearse", "1", "--linger", "600"]
-                processes.append(
-                    subprocess.Popen([sys.executable, *command], stdout=log, stderr=log)
-                )
-            while len(list(home.glob("*/plans/*/*.json"))) < len(configs):
-                is_running = all(process.poll() is None for process in processes)
-                assert is_running and time.monotonic() < deadline_s, (home / "log").read_text()  # noqa: PT018
-                time.sleep(0.2)
-        finally:
-            for process in processes:
-                process.terminate()
-            codes = [process.wait(120) for process in processes]
-    return codes
+    log, deadline_s = home / "log", time.monotonic() + 600
+    options = ("--rehearse", 1, "--linger", 600)
+    with ExitStack() as stack:
+        processes = [stack.enter_context(ForkedCommand(log, "node", c, *options)) for c in configs]
+        while len(list(home.glob("*/plans/*/*.json"))) < len(configs):
+            assert all(process.is_running for process in processes), log.read_text()
+            assert time.monotonic() < deadline_s, log.read_text()
+            time.sleep(0.2)
+        for process in processes:
+            process.send_signal(signal.SIGTERM)
+        return [process.wait() for process in processes]
 
 
 def test_a_day_is_planned_with_the_days_inputs_and_without_an_offline_member(

@@ -17,6 +17,7 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
+from tests.support.command import call
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import Scenario
 
@@ -49,19 +50,16 @@ def port(tmp_path: Path) -> Iterator[int]:
         process.wait(10)
 
 
-def _veilgrid(*arguments: str, where: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [*VEILGRID, *arguments], cwd=where, capture_output=True, text=True, timeout=120, check=False
-    )
-
-
-def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Path) -> None:
+def test_from_a_plan_to_a_broker_and_into_the_next_plan(
+    port: int, tmp_path: Path, capsys, monkeypatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     tables = open_scenario("six-bus").tables()
     today = datetime.now().astimezone().replace(hour=0, minute=0, second=0, microsecond=0)
     tables["scenario"].loc["start", "value"] = today.isoformat()
     save_scenario(Scenario.from_tables(tables), tmp_path / "today")
-    planned = _veilgrid("run", "today", "--scheme", "alone", "--out", "run", where=tmp_path)
-    assert (tmp_path / "run").is_dir(), planned.stderr
+    _, _, errors = call(capsys, "run", "today", "--scheme", "alone", "--out", "run")
+    assert (tmp_path / "run").is_dir(), errors
 
     messages: queue.Queue[tuple[str, bytes]] = queue.Queue()
     client = mqtt.Client(CallbackAPIVersion.VERSION2)
@@ -102,17 +100,18 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(port: int, tmp_path: Pat
         client.disconnect()
         client.loop_stop()
     assert "battery-village" in json.loads(out)["devices"]
-    again = _veilgrid(
-        "run", "today", "--scheme", "alone", "--reported", "reports", "--json", where=tmp_path
+    _, again, _ = call(
+        capsys, "run", "today", "--scheme", "alone", "--reported", "reports", "--json"
     )
-    assert "432.1 kWh that devices reported" in " ".join(json.loads(again.stdout)["remarks"])
+    assert "432.1 kWh that devices reported" in " ".join(json.loads(again)["remarks"])
 
 
-def test_a_missing_broker_is_reported(tmp_path: Path) -> None:
-    assert _veilgrid("run", "six-bus", "--scheme", "alone", "--out", "run", where=tmp_path)
+def test_a_missing_broker_is_reported(tmp_path: Path, capsys, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert call(capsys, "run", "six-bus", "--scheme", "alone", "--out", "run")[0] == 0
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # bound, not listening: nobody answers
         where = f"127.0.0.1:{unused.getsockname()[1]}"
-        done = _veilgrid("devices", "run", "--mqtt", where, "--once", where=tmp_path)
-    assert done.returncode == 4
-    assert f"no broker answers at {where}" in done.stderr
+        code, _, errors = call(capsys, "devices", "run", "--mqtt", where, "--once")
+    assert code == 4
+    assert f"no broker answers at {where}" in errors

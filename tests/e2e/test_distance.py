@@ -123,7 +123,8 @@ def test_without_the_rights_one_is_told_what_to_do() -> None:
 @pytest.mark.parametrize("by", WAYS)
 def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by: str) -> None:
     """Measured times are compared only if VEILGRID_QUIET_MACHINE is set, as in `make nightly`."""
-    whole = small(2)
+    is_timed = bool(os.environ.get("VEILGRID_QUIET_MACHINE"))
+    whole = small(2 if is_timed else 1)
     devices = tuple(item for item in whole.devices if item.name in ("sun", "oil"))
     day = replace(whole, devices=devices).day()
     with kept_apart(by, ["a", "b"], 0.0):
@@ -136,7 +137,7 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
     assert row["trips"] > 0
     expected = predict_seconds(mean(row["loopback_seconds"]), row["trips"], row["round_trip_ms"])
     assert row["peer"] == pytest.approx(expected)
-    if os.environ.get("VEILGRID_QUIET_MACHINE"):
+    if is_timed:
         assert row["ours"] > row["trips"] * 0.01, "no message travels faster than its link"
         assert abs(row["ours"] - row["peer"]) < 0.15 * row["peer"] + max(row["loopback_seconds"])
 

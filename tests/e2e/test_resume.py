@@ -88,7 +88,8 @@ def test_a_killed_day_resumes_from_its_committed_bids(capsys, tmp_path: Path) ->
 def test_finished_days_are_kept_when_a_later_one_is_killed(capsys, tmp_path: Path) -> None:
     """The second day is interrupted, and the results of the first stay as they are."""
     out = tmp_path / "runs"
-    days = [save_scenario(small_scenario(LIGHT), tmp_path / name) for name in ("a", "b")]
+    scenarios = {"a": small_scenario(), "b": small_scenario(LIGHT)}  # Only "b" needs iterations.
+    days = [save_scenario(scenario, tmp_path / name) for name, scenario in scenarios.items()]
     run_and_kill(out / "small-2", *days, "--out", out, writes=1)
     first = (out / "small" / "run.json").read_text()
     code, summary, err = run(capsys, *days, "--out", out, "--resume")

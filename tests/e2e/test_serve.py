@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.support.command import call
 from veilgrid.cli import cli
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer
 
@@ -141,16 +142,11 @@ def test_a_token_file_is_made_for_its_owner_only(tmp_path: Path) -> None:
     ("folder", "code", "words"), [(".", 3, "--port"), ("missing", 2, "is not a folder")]
 )
 def test_a_port_in_use_and_a_missing_folder_are_reported(
-    tmp_path: Path, folder: str, code: int, words: str
+    capsys, tmp_path: Path, folder: str, code: int, words: str
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as occupied:
         port = str(occupied.getsockname()[1])
-        done = subprocess.run(
-            [*SERVE, str(tmp_path / folder), "--port", port],
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
-    assert done.returncode == code
-    assert done.stderr.startswith("error: ")
-    assert words in done.stderr
+        exit_code, _, errors = call(capsys, "serve", tmp_path / folder, "--port", port)
+    assert exit_code == code
+    assert errors.startswith("error: ")
+    assert words in errors

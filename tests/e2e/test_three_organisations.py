@@ -21,6 +21,7 @@ import pytest
 
 from tests.support.small_day import small_scenario
 from veilgrid.bench.network_namespaces import Namespaces
+from veilgrid.cli import main
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
 
@@ -44,7 +45,9 @@ class Organisations:
 
     def call(self, name: NodeId, *arguments: object) -> None:
         """Type one command on a host."""
-        subprocess.run([*COMMAND, *map(str, arguments)], cwd=self.folder / name, check=True)
+        with contextlib.chdir(self.folder / name), pytest.raises(SystemExit) as ended:
+            main([str(argument) for argument in arguments])
+        assert ended.value.code == 0
 
     def set_up(self, *more: str) -> None:
         """Join and set up: five commands; starting takes one more on each host."""

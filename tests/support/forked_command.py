@@ -44,6 +44,10 @@ class ForkedCommand:
     def output(self) -> str:
         return self._log.read_text(errors="replace")
 
+    @property
+    def is_running(self) -> bool:
+        return self._process.is_alive()
+
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition that must come true before the process ends."""
         deadline = time.monotonic() + TIMEOUT_S
