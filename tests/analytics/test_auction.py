@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.reduction_table import kept, row_of
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.market.auction import (
     RADIX,
     TRADE_REDUCTION,
@@ -84,7 +85,7 @@ ORDERS = st.lists(
 
 
 @given(orders=ORDERS)
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=sweep_size(100, 300), deadline=None)
 def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Order]) -> None:
     """Generated books include one bidder, no crossing, ties, zero quantities and wide gaps."""
     cleared, traded = played(orders, UNIFORM_PRICE)
@@ -95,7 +96,7 @@ def test_the_uniform_price_trades_the_optimum_and_harms_nobody(orders: list[Orde
 
 
 @given(orders=ORDERS)
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=sweep_size(70, 200), deadline=None)
 def test_trade_reduction_harms_nobody_and_takes_its_price_from_an_order_that_does_not_trade(
     orders: list[Order],
 ) -> None:
@@ -117,7 +118,7 @@ def _check_trades(cleared: Clearing, traded: np.ndarray, orders: list[Order]) ->
 
 
 @given(orders=ORDERS, place=st.integers(0, 13), tick=st.integers(0, RADIX**2 - 1))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=sweep_size(100, 300), deadline=None)
 def test_under_trade_reduction_misreporting_the_price_of_a_single_unit_does_not_pay(
     orders: list[Order], place: int, tick: int
 ) -> None:

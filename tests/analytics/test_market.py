@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market import order_shares, run
@@ -165,7 +166,7 @@ def test_a_market_of_neighbours_trades_the_optimum_and_money_adds_up(tmp_path: P
         max_size=40,
     )
 )
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=sweep_size(25, 60), deadline=None)
 def test_on_any_file_the_welfare_is_that_of_the_plain_optimum(
     tmp_path_factory: pytest.TempPathFactory, data: list[tuple[bool, float, float]]
 ) -> None:

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.allocation import (
@@ -58,7 +59,7 @@ def columns(orders: list[Order]) -> tuple[Any, Any, Any, Any]:
     return ticks, sizes, np.array([order[2] for order in orders], bool), weights
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=sweep_size(60, 150), deadline=None)
 @given(
     orders=ORDERS, rule=st.sampled_from([UNIFORM_PRICE, TRADE_REDUCTION]), digits=st.integers(2, 3)
 )

@@ -7,6 +7,7 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.market.auction import (
     TRADE_REDUCTION,
     UNIFORM_PRICE,
@@ -21,7 +22,7 @@ from veilgrid.mpc.inputs.batch import cleartext_batch
 ORDER = st.tuples(st.integers(0, 30), st.integers(0, 9), st.booleans())
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=sweep_size(70, 200), deadline=None)
 @given(
     orders=st.lists(ORDER, min_size=1, max_size=12),
     own=st.lists(ORDER, min_size=1, max_size=3),

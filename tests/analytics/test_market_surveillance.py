@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.market.allocation import ALLOCATION_SCALE, unscale_allocation
 from veilgrid.analytics.market.auction import (
     TRADE_REDUCTION,
@@ -87,7 +88,7 @@ ORDERS = st.lists(
 
 
 @given(orders=ORDERS, rule=st.sampled_from([UNIFORM_PRICE, TRADE_REDUCTION]))
-@settings(max_examples=120, deadline=None)
+@settings(max_examples=sweep_size(50, 120), deadline=None)
 def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     orders: list[tuple[int, bool, int, int, int]], rule: str
 ) -> None:

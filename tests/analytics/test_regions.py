@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.aggregate import hierarchy
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import (
@@ -69,7 +70,7 @@ def handed_by(parameters: hierarchy.CrossRegionalRound, steps: Any) -> list[dict
     ]
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=sweep_size(10, 20), deadline=None)
 @given(
     function=st.sampled_from(FUNCTIONS),
     baselines=st.booleans(),

@@ -5,6 +5,7 @@ from hypothesis import assume, event, given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import devices, horizons
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.site_step import GroupSolver
 from veilgrid.coordination.storage_step import StorageSolver, storage_form_of
 from veilgrid.grid.contract import Charges, add_contract_charges
@@ -45,7 +46,7 @@ def total(site: Site, x: np.ndarray, price: np.ndarray, penalty: float, near: np
 
 
 @given(site=sites(), seed=st.integers(0, 2**32 - 1), is_near=st.booleans())
-@settings(max_examples=80)
+@settings(max_examples=sweep_size(40, 80))
 def test_the_kernel_is_feasible_and_matches_the_cost_of_the_general_solver(
     site: Site, seed: int, is_near: bool
 ) -> None:

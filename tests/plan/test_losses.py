@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given, settings
 
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.plan.losses import compute_losses
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -43,7 +44,7 @@ def test_the_substations_import_equals_that_of_pandapower(interval: int) -> None
     assert imported != pytest.approx(exchange, abs=1e-3)
 
 
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @given(scenario=scenarios())
 def test_allocated_losses_sum_to_the_total(scenario: Scenario) -> None:
     day = scenario.day()

@@ -7,6 +7,7 @@ from hypothesis import given, reject, settings
 
 from tests.support.short_day import six_bus_hours
 from tests.support.strategies import scenarios
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import plan_central, plan_standalone
 from veilgrid.coordination.optimality_gap import reference_cost
 from veilgrid.coordination.outcome import RunStatus
@@ -26,7 +27,7 @@ def apart(day: Day, setpoints: list[Floats]) -> float:
     return sum(site.cost(x) + day.exchange_cost(site.demand_p(x)) for site, x in pairs)
 
 
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @given(scenario=scenarios(has_limits=True))
 def test_limits_raise_the_standalone_cost_and_trading_lowers_it(scenario: Scenario) -> None:
     day, limits = scenario.day(), Limits.of(scenario.network)

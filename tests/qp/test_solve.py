@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import sparse
 
+from tests.support.sweep_size import sweep_size
 from veilgrid.errors import InvariantError
 from veilgrid.qp.infeasibility import solve_elastic
 from veilgrid.qp.problem import Certificate, QuadraticProgram, Solution, SolveStatus
@@ -148,7 +149,7 @@ def test_a_multiplier_on_an_infinite_bound_is_a_dual_violation(
 
 
 @given(seed=seeds, data=st.data())
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(15, 40))
 @pytest.mark.parametrize("backend", sorted(BACKENDS))
 def test_a_warm_solver_matches_a_fresh_one(backend: str, seed: int, data: st.DataObject) -> None:
     """State left over from an earlier solve would give a stale or mixed answer."""

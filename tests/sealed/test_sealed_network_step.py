@@ -8,6 +8,7 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from tests.support.strategies import networks
+from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.network_step import NetworkStep, NetworkStepResult
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
@@ -139,7 +140,7 @@ def random_case(
     scale=st.sampled_from([0.1, 0.3, 1.0]),
     is_corrected=st.booleans(),
 )
-@settings(max_examples=60)
+@settings(max_examples=sweep_size(25, 60))
 def test_targets_equal_those_in_floating_point_when_limits_bind(
     network: Network, seed: int, scale: float, is_corrected: bool
 ) -> None:
@@ -178,7 +179,7 @@ def test_without_any_flexible_bus_the_tariff_follows_the_exchange(
 
 
 @given(network=networks(has_limits=True), seed=st.integers(0, 2**32 - 1))
-@settings(max_examples=40)
+@settings(max_examples=sweep_size(20, 40))
 def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, seed: int) -> None:
     """The last check before a plan is accepted must see every row, ratings included."""
     params, demand = random_case(network, seed, 0.6, is_corrected=seed % 2 == 0)
@@ -204,7 +205,7 @@ def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, see
     seed=st.integers(0, 2**32 - 1),
     passes=st.sampled_from([1, 2, PASSES_MAX]),
 )
-@settings(max_examples=25)
+@settings(max_examples=sweep_size(10, 25))
 def test_states_far_beyond_the_network_still_give_possible_prices(
     network: Network, seed: int, passes: int
 ) -> None:

@@ -23,7 +23,7 @@ from tests.support.sweep_size import sweep_size
 from veilgrid.runtime.simulator import NO_FAULTS, Violation, World, replay_command, sweep
 
 ROOT = Path(__file__).parents[2]
-SEEDS = sweep_size(20, 120)
+SEEDS = sweep_size(10, 120)
 
 
 @pytest.mark.parametrize("simulation", SIMULATIONS, ids=lambda s: s.__name__)
