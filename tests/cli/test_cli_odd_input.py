@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from tests.support.sealed_days import small
+from tests.support.short_day import six_bus_hours
 from veilgrid.cli import main
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
@@ -97,7 +98,7 @@ def test_a_folder_that_cannot_take_results_is_rejected_before_planning(capsys, t
 
 def test_compare_takes_a_day_on_which_no_device_is_flexible(capsys, tmp_path) -> None:
     """Attacks need a site with flexible devices, but the comparison does not."""
-    scenario = replace(open_scenario("six-bus"), devices=())
+    scenario = replace(six_bus_hours(17, 4), devices=())
     folder = save_scenario(scenario, tmp_path / "inflexible")
     arguments = ("compare", folder, "--schemes", "alone,exchange,masked", "--json")
     code, out, err = call(capsys, *arguments)
@@ -142,7 +143,7 @@ def test_attacking_a_day_without_a_plan_reports_the_infeasible_limits(
 
 def test_a_day_on_which_energy_is_free_can_be_sealed(capsys, tmp_path) -> None:
     """Secret-shared prices are scaled by the highest tariff, which is zero here."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     nothing = np.zeros(scenario.horizon.interval_count)
     folder = save_scenario(replace(scenario, buy=nothing, sell=nothing), tmp_path / "free")
     cost = {}
@@ -155,7 +156,7 @@ def test_a_day_on_which_energy_is_free_can_be_sealed(capsys, tmp_path) -> None:
 
 def test_a_zero_optimum_has_no_relative_gap(capsys, tmp_path) -> None:
     """The ratio of two rounding errors must not be printed as a large gap."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     nothing = np.zeros(scenario.horizon.interval_count)
     folder = save_scenario(replace(scenario, buy=nothing, sell=nothing), tmp_path / "free")
     arguments = ("compare", folder, "--schemes", "central,exchange", "--no-attacks", "--json")

@@ -207,7 +207,7 @@ def test_bench_dispatch_rejects_unknown_arguments() -> None:
 
 def test_compare_has_every_key_for_every_scheme(infeasible: Path, tmp_path: Path) -> None:
     for scenario, schemes, has_plan in (
-        (save_scenario(small(2, rating=2.0), tmp_path / "small"), PLAIN, True),
+        (save_scenario(small(1, rating=2.0), tmp_path / "small"), PLAIN, True),
         (infeasible, QUICK, False),
     ):
         _, output = invoke("compare", scenario, "--schemes", ",".join(schemes), "--json")

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.command import call, parsed
 from tests.support.short_day import six_bus_hours
+from tests.support.small_day import small_scenario
 from veilgrid.cli.planning.compare import _parse_schemes
 from veilgrid.deploy.node.main import is_usable_plan
 from veilgrid.plan.schemes import SCHEMES
@@ -111,9 +112,9 @@ def test_run_prints_one_object_with_the_keys_of_the_contract(capsys, scheme: str
     assert output["certificate"]["accepted"]
 
 
-def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys) -> None:
+def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys, evening) -> None:
     """The default scheme is fast, and a hint names the scheme that hides the data."""
-    code, out, _ = call(capsys, "run", "six-bus")
+    code, out, _ = call(capsys, "run", evening)
     assert code == 0
     phrases = ("scheme exchange", "converged", "Saved", "EUR", "Certificate", "AC power flow")
     for phrase in (*phrases, "--out", "--scheme sealed"):
@@ -122,8 +123,9 @@ def test_run_plans_by_exchange_by_default_and_prints_the_key_results(capsys) -> 
         json.loads(out)
 
 
-def test_a_sealed_run_says_who_could_see_what(capsys, evening) -> None:
-    code, out, _ = call(capsys, "run", evening, "--scheme", "sealed")
+def test_a_sealed_run_says_who_could_see_what(capsys, tmp_path) -> None:
+    day = save_scenario(small_scenario(), tmp_path / "day")
+    code, out, _ = call(capsys, "run", day, "--scheme", "sealed")
     assert code == 0
     for phrase in ("scheme sealed", "collude", "processes of this machine", "--scheme exchange"):
         assert phrase in out
@@ -142,8 +144,8 @@ def test_a_process_whose_plan_the_power_flow_rejects_does_not_exit_successfully(
     assert not is_usable_plan(RecordingOutcome({"status": "refused"}))
 
 
-def test_a_coordinator_sees_more_and_says_so(capsys) -> None:
-    code, out, _ = call(capsys, "run", "six-bus", "--scheme", "exchange")
+def test_a_coordinator_sees_more_and_says_so(capsys, evening) -> None:
+    code, out, _ = call(capsys, "run", evening, "--scheme", "exchange")
     assert code == 0
     assert "each site's net demand" in out
     assert "one process" not in out
@@ -267,7 +269,7 @@ def test_an_unknown_scheme_is_answered_with_those_known(capsys) -> None:
 
 def test_several_days_come_with_totals_and_start_warm(capsys, tmp_path) -> None:
     """The totals are the sums of the days, and the second day is warm-started."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     first = save_scenario(replace(scenario, name="monday"), tmp_path / "a")
     second = save_scenario(replace(scenario, name="tuesday"), tmp_path / "b")
     out_folder = tmp_path / "runs"
@@ -288,8 +290,10 @@ def test_several_days_come_with_totals_and_start_warm(capsys, tmp_path) -> None:
         assert (out_folder / day / "report.html").is_file()
 
 
-def test_the_status_of_several_days_is_that_of_the_one_that_failed(capsys, infeasible) -> None:
-    code, out, _ = call(capsys, "run", "six-bus", infeasible, "--scheme", "central", "--json")
+def test_the_status_of_several_days_is_that_of_the_one_that_failed(
+    capsys, infeasible, evening
+) -> None:
+    code, out, _ = call(capsys, "run", evening, infeasible, "--scheme", "central", "--json")
     output = parsed(out)
     assert code == 1
     assert output["status"] == "infeasible"
@@ -380,7 +384,7 @@ def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(
     assert "masked: converged" in err
     assert sorted(ran + output["left_out"]) == sorted(SCHEMES)
     assert all(name in err for name in output["left_out"])
-    few = ("compare", "six-bus", "--schemes", "alone,central", "--no-attacks", "--json")
+    few = ("compare", evening, "--schemes", "alone,central", "--no-attacks", "--json")
     code, out, err = call(capsys, *few)
     assert parsed(out)["left_out"] == []
     assert "left out" not in err
@@ -390,8 +394,8 @@ def test_compare_takes_all_as_a_list_of_schemes() -> None:
     assert _parse_schemes("all") == list(SCHEMES)
 
 
-def test_compare_measures_against_central_though_it_is_not_shown(capsys) -> None:
-    code, out, _ = call(capsys, "compare", "six-bus", "--schemes", "alone", "--json")
+def test_compare_measures_against_central_though_it_is_not_shown(capsys, evening) -> None:
+    code, out, _ = call(capsys, "compare", evening, "--schemes", "alone", "--json")
     output = parsed(out)
     assert code == 0
     assert [row["scheme"] for row in output["schemes"]] == ["alone"]
@@ -408,8 +412,8 @@ def test_compare_of_an_infeasible_day_ends_with_one(capsys, infeasible) -> None:
     assert rows["central"]["gap_percent"] is None
 
 
-def test_compare_prints_a_table_for_a_person(capsys) -> None:
-    code, out, _ = call(capsys, "compare", "six-bus", "--schemes", "alone,central")
+def test_compare_prints_a_table_for_a_person(capsys, evening) -> None:
+    code, out, _ = call(capsys, "compare", evening, "--schemes", "alone,central")
     assert code == 0
     assert "above best" in out
     assert "the operator sees every bid" in out
@@ -417,7 +421,7 @@ def test_compare_prints_a_table_for_a_person(capsys) -> None:
 
 def test_a_day_without_ratings_and_devices_is_printed_as_json(capsys, tmp_path) -> None:
     """Infinite and undefined numbers become null, because JSON has no NaN."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     branches = tuple(replace(b, rating_mva=np.inf) for b in scenario.network.branches)
     network = replace(scenario.network, branches=branches, voltage_min_pu=None, voltage_max_pu=None)
     bare = replace(scenario, network=network, devices=())
@@ -462,7 +466,7 @@ def test_help_lists_commands_and_options(capsys, arguments, phrases) -> None:
 
 def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -> None:
     """A finished day's final energy is read from its folder, so the next plan is unchanged."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     devices = tuple(
         replace(device, energy_final_min_mwh=0.0) if device.kind == "battery" else device
         for device in scenario.devices
@@ -490,9 +494,9 @@ def test_days_in_a_row_carry_stored_energy_also_when_resumed(capsys, tmp_path) -
 
 def test_a_day_that_is_infeasible_is_planned_as_far_as_possible(capsys, tmp_path) -> None:
     """Load beyond what the feeder carries is served as far as possible; the rest is reported."""
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(10, 4)
     load = scenario.load_p_mw * 1.0
-    load[3, 12] += 4.0
+    load[3, 2] += 4.0
     day = save_scenario(replace(scenario, load_p_mw=load), tmp_path / "day")
     code, out, _ = call(capsys, "run", day, "--scheme", "central")
     assert code == 1
@@ -503,14 +507,14 @@ def test_a_day_that_is_infeasible_is_planned_as_far_as_possible(capsys, tmp_path
     assert_run(output)
     missing = [shortfall for shortfall in output["lacking"] if shortfall["device"] is None]
     assert missing[0]["site"] == scenario.network.buses[3].name
-    assert 0.1 < sum(shortfall["mwh"] for shortfall in missing) <= load[:, 12].sum()
+    assert 0.1 < sum(shortfall["mwh"] for shortfall in missing) <= load[:, 2].sum()
     _, out, _ = call(capsys, "run", day, "--scheme", "central", "--best-effort")
     assert "are missing between 12:00 and 13:00" in " ".join(out.split())
 
 
 def test_a_car_that_cannot_be_full_gets_the_maximum_possible_energy(capsys, tmp_path) -> None:
     """The run can be read back, although its stored scenario still has the infeasible demand."""
-    folder = save_scenario(open_scenario("six-bus"), tmp_path / "day")
+    folder = save_scenario(six_bus_hours(0, 8), tmp_path / "day")
     text = (folder / "devices.csv").read_text()
     columns = text.splitlines()[0].split(",")
     row = next(line for line in text.splitlines() if ",ev_charger," in line)

@@ -9,25 +9,29 @@ import pandas as pd
 import pytest
 
 from tests.support.command import call, parsed
-from veilgrid.scenario.folders import bundled_scenarios
+from tests.support.short_day import six_bus_hours
+from veilgrid.scenario.folders import save_scenario
 
-SIX = bundled_scenarios()["six-bus"]
+
+@pytest.fixture(scope="module")
+def evening(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return save_scenario(six_bus_hours(17, 4), tmp_path_factory.mktemp("days") / "evening")
 
 
 @pytest.fixture
-def feeders(tmp_path: Path) -> Path:
+def feeders(tmp_path: Path, evening: Path) -> Path:
     """One feeder of a day, one of two days in a row, one whose only day is broken."""
     root = tmp_path / "feeders"
-    shutil.copytree(SIX, root / "north")
+    shutil.copytree(evening, root / "north")
     for day in ("1-monday", "2-tuesday"):
-        shutil.copytree(SIX, root / "south" / day)
-    shutil.copytree(SIX, root / "west")
+        shutil.copytree(evening, root / "south" / day)
+    shutil.copytree(evening, root / "west")
     (root / "west" / "tariff.csv").write_text("interval,buy\n", encoding="utf-8")
     return root
 
 
 def test_feeders_are_planned_side_by_side_as_by_themselves(
-    feeders: Path, capsys: pytest.CaptureFixture[str]
+    feeders: Path, evening: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = [feeders / name for name in ("north", "south", "west")]
     out = feeders.parent / "all"
@@ -62,7 +66,7 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
 
     # A resumed run plans only the feeders that are new or have changed.
     before = {file: file.stat().st_mtime_ns for file in (out / "days.parquet").iterdir()}
-    shutil.copy(SIX / "tariff.csv", feeders / "west" / "tariff.csv")
+    shutil.copy(evening / "tariff.csv", feeders / "west" / "tariff.csv")
     code, stdout, _ = call(capsys, "run", "--each", *names, "--out", out, "--resume", "--json")
     assert (code, parsed(stdout)["days_planned"]) == (0, 4)
     after = {file: file.stat().st_mtime_ns for file in (out / "days.parquet").iterdir()}
@@ -93,9 +97,9 @@ def test_contradictory_options_are_rejected(
 
 
 def test_schemes_are_compared_side_by_side_as_one_after_the_other(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    evening: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    command = ("compare", "six-bus", "--schemes", "alone,exchange", "--no-attacks", "--json")
+    command = ("compare", evening, "--schemes", "alone,exchange", "--no-attacks", "--json")
     one_by_one = parsed(call(capsys, *command)[1])
     code, stdout, _ = call(capsys, *command, "--jobs", 2, "--out", tmp_path / "both")
     together = parsed(stdout)

@@ -20,7 +20,7 @@ UNKNOWN_COLUMN = "colour"
 
 @pytest.fixture
 def odd_scenario(tmp_path: Path) -> Path:
-    folder = save_scenario(small(2), tmp_path / "odd-column")
+    folder = save_scenario(small(1), tmp_path / "odd-column")
     file = folder / "devices.csv"
     head, *rows = file.read_text().splitlines()
     file.write_text("\n".join([f"{head},{UNKNOWN_COLUMN}", *(f"{row},red" for row in rows)]) + "\n")

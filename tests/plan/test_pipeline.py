@@ -1,16 +1,19 @@
 """The planning pipeline releases no plan that fails the AC power flow without saying so."""
 
 from dataclasses import replace
+from functools import cache
 
 import numpy as np
 import pytest
 
 from tests.support.short_day import six_bus_hours
+from tests.support.small_day import small_day
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import InputError
 from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.replanning import REPLAN_COUNT_MAX
 from veilgrid.plan.schemes import SCHEMES
@@ -30,6 +33,31 @@ def six_bus(**network) -> Scenario:
 def without_margin() -> Scenario:
     """Return a day whose voltage is at its limit in LinDistFlow and below it under AC."""
     return six_bus(voltage_min_pu=LOW, voltage_margin_pu=0.0)
+
+
+@cache
+def plan_without_margin(scheme: str) -> DayPlan:
+    """Plan that day once for all tests."""
+    return plan_day(without_margin().day(), scheme)
+
+
+@cache
+def cost_with_uniform_margin() -> float:
+    """Return that day's cost with the smallest uniform margin that passes the AC check."""
+    day = without_margin().day()
+    narrow, wide = 0.0, 0.01
+    while wide - narrow > 1e-6:
+        middle = (narrow + wide) / 2.0
+        uniform = plan_central(day, Limits.of(day.network, middle))
+        passed = check_ac_limits(day.network, *day.demands(uniform.setpoints)).passed
+        narrow, wide = (narrow, middle) if passed else (middle, wide)
+    return day.cost(plan_central(day, Limits.of(day.network, wide)).setpoints)
+
+
+@cache
+def first_day() -> DayPlan:
+    """Plan six-bus once for the tests of warm starts."""
+    return plan_day(six_bus().day(), "exchange")
 
 
 def morning_without_margin() -> Scenario:
@@ -53,7 +81,7 @@ def overloaded() -> Scenario:
 def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(scheme: str) -> None:
     """Without replanning, the first plan would violate the voltage limit under AC."""
     scenario = without_margin()
-    plan = plan_day(scenario.day(), scheme)
+    plan = plan_without_margin(scheme)
     assert plan.replans
     assert plan.is_as_wanted
     assert plan.ac_check is not None
@@ -76,7 +104,7 @@ def test_a_plan_that_fails_the_ac_check_is_planned_again_with_a_wider_margin(sch
 
 def test_the_summary_says_that_and_why_it_was_planned_again() -> None:
     scenario = without_margin()
-    plan = plan_day(scenario.day(), "central")
+    plan = plan_without_margin("central")
     summary = summary_of(plan, scenario, 0.0)
     assert len(summary["replans"]) == len(plan.replans) > 0
     assert summary["margin_pu"] == plan.margin_pu > 0.0
@@ -85,7 +113,7 @@ def test_the_summary_says_that_and_why_it_was_planned_again() -> None:
 
 def test_the_margin_grows_only_as_far_as_needed() -> None:
     """An excessive margin would waste network capacity."""
-    plan = plan_day(without_margin().day(), "central")
+    plan = plan_without_margin("central")
     assert plan.ac_check is not None
     assert plan.ac_check.vm_min_pu <= LOW + 5e-4
     assert plan.margin_pu <= 3e-3
@@ -94,17 +122,8 @@ def test_the_margin_grows_only_as_far_as_needed() -> None:
 @pytest.mark.parametrize("scheme", ["central", "exchange"])
 def test_planning_again_costs_no_more_than_one_margin_for_all(scheme: str) -> None:
     """A margin that one bus needs in one interval must not apply to all others."""
-    scenario = without_margin()
-    day = scenario.day()
-    plan = plan_day(day, scheme)
+    plan, best = plan_without_margin(scheme), cost_with_uniform_margin()
     assert plan.cost is not None
-    narrow, wide = 0.0, 0.01  # The smallest uniform margin that passes.
-    while wide - narrow > 1e-6:
-        middle = (narrow + wide) / 2.0
-        uniform = plan_central(day, Limits.of(scenario.network, middle))
-        passed = check_ac_limits(day.network, *day.demands(uniform.setpoints)).passed
-        narrow, wide = (narrow, middle) if passed else (middle, wide)
-    best = day.cost(plan_central(day, Limits.of(scenario.network, wide)).setpoints)
     slack = 1e-6 if scheme == "central" else 1e-4
     assert plan.cost <= best * (1.0 + slack)
     assert plan.iteration_count_total >= plan.outcome.iteration_count + len(plan.replans)
@@ -168,13 +187,13 @@ def test_a_margin_so_wide_that_no_plan_is_left_is_reported_as_infeasible() -> No
 
 def test_replanning_ends() -> None:
     """Replanning stops if a limit can never be met under AC."""
-    plan = plan_day(without_margin().day(), "central")
+    plan = plan_without_margin("central")
     assert len(plan.replans) <= REPLAN_COUNT_MAX
 
 
 def test_a_second_day_started_from_the_first_needs_no_more_iterations() -> None:
     scenario = six_bus()
-    first = plan_day(scenario.day(), "exchange")
+    first = first_day()
     second = plan_day(scenario.day(), "exchange", start=first.outcome.warm)
     assert second.outcome.iteration_count <= first.outcome.iteration_count
     assert second.cost == pytest.approx(first.cost, rel=1e-4)
@@ -183,7 +202,7 @@ def test_a_second_day_started_from_the_first_needs_no_more_iterations() -> None:
 def test_a_changed_second_day_started_from_the_first_is_planned_as_well_as_from_scratch() -> None:
     """A warm start does not change the optimum."""
     scenario = six_bus()
-    first = plan_day(scenario.day(), "exchange")
+    first = first_day()
     other = replace(scenario, load_p_mw=scenario.load_p_mw * 1.1, buy=scenario.buy * 1.2)
     warm = plan_day(other.day(), "exchange", start=first.outcome.warm)
     cold = plan_day(other.day(), "exchange")
@@ -227,7 +246,7 @@ def test_each_scheme_is_checked_and_settled(scheme: str) -> None:
 
 def test_masks_come_from_the_randomness_that_is_given() -> None:
     """A seeded run is reproducible bit for bit, and one with system randomness is not."""
-    day = six_bus_hours(17, 4).day()
+    day = small_day()
     seeds = [1, 1, 2]
     plans = [plan_day(day, "masked", randomness=SeededRandomness(seed)).outcome for seed in seeds]
     first, again, other = (np.concatenate(plan.setpoints) for plan in plans)
@@ -237,7 +256,7 @@ def test_masks_come_from_the_randomness_that_is_given() -> None:
 
 
 def test_a_misspelt_scheme_is_bad_input_and_a_scenario_is_planned_as_it_is() -> None:
-    scenario = open_scenario("six-bus")
+    scenario = six_bus_hours(17, 4)
     with pytest.raises(InputError, match="did you mean exchange"):
         plan_day(scenario, "exhange")
     with pytest.raises(InputError, match="has no such variant"):

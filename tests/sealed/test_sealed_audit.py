@@ -27,8 +27,22 @@ OTHER = replace(DAY, sites=tuple(replace(site, load_p=0.3 * site.load_p) for sit
 
 
 @pytest.fixture(scope="module")
-def audited() -> SealedAudit:
-    return audit_sealed(DAY, LIMITS, GAS, SeededRandomness(4), OTHER)
+def audit_and_views() -> tuple[SealedAudit, list[RecordedViews]]:
+    """Run the audit, and keep the views that it records of the two days."""
+    views: list[RecordedViews] = []
+
+    def record_and_keep(*arguments: Any, **options: Any) -> RecordedViews:
+        views.append(record_views(*arguments, **options))
+        return views[-1]
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("veilgrid.study.leakage.sealed.record_views", record_and_keep)
+        return audit_sealed(DAY, LIMITS, GAS, SeededRandomness(4), OTHER), views
+
+
+@pytest.fixture
+def audited(audit_and_views: tuple[SealedAudit, list[RecordedViews]]) -> SealedAudit:
+    return audit_and_views[0]
 
 
 def test_no_role_within_the_bound_recovers_a_single_number(audited: SealedAudit) -> None:
@@ -74,10 +88,10 @@ def test_views_of_two_different_secrets_are_indistinguishable(audited: SealedAud
         assert verdict.test_count > 0
 
 
-@pytest.fixture(scope="module")
-def pair() -> list[RecordedViews]:
-    draw = SeededRandomness(9)
-    return [record_views(entry, LIMITS, draw) for entry in (DAY, OTHER)]
+@pytest.fixture
+def pair(audit_and_views: tuple[SealedAudit, list[RecordedViews]]) -> list[RecordedViews]:
+    first, second = audit_and_views[1]
+    return [first, second]
 
 
 def repadded(views: RecordedViews, site: int, pad_task: int | None) -> RecordedViews:

@@ -35,6 +35,11 @@ from veilgrid.sealed.restart import RESTARTS_MAX
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 
+def short_world(seed: int) -> World:
+    """Return a day that converges in its first iteration, for crashes before or after ADMM."""
+    return World(seed, small(1).day())
+
+
 @pytest.fixture(scope="module")
 def honest() -> Ended:
     return run_day(DAY, LIMITS)
@@ -69,7 +74,7 @@ def test_a_restarted_party_continues_with_the_committed_bids(
 
 def test_a_party_that_crashes_in_a_repeated_gate_closure_discards_the_first_bids() -> None:
     """The sites have committed again, so it would compute with other bids and be blamed."""
-    world, parties = World(31), [NodeId(f"party-{k}") for k in (1, 2, 3)]
+    world, parties = short_world(31), [NodeId(f"party-{k}") for k in (1, 2, 3)]
 
     def closings() -> list[int]:
         journals = [world.journals.get(name, []) for name in parties]
@@ -103,7 +108,7 @@ def test_a_party_that_crashes_in_a_repeated_gate_closure_discards_the_first_bids
 
 def test_the_outcome_is_persisted_before_it_is_sent() -> None:
     """Otherwise parties that crash together would plan and settle the day twice."""
-    world, ends = World(13), list[list[Effect]]()
+    world, ends = short_world(13), list[list[Effect]]()
     for name in [NodeId(f"party-{k}") for k in (1, 2, 3)]:
         handle = world.machines[name].handle
 
@@ -250,7 +255,7 @@ def test_a_party_that_stays_away_is_named_although_the_sites_crashed_too() -> No
 @pytest.mark.parametrize("name", [VICTIM, SITES])
 def test_a_process_that_restarts_after_the_end_outputs_the_same_result(name: NodeId) -> None:
     """The result of a process that was killed as it ended must still be available."""
-    world = World(14)
+    world = short_world(14)
     world.run()
     while not world.outcomes.get(VICTIM):
         world.step()
@@ -266,7 +271,7 @@ def test_a_process_that_restarts_after_the_end_outputs_the_same_result(name: Nod
 @pytest.mark.parametrize("name", [VICTIM, SITES])
 def test_a_process_that_missed_the_end_learns_it_from_the_others(name: NodeId) -> None:
     """A crash during the certificate must not lose the plan and the payments."""
-    world = World(15)
+    world = short_world(15)
     world.run()
     while not all(world.outcomes.get(machine) for machine in world.cast.machines):
         world.step()
@@ -374,7 +379,7 @@ def test_a_process_that_crashed_before_bidding_learns_the_state_of_the_day(
     *, is_over: bool
 ) -> None:
     """The parties' keys went to the crashed process, and its journal is empty."""
-    world = World(17)
+    world = short_world(17)
     while not any(isinstance(event, Received) for name, event in world.queue if name == SITES):
         world.step()
     victims = [(name, world.kill(name)) for name in (SITES, AGENT_NODE)]

@@ -377,7 +377,7 @@ def test_a_mismatch_of_public_numbers_reveals_nothing() -> None:
 
 def test_a_party_that_announces_no_ephemeral_key_stops_nobody() -> None:
     """Neither does one that announces different keys to the sites and to the parties."""
-    day = small(2).day()
+    day = small(1).day()
     for false_key in (None, bytes(32)):
 
         def tamper(

@@ -1,5 +1,6 @@
 """A folder of results, written by the product itself."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -22,11 +23,18 @@ def six_bus_records() -> dict[str, RunRecord]:
     return records
 
 
-@pytest.fixture
-def folder(tmp_path: Path, six_bus_records: dict[str, RunRecord]) -> Path:
-    root = tmp_path / "results"
-    root.mkdir()
+@pytest.fixture(scope="session")
+def original_folder(
+    tmp_path_factory: pytest.TempPathFactory, six_bus_records: dict[str, RunRecord]
+) -> Path:
+    root = tmp_path_factory.mktemp("results")
     for scheme, record in six_bus_records.items():
         write_run(root / "june" / scheme, record)
     write_page(root / "fleet", "capacity", CAPACITY, render_capacity("fleet", CAPACITY))
     return root
+
+
+@pytest.fixture
+def folder(tmp_path: Path, original_folder: Path) -> Path:
+    """A copy of the results that a test may change."""
+    return shutil.copytree(original_folder, tmp_path / "results")

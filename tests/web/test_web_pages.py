@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -182,16 +183,12 @@ def test_a_damaged_run_is_named_and_the_others_are_shown(folder: Path) -> None:
         "/static/frame.html.j2",
     ],
 )
-def test_no_path_leads_out_of_the_folder(
-    folder: Path, six_bus_records: dict[str, RunRecord], path: str
-) -> None:
+def test_no_path_leads_out_of_the_folder(folder: Path, path: str) -> None:
     """Access to the dashboard must not give access to other files."""
-    from veilgrid.report.results import write_run
-
     outside = folder.parent / "outside"
-    write_run(outside, six_bus_records["central"])
+    shutil.copytree(folder / "june" / "central", outside)
     (folder / "linked").symlink_to(outside)
-    write_run(folder / ".hidden", six_bus_records["central"])
+    shutil.copytree(outside, folder / ".hidden")
 
     status, body = raw_get(application(folder), path)
     assert status == 404
