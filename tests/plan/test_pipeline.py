@@ -6,6 +6,7 @@ from functools import cache
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import small
 from tests.support.short_day import six_bus_hours
 from tests.support.small_day import small_day
 from veilgrid.coordination.baselines import plan_central
@@ -65,6 +66,12 @@ def morning_without_margin() -> Scenario:
     scenario = six_bus_hours(4, 4)
     network = replace(scenario.network, voltage_min_pu=LOW, voltage_margin_pu=0.0)
     return replace(scenario, network=network)
+
+
+def hour_without_margin() -> Scenario:
+    """One hour of a small feeder whose first plan fails under ``ledger`` and ``sealed`` too."""
+    scenario = small(1, low=0.98)
+    return replace(scenario, load_p_mw=1.2 * scenario.load_p_mw)
 
 
 def overloaded() -> Scenario:
@@ -149,15 +156,14 @@ def test_a_margin_of_the_network_is_used_from_the_start() -> None:
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str) -> None:
     """Either the AC check passes, or the plan is unsuccessful and lists its violations."""
-    # On the short day, the first plan of these two schemes passes, which would prove nothing.
-    is_short = scheme not in ("ledger", "sealed")
-    plan = plan_day((morning_without_margin() if is_short else without_margin()).day(), scheme)
+    # In the morning, the first plan of these two schemes passes, which would prove nothing.
+    scenario = hour_without_margin() if scheme in ("ledger", "sealed") else morning_without_margin()
+    plan = plan_day(scenario.day(), scheme)
     assert plan.ac_check is not None
     if scheme == "alone":
         assert plan.outcome.setpoints
         return
-    if is_short:
-        assert plan.replans or not plan.ac_check.passed, "the first plan fails the AC power flow"
+    assert plan.replans or not plan.ac_check.passed, "the first plan fails the AC power flow"
     assert plan.ac_check.passed or (not plan.is_as_wanted and plan.ac_check.findings)
 
 
