@@ -89,6 +89,8 @@ def test_a_budget_gives_the_same_value_again_and_then_rejects(tmp_path: Path) ->
     assert again["privacy"]["budget"]["spent_epsilon"] == pytest.approx(1.0, abs=1e-3)
     with pytest.raises(InputError, match="does not allow this release"):
         released("sum", privacy)
+    with pytest.raises(InputError, match="does not allow this release"):
+        released("mean", privacy, confidence=0.8)  # The stored interval is for another level.
     other = PrivacySettings(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-16")
     assert released("sum", other)[0]["privacy"]["budget"]["releases"] == 1
     assert b"s17" not in path.read_bytes()

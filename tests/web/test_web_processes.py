@@ -147,6 +147,8 @@ def test_a_committee_shows_only_signed_results(tmp_path: Path) -> None:
         return get(application(folder, watch=ProcessMonitor(folder)), "/api/figures", "/figures")
 
     assert "No result yet" in shown()[1].text
+    (home,) = get(application(folder, watch=ProcessMonitor(folder)), "/")
+    assert "No result yet" in home.text
     lines = [line(1, value=None, withheld="too few"), line(2, value=7.25)]
     forged, unfinished = line(3, value=7.5).replace("7.5", "9.5"), line(4, value=8)[:40]
     (folder / "figures").mkdir()

@@ -379,6 +379,8 @@ def _home(request: Request) -> Response:
     overview, roles = _state(request).catalogue.overview(), _local_roles(request)
     # by_processes is the result of a multi-process run by `veilgrid up`.
     if not (overview.runs or overview.rounds or overview.comparisons or overview.by_processes):
+        if _committee_folder(request) is not None:
+            return _committee_results(request)
         if "operator" in roles:
             return _operator(request)
         if "site" in roles:
