@@ -16,11 +16,11 @@ from tests.support.node_machines import (
     MESSAGES,
     Add,
     Added,
+    Agreement,
     Answerer,
     Asker,
     Client,
     Counter,
-    DayConfig,
     Ping,
     Vote,
 )
@@ -60,7 +60,7 @@ A, B = NodeId("a"), NodeId("b")
 
 
 def agreeing(seed: int, weather: FaultModel = NO_FAULTS, rounds: int = 20, **options: Any) -> World:
-    builds = {name: lambda _, name=name: DayConfig(name, NAMES, rounds) for name in NAMES}
+    builds = {name: lambda _, name=name: Agreement(name, NAMES, rounds) for name in NAMES}
     return World(builds, seed, weather, messages=MESSAGES, **options)
 
 
@@ -263,7 +263,7 @@ def test_each_network_fault_has_its_specified_effect() -> None:
 
 
 def test_a_partition_separates_its_sides_and_nothing_else() -> None:
-    builds = {name: lambda _, name=name: DayConfig(name, NAMES, 1) for name in NAMES}
+    builds = {name: lambda _, name=name: Agreement(name, NAMES, 1) for name in NAMES}
     world = World(builds, 1, messages=MESSAGES)
     world.partition(NAMES[:2], NAMES[2:])
     assert world.run(10_000)
