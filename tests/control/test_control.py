@@ -18,8 +18,7 @@ from veilgrid.control.envelope import (
     path_positions,
     site_envelope,
 )
-from veilgrid.control.policy import day_ahead_contribution, make_policy, site_terms
-from veilgrid.control.realtime import CURVE_LENGTH, clearing_position
+from veilgrid.control.policy import day_ahead_contribution, make_policy
 from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input, envelope_program
 from veilgrid.control.secure_sums import (
     INPUT_SCALE,
@@ -30,6 +29,7 @@ from veilgrid.control.secure_sums import (
     encode_input,
 )
 from veilgrid.control.sums import PATH_RESOLUTION, CleartextAggregator
+from veilgrid.control.terms import site_terms
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.forecast.scenario_forecast import forecast_scenario
@@ -82,13 +82,6 @@ def test_without_sums_each_site_covers_its_own_load(evening) -> None:
     net = net_kw(evening, CleartextAggregator(min_group_size=6))
     np.testing.assert_allclose(net[1:], 0, atol=1e-9)
     np.testing.assert_allclose(net[0, 20:], 5.5 - 3)
-
-
-def test_the_clearing_position_is_where_the_sums_cross_zero() -> None:
-    sums = np.arange(CURVE_LENGTH) - 2.25
-    assert clearing_position(sums) == 2.25
-    assert clearing_position(sums + 9) == 0
-    assert clearing_position(sums - 99) == CURVE_LENGTH - 1
 
 
 @pytest.mark.parametrize("rating", [0.16, np.inf])

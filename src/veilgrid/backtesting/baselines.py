@@ -14,7 +14,7 @@ from typing import Any, Final
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import operate_standalone
 from veilgrid.backtesting.planning import site_models, without_network_limits
-from veilgrid.control.policy import site_terms
+from veilgrid.control.terms import site_terms
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.errors import InputError

@@ -12,18 +12,19 @@ from typing import NamedTuple
 
 import numpy as np
 
+from veilgrid.control.clearing import clearing_position
 from veilgrid.control.model import SiteModel
-from veilgrid.control.policy import Policy, SiteTerms
+from veilgrid.control.policy import Policy
 from veilgrid.control.realtime import (
     DemandCurve,
     SiteState,
-    clearing_position,
     compute_demand_curve,
     dispatch_cleared,
     self_consume,
     simulate_step,
 )
 from veilgrid.control.sums import Aggregator
+from veilgrid.control.terms import SiteTerms
 from veilgrid.grid.network import Floats
 
 

@@ -27,8 +27,9 @@ from veilgrid.control.envelope import (
     uncontrollable_errors,
 )
 from veilgrid.control.model import SiteModel, build_site_model
-from veilgrid.control.policy import Policy, day_ahead_contribution, make_policy, site_terms
+from veilgrid.control.policy import Policy, day_ahead_contribution, make_policy
 from veilgrid.control.sums import Aggregator
+from veilgrid.control.terms import site_terms
 from veilgrid.coordination.outcome import CoordinationResult, RunStatus
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.forecast.scenario_forecast import ScenarioForecast

@@ -1,15 +1,15 @@
 """Turn a site's day-ahead plan into a policy: the value of stored energy in every interval.
 
-A plan holds for one forecast only. To act on what really happens, each store (a battery, a car or a
-thermal store) needs to know what a unit of energy is worth later. That value comes from stochastic
-dynamic programming over samples of the forecast error. In each sample the store faces its share of
-the community's net import: it pays ``buy`` for moving the community into import and earns ``sell``
-for moving it into export. With equal batteries this is the optimal policy of one large battery at
-the substation.
+A plan holds for one forecast only. To act on what really happens, each store needs to know what a
+unit of energy is worth later. That value comes from stochastic dynamic programming over samples of
+the forecast error. In each sample the store faces its share of the community's net import, and the
+site's prices (:mod:`veilgrid.control.terms`) for moving the community into import or export, or
+beyond a limit. With equal batteries and no fee, this is the policy of one large battery at the
+substation.
 
-A site is the load and devices of one bus, and a *group* is one quantity of a device, such as its
-charging power. A site needs its own model, plan and error samples, the tariff, and one vector of
-community sums (:func:`day_ahead_contribution`).
+A site needs its own model, plan and error samples, its terms, and one table of community sums
+(:func:`day_ahead_contribution`). The sums hold no error samples, because those are past readings:
+summed again on every day, they would expose the history of a site that misses one plan.
 """
 
 import math
@@ -19,11 +19,14 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.control.clearing import BUY_STEP, SELL_STEP, SURPLUS_STEP
 from veilgrid.control.model import SiteModel, Store
-from veilgrid.grid.contract import Charges, charges_of
-from veilgrid.grid.day import Day
+from veilgrid.control.terms import SiteTerms
+from veilgrid.control.valuation import StageCosts, expected_costs
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.scenario import Scenario
+
+DAY_AHEAD_ROWS: Final = 3
+"""The rows of the day-ahead sums: net demand, surplus generation and storage capacity."""
 
 ENERGY_LEVEL_COUNT: Final = 21
 """Number of energy levels at which the value of a store is computed."""
@@ -36,69 +39,6 @@ HEAT_RESERVE_FACTOR: Final = 1.25
 
 LIMIT_PENALTY: Final = 10.0
 """Cost of exceeding a limit of the site, as a multiple of the highest price."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class SiteTerms:
-    """A site's prices and limits. Prices are per per-unit of power held for one interval.
-
-    Attributes
-    ----------
-    buy, sell : (interval,)
-        The tariff at the substation.
-    import_price, export_price : (interval,)
-        The charges of the site's contract for each unit that passes its meter.
-    lower, upper : (interval,), per-unit
-        Limits on the site's net demand from its connection and its operating envelope.
-    peak_price, peak_reached
-        The charge on the highest import, and the import that is already paid for.
-    """
-
-    buy: Floats
-    sell: Floats
-    import_price: Floats
-    export_price: Floats
-    lower: Floats
-    upper: Floats
-    peak_price: float = 0.0
-    peak_reached: float = 0.0
-
-    @classmethod
-    def of(
-        cls, buy: Floats, sell: Floats, charges: Charges | None, hours: float, base_mva: float
-    ) -> "SiteTerms":
-        """Combine the tariff of a :class:`~veilgrid.grid.day.Day` with a site's contract."""
-        zeros = np.zeros(len(buy))
-        charges = charges or Charges(import_price=zeros, export_price=zeros)
-        return cls(
-            buy=buy,
-            sell=sell,
-            import_price=charges.import_price * (hours * base_mva),
-            export_price=charges.export_price * (hours * base_mva),
-            lower=zeros - charges.export_max_mw / base_mva,
-            upper=zeros + charges.import_max_mw / base_mva,
-            peak_price=charges.peak_price * base_mva,
-            peak_reached=charges.peak_reached_mw / base_mva,
-        )
-
-    def with_limits(self, lower: Floats, upper: Floats) -> "SiteTerms":
-        """Add limits on the net demand; those of the site's connection take precedence."""
-        lower, upper = (np.clip(limit, self.lower, self.upper) for limit in (lower, upper))
-        return replace(self, lower=lower, upper=upper)
-
-    @property
-    def surplus_price(self) -> Floats:
-        """The value of surplus generation, which is curtailed rather than sold at a loss."""
-        return np.asarray(np.minimum(np.maximum(self.sell, 0.0), self.buy))
-
-
-def site_terms(scenario: Scenario, day: Day) -> list[SiteTerms]:
-    """Return the prices and the connection limits of each bus."""
-    names = [str(site.name) for site in day.sites]
-    return [
-        SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva)
-        for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
-    ]
 
 
 class EnergyCost(NamedTuple):
@@ -152,20 +92,21 @@ class Policy:
 
 
 def day_ahead_contribution(model: SiteModel, plan: Floats, errors: Floats, hours: float) -> Floats:
-    """Return the site's summand of the day-ahead sums, (sample + 1, interval), per-unit.
+    """Return the site's summand of the day-ahead sums, (DAY_AHEAD_ROWS, interval), per-unit.
 
-    The first rows are the planned net demand before curtailment plus each error sample. The last
-    row is the site's storage capacity.
+    The rows are the expected net demand before curtailment, the generation that the site's load
+    leaves over, and the capacity of its stores.
     """
     capacity = sum((_capacity(model, store, hours) for store in model.stores), 0.0 * model.load_p)
-    return np.vstack([_net_samples(model, plan, errors), capacity])
+    net_demand = _net_samples(model, plan, errors).mean(axis=0)
+    return np.vstack([net_demand, np.maximum(-model.baseline, 0.0), capacity])
 
 
 def make_policy(
     model: SiteModel,
     plan: Floats,
     errors: Floats,
-    sums: Floats,
+    sums: Floats | None,
     terms: SiteTerms,
     hours: float,
     final_costs: Mapping[str, EnergyCost] | None = None,
@@ -180,9 +121,9 @@ def make_policy(
         Its planned set-points.
     errors : (sample, interval), per-unit
         Error samples of its net demand.
-    sums : (sample + 1, interval)
-        The sum of :func:`day_ahead_contribution` over all sites. A site that passes its own
-        contribution optimises for its own meter.
+    sums : (DAY_AHEAD_ROWS, interval)
+        The sum of :func:`day_ahead_contribution` over all sites. Without it, the site optimises
+        for its own meter.
     terms
         Its prices and limits.
     hours
@@ -191,18 +132,26 @@ def make_policy(
         The ``initial_energy_costs`` of the horizon that follows. Without them, energy that is left
         at the end has no value.
     """
+    own = day_ahead_contribution(model, plan, errors, hours)
+    net_demand, surplus, total_capacity = own if sums is None else sums
+    exported = np.divide(-net_demand, surplus, out=np.zeros_like(surplus), where=surplus > 0.0)
+    terms = replace(terms, demand_ratio=1.0 - np.clip(exported, 0.0, 1.0))
     net_samples = _net_samples(model, plan, errors)
+    # The site's own errors stand in for the community's, as if each site's were independent.
+    sites = np.divide(total_capacity, own[2], out=np.ones_like(surplus), where=own[2] > 0.0)
+    exchange = net_demand + (net_samples - own[0]) * np.sqrt(np.maximum(sites, 1.0))
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
     values, initial_energy_costs = [], {}
     for store in model.stores:
         capacity = _capacity(model, store, hours)
-        share = np.divide(capacity, sums[-1], out=np.zeros_like(capacity), where=sums[-1] > 0.0)
-        planned = plan[store.charge] - (0.0 if store.discharge is None else plan[store.discharge])
-        balancing = planned - np.minimum(share, 1.0) * sums[:-1]
-        cost = _StageCost(model, store, terms, balancing, planned - net_samples, peak)
+        share = capacity / np.maximum(np.maximum(total_capacity, capacity), 1e-300)
+        power_min, power_max = _power_range(model, store, plan)
+        levels = _viable_levels(store, power_min, power_max)
+        costs = _stage_costs(model, store, terms, plan, net_samples, exchange, share, peak)
+        costs = _with_power_range(costs, model, store, plan, net_samples, power_min, power_max)
         final = None if store.has_window else (final_costs or {}).get(store.device)
-        value, initial_energy_cost = _compute_store_value(model, store, plan, cost, final)
+        value, initial_energy_cost = _compute_store_value(store, costs, levels, final)
         values.append(value)
         if not store.has_window:
             initial_energy_costs[store.device] = initial_energy_cost
@@ -229,59 +178,95 @@ def _capacity(model: SiteModel, store: Store, hours: float) -> Floats:
     )
 
 
-class _StageCost:
-    """The cost of a store's power in one interval, for each error sample.
+def _planned_power(store: Store, plan: Floats) -> Floats:
+    return np.asarray(
+        plan[store.charge] - (0.0 if store.discharge is None else plan[store.discharge])
+    )
 
-    ``balancing`` and ``site_balancing`` (sample, interval) are the powers at which the community's
-    net import and the site's own net demand are zero.
+
+def _stage_costs(
+    model: SiteModel,
+    store: Store,
+    terms: SiteTerms,
+    plan: Floats,
+    net_samples: Floats,
+    exchange: Floats,
+    share: Floats,
+    peak: float,
+) -> StageCosts:
+    """Return the cost of a store's power, as yet without its range.
+
+    ``net_samples`` and ``exchange`` (sample, interval) are the net demands of the site and of the
+    community under the plan. The store balances the fraction ``share`` of the latter.
     """
+    planned, zeros = _planned_power(store, plan), np.zeros(len(share))
+    site_zero, community_zero = planned - net_samples, planned - share * exchange
+    import_short, import_long = terms.import_prices[:, [BUY_STEP, SURPLUS_STEP]].T
+    export_short, export_long = terms.export_prices[:, [BUY_STEP, SELL_STEP]].T
+    # Surplus generation is curtailed rather than sold at a loss.
+    export_long = np.maximum(export_long, np.minimum(import_long, 0.0))
+    export_short = np.maximum(export_short, export_long)
+    penalty = zeros + LIMIT_PENALTY * float(terms.price_scale.max())
+    curtailable = (model.upper - model.lower)[model.renewable].sum(axis=0)
+    discharge = store.charge if store.discharge is None else store.discharge
+    wear = model.linear[discharge] * (store.discharge is not None)
+    # Hinges add to the marginal cost above a power, and mirrored ones subtract from it below one.
+    hinges = [
+        (0.0 * site_zero, model.linear[store.charge] + wear),
+        (site_zero, import_long - export_long),
+        (community_zero, export_short - export_long),
+        (
+            np.maximum(site_zero, community_zero),
+            import_short - import_long - export_short + export_long,
+        ),
+        (site_zero + np.minimum(terms.upper, peak), penalty),
+        (community_zero + _share_of(terms.exchange_import_max, share), penalty),
+    ]
+    export_limit = community_zero - _share_of(terms.exchange_export_max, share)
+    mirrored = [
+        (np.maximum(site_zero + terms.lower, export_limit), np.maximum(export_long, 0.0)),
+        (site_zero + terms.lower - curtailable, penalty),
+        (export_limit - curtailable, penalty * (curtailable == 0.0)),
+    ]
+    # A hinge beyond the store's powers changes nothing, but an infinite one would drown the rest.
+    reach = (model.upper[store.groups].sum(axis=0) + 1e-9)[np.newaxis]
+    hinges = [(kinks, weight) for kinks, weight in hinges if (weight * (kinks < reach)).any()]
+    mirrored = [(kinks, weight) for kinks, weight in mirrored if (weight * (kinks > -reach)).any()]
+    kinks, weights = zip((0.0 * site_zero, zeros), *hinges, *mirrored, strict=True)
+    unbounded = np.full(site_zero.T.shape, np.inf)
+    return StageCosts(
+        slope=export_long - wear - sum((weight for _, weight in mirrored), zeros),
+        kinks=np.clip(kinks, -reach, reach).T,
+        weights=np.transpose(weights),
+        curvature=model.quadratic[[store.charge, discharge]].T,
+        power_min=-unbounded,
+        power_max=unbounded,
+    )
 
-    def __init__(
-        self,
-        model: SiteModel,
-        store: Store,
-        terms: SiteTerms,
-        balancing: Floats,
-        site_balancing: Floats,
-        peak: float,
-    ) -> None:
-        self.model, self.store, self.terms = model, store, terms
-        self.balancing, self.site_balancing = balancing, site_balancing
-        self.sell = terms.surplus_price
-        self.spread = terms.buy - self.sell
-        self.upper = np.minimum(terms.upper, peak)
-        self.curtailable = (model.upper - model.lower)[model.renewable].sum(axis=0)
-        self.penalty = LIMIT_PENALTY * float(np.abs([terms.buy, terms.sell]).max())
-        self.has_fees = bool(terms.import_price.any() or terms.export_price.any())
-        self.is_limited = bool(np.isfinite([terms.lower, self.upper]).any())
-        groups = store.groups
-        self.has_cycling_cost = bool(model.linear[groups].any() or model.quadratic[groups].any())
-        kinks = [0.0 * balancing, balancing]
-        if self.has_fees:
-            kinks.append(site_balancing)
-        if self.is_limited:
-            kinks += [site_balancing + terms.lower, site_balancing + self.upper]
-        self.kinks = np.transpose(kinks, (2, 1, 0))
 
-    def __call__(self, t: int, power: Floats) -> Floats:
-        """Price powers whose axes are (level, sample, candidate)."""
-        exchange = power - self.balancing[:, t, np.newaxis]
-        cost = self.sell[t] * exchange + self.spread[t] * np.maximum(exchange, 0.0)
-        if self.has_cycling_cost:
-            for group, sign in zip(self.store.groups, (1.0, -1.0), strict=False):
-                used = np.maximum(sign * power, 0.0)
-                model = self.model
-                cost += used * (model.linear[group, t] + 0.5 * model.quadratic[group, t] * used)
-        if self.has_fees or self.is_limited:
-            net, terms = power - self.site_balancing[:, t, np.newaxis], self.terms
-            curtailed = np.clip(terms.lower[t] - net, 0.0, self.curtailable[t])
-            net += curtailed
-            cost += max(self.sell[t], 0.0) * curtailed
-            cost += terms.import_price[t] * np.maximum(net, 0.0)
-            cost -= terms.export_price[t] * np.minimum(net, 0.0)
-            violation = np.maximum(net - self.upper[t], terms.lower[t] - net)
-            cost += self.penalty * np.maximum(violation, 0.0)
-        return np.asarray(cost)
+def _share_of(limit: Floats | float, share: Floats) -> Floats:
+    is_limited = np.isfinite(limit)
+    return np.asarray(np.where(is_limited, share * np.where(is_limited, limit, 0.0), np.inf))
+
+
+def _with_power_range(
+    costs: StageCosts,
+    model: SiteModel,
+    store: Store,
+    plan: Floats,
+    net_samples: Floats,
+    power_min: Floats,
+    power_max: Floats,
+) -> StageCosts:
+    """Add the range of the store's power, which a rule such as PV-only charging narrows."""
+    site_zero = (_planned_power(store, plan) - net_samples).T
+    lowest, highest = (limit[:, np.newaxis] + 0.0 * site_zero for limit in (power_min, power_max))
+    for row in model.conditional_rows:
+        if row.group == store.charge:
+            highest = np.clip(site_zero, np.maximum(lowest, 0.0), highest)
+        elif row.group == store.discharge:
+            lowest = np.clip(site_zero, lowest, np.minimum(highest, 0.0))
+    return costs._replace(power_min=lowest, power_max=highest)
 
 
 def _power_range(model: SiteModel, store: Store, plan: Floats) -> tuple[Floats, Floats]:
@@ -325,45 +310,15 @@ def _viable_levels(store: Store, power_min: Floats, power_max: Floats) -> Floats
 
 
 def _compute_store_value(
-    model: SiteModel, store: Store, plan: Floats, cost: _StageCost, final_cost: EnergyCost | None
+    store: Store, costs: StageCosts, levels: Floats, final_cost: EnergyCost | None
 ) -> tuple[StoreValue, EnergyCost]:
-    """Run the backward recursion; also return the cost of the energy before the first interval.
-
-    Stage cost and value are piecewise linear, so the best power either reaches one of the next
-    energy levels or lies at a kink of the stage cost.
-    """
-    power_min, power_max = _power_range(model, store, plan)
-    levels = _viable_levels(store, power_min, power_max)
-    # Row t of these two belongs to the start of interval t, and row t + 1 to its end.
-    starts, cost_to_go = (
-        np.vstack([levels[:1], levels]),
-        np.zeros((len(levels) + 1, ENERGY_LEVEL_COUNT)),
+    """Run the backward recursion; also return the cost of the energy before the first interval."""
+    starts = np.vstack([levels[:1], levels])
+    final = 0.0 * levels[-1] if final_cost is None else np.interp(levels[-1], *final_cost)
+    dynamics = np.transpose(
+        [store.retention, store.source, store.charge_gain, store.discharge_gain]
     )
-    if final_cost is not None:
-        cost_to_go[-1] = np.interp(levels[-1], *final_cost)
-    samples, kink_count = cost.kinks.shape[1:]
-    power = np.empty((ENERGY_LEVEL_COUNT, samples, ENERGY_LEVEL_COUNT + kink_count))
-    for t in reversed(range(len(levels))):
-        if power_min[t] == power_max[t] == store.source[t] == 0.0:  # The device is absent.
-            cost_to_go[t] = np.interp(store.retention[t] * starts[t], levels[t], cost_to_go[t + 1])
-            continue
-        charge_gain, discharge_gain = store.charge_gain[t], store.discharge_gain[t]
-        idle = (store.retention[t] * starts[t] + store.source[t])[:, np.newaxis, np.newaxis]
-        change = levels[t] - idle
-        to_level = change / np.where(change > 0.0, charge_gain, discharge_gain)
-        to_level = np.minimum(np.maximum(to_level, power_min[t]), power_max[t])
-        power[:, :, :ENERGY_LEVEL_COUNT] = to_level
-        kinks = np.minimum(np.maximum(cost.kinks[t], to_level[:, :, :1]), to_level[:, :, -1:])
-        power[:, :, ENERGY_LEVEL_COUNT:] = kinks
-        total = cost(t, power)
-        for part, moves in (
-            (total[:, :, :ENERGY_LEVEL_COUNT], to_level),
-            (total[:, :, ENERGY_LEVEL_COUNT:], kinks),
-        ):
-            after = idle + moves * np.where(moves > 0.0, charge_gain, discharge_gain)
-            part += np.interp(after, levels[t], cost_to_go[t + 1])
-        expected = total.min(axis=2).sum(axis=1) / samples
-        cost_to_go[t] = expected - expected[0]
+    cost_to_go = expected_costs(costs, dynamics, starts, final)
     width = np.diff(levels)
     marginal = np.divide(
         -np.diff(cost_to_go[1:]), width, out=np.zeros_like(width), where=width > 1e-14

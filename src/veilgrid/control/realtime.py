@@ -22,25 +22,15 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.control.clearing import BUY_STEP, CURVE_LENGTH, MIDWAY_KNOTS, STEP_KNOTS, SURPLUS_STEP
 from veilgrid.control.model import SiteModel, Store
-from veilgrid.control.policy import Policy, SiteTerms, StoreValue
+from veilgrid.control.policy import Policy, StoreValue
+from veilgrid.control.terms import TIE_BREAK, SiteTerms
 from veilgrid.grid.network import Floats
 
-PRICE_STEPS: Final = 4
-"""Number of prices from ``buy`` down to the value of surplus generation."""
-
-CURVE_LENGTH: Final = 2 * PRICE_STEPS
-"""Length of a demand curve: the price steps, a point between each two of them, and ``sell``."""
-
-_TIE_BREAK: Final = 1e-6
-"""Relative price difference that breaks ties in favour of acting now."""
-
 _TOLERANCE: Final = 1e-12
-_FRACTIONS: Final = np.linspace(0.0, 1.0, PRICE_STEPS)
-_EMERGENCY_PRICES: Final = np.array(
-    [1e6, 3.0, 1.5, 0.5, 0.25, -_TIE_BREAK, -4.0 * _TIE_BREAK, -1.0, -1e6]
-)
-"""Multiples of the price level that order the devices when a limit of the site binds."""
+_ORDERING_PRICES: Final = np.array([0.5, 0.25, -1.0])
+"""Further multiples of the price level, which order the devices when a limit of the site binds."""
 
 
 class SiteState(NamedTuple):
@@ -91,16 +81,12 @@ def compute_demand_curve(
         The fraction of the interval that is still to come.
     """
     terms = policy.terms
-    buy, sell = float(terms.buy[t]), float(terms.sell[t])
-    import_price, export_price = float(terms.import_price[t]), float(terms.export_price[t])
-    price_scale = max(abs(buy), abs(sell)) or 1.0
-    tie_break = _TIE_BREAK * price_scale
-    high, low = buy + tie_break, min(max(sell, 0.0), buy) - tie_break
-    price_steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie_break, low))
-    site_prices = [price_steps + import_price, price_steps - export_price]
+    price_scale = float(terms.price_scale[t])
+    tie_break = TIE_BREAK * price_scale
+    site_prices = [terms.import_prices[t], terms.export_prices[t]]
     if terms.peak_price > 0.0:
         site_prices.append(site_prices[0] + terms.peak_price)
-    prices = np.unique(np.concatenate([*site_prices, price_scale * _EMERGENCY_PRICES]))
+    prices = np.unique(np.concatenate([*site_prices, price_scale * _ORDERING_PRICES]))
     setpoints = _merit_order(policy, measured, t, state, prices[::-1], tie_break, remaining)
     totals = measured.load_p[t] + measured.demand_p[:, t] @ setpoints
     columns = 2 * (len(prices) - 1 - np.searchsorted(prices, site_prices))
@@ -111,10 +97,12 @@ def compute_demand_curve(
     at_steps = np.where(importing > -exporting, importing, exporting)
     # Between two steps, stores stop discharging before any starts to charge. A site with fees
     # passes through self-consumption instead.
-    between = 0.0 if import_price + export_price > 0.0 else totals[columns[0, :-2] + 1]
+    midway = 0.0 if terms.has_wedge[t] else totals[columns[1, BUY_STEP:SURPLUS_STEP] + 1]
     demands = np.empty(CURVE_LENGTH)
-    demands[::2], demands[-1] = at_steps[:-1], at_steps[-1]
-    demands[1:-1:2] = np.minimum(np.maximum(between, at_steps[:-2]), at_steps[1:-1])
+    demands[STEP_KNOTS] = at_steps
+    demands[MIDWAY_KNOTS] = np.minimum(
+        np.maximum(midway, demands[MIDWAY_KNOTS - 1]), demands[MIDWAY_KNOTS + 1]
+    )
     order = np.argsort(totals, kind="stable")
     demands = np.minimum(np.maximum(demands, terms.lower[t]), terms.upper[t])
     demands = np.minimum(np.maximum(demands, totals[order[0]]), totals[order[-1]])
@@ -124,14 +112,6 @@ def compute_demand_curve(
         setpoints=setpoints[:, order],
         totals=totals[order],
     )
-
-
-def clearing_position(sums: Floats) -> float:
-    """Return where the summed curves cross zero, between 0 (``buy``) and ``CURVE_LENGTH - 1``."""
-    above = int(np.searchsorted(sums, 0.0))
-    if above in (0, len(sums)):
-        return float(max(above - 1, 0))
-    return float(above - sums[above] / (sums[above] - sums[above - 1]))
 
 
 def dispatch_cleared(
@@ -306,9 +286,9 @@ def _damp(
     The responses at ``buy`` and at the value of surplus stay exact and bound those in between.
     """
     terms = policy.terms
-    high = terms.buy[t] + terms.import_price[t]
-    low = min(max(terms.sell[t], 0.0), terms.buy[t]) - terms.export_price[t]
-    intermediate = np.flatnonzero((prices < high) & (prices > low))
+    high, low = terms.import_prices[t, BUY_STEP], terms.export_prices[t, SURPLUS_STEP]
+    margin = 3.0 * TIE_BREAK * terms.price_scale[t]
+    intermediate = np.flatnonzero((prices < high - margin) & (prices > low + margin))
     if not len(intermediate) or intermediate[0] == 0 or intermediate[-1] == len(prices) - 1:
         return
     for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):

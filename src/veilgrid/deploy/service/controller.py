@@ -21,11 +21,12 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.control.clearing import clearing_position
 from veilgrid.control.model import SiteModel
+from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.control.realtime import (
     DemandCurve,
     SiteState,
-    clearing_position,
     compute_demand_curve,
     dispatch_cleared,
     self_consume,
@@ -45,7 +46,6 @@ from veilgrid.deploy.service.status import (
 )
 from veilgrid.deploy.settings import Settings
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
-from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.tables.diagnostics import format_names
 
@@ -139,7 +139,7 @@ class Controller:
     def plans_without_sums(self) -> dict[str, int]:
         """Return the length of the summand of each current plan that has not been submitted."""
         return {
-            day.run_id: (HISTORY_DAYS + 1) * len(day.sites[day.members[0]].model.load_p)
+            day.run_id: DAY_AHEAD_ROWS * len(day.sites[day.members[0]].model.load_p)
             for day in self._days.values()
             if day.members and not day.has_contributed_to_sums and day.end_s > self._clock()
         }

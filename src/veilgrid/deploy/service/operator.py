@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from veilgrid.control.realtime import CURVE_LENGTH
+from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.bill_runs import OperatorBilling
 from veilgrid.deploy.service.bills import Archive

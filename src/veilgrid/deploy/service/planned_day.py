@@ -13,11 +13,10 @@ from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.policy import (
     EnergyCost,
     Policy,
-    SiteTerms,
     day_ahead_contribution,
     make_policy,
-    site_terms,
 )
+from veilgrid.control.terms import SiteTerms, site_terms
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.day_files import read_forecast_errors

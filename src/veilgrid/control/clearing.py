@@ -1,0 +1,83 @@
+"""The public price steps of the live signal, and the rule by which the community clears.
+
+A site's *demand curve* is its net demand at each of :data:`CURVE_LENGTH` public *knots*, along
+which prices fall. A *position* is a fractional index of a knot.
+
+=====================================  =====================================================
+positions                              meaning
+=====================================  =====================================================
+below ``BUY_POSITION``                 Scarcity prices: the community's import limit binds.
+``BUY_POSITION``                       The community imports.
+``BUY_POSITION`` to ``SELL_POSITION``  The members' demand and feed-in balance each other.
+``SELL_POSITION``                      The community exports.
+above ``SELL_POSITION``                Surplus prices: the community's export limit binds.
+=====================================  =====================================================
+
+Most knots belong to a price step (:mod:`veilgrid.control.terms`). Those in ``MIDWAY_KNOTS`` lie
+between two steps, where stores have stopped discharging but have not yet begun to charge.
+"""
+
+import math
+from typing import Final
+
+import numpy as np
+from numpy.typing import ArrayLike
+
+from veilgrid.grid.network import Floats
+
+STEP_KNOTS: Final = np.array([0, 1, 2, 3, 5, 7, 9, 10, 11, 12, 13])
+"""The knot of each price step."""
+
+MIDWAY_KNOTS: Final = np.array([4, 6, 8])
+CURVE_LENGTH: Final = len(STEP_KNOTS) + len(MIDWAY_KNOTS)
+
+OFFER_LENGTH: Final = CURVE_LENGTH + 1
+"""An offer is a demand curve, followed by the net demand that the site's meter expects."""
+
+BUY_STEP: Final = 3
+SURPLUS_STEP: Final = 6
+"""The step at the value of surplus generation, which is curtailed rather than sold at a loss."""
+
+SELL_STEP: Final = 7
+BUY_POSITION: Final = int(STEP_KNOTS[BUY_STEP])
+SELL_POSITION: Final = int(STEP_KNOTS[SELL_STEP])
+
+
+def exchange_bound(
+    positions: ArrayLike, import_max: float = math.inf, export_max: float = math.inf
+) -> Floats:
+    """Return the highest net import with which the community may clear at each position.
+
+    The bound never rises along the positions, and a demand curve never falls. The positions at
+    which the summed curve is within the bound therefore form an initial range.
+    """
+    positions = np.asarray(positions)
+    beyond_buy = np.where(
+        positions <= SELL_POSITION, min(max(0.0, -export_max), import_max), -export_max
+    )
+    return np.where(positions <= BUY_POSITION, import_max, beyond_buy)
+
+
+def clearing_position(
+    curve: Floats, import_max: float = math.inf, export_max: float = math.inf
+) -> float:
+    """Return the furthest position at which the summed curve is within :func:`exchange_bound`.
+
+    The result is 0 if the community cannot keep its import limit at any price.
+    """
+    balance = min(max(0.0, -export_max), import_max)
+    if curve[BUY_POSITION] > import_max:
+        return _crossing(curve, import_max, 0, BUY_POSITION)
+    if curve[SELL_POSITION] > balance:
+        return _crossing(curve, balance, BUY_POSITION, SELL_POSITION)
+    return _crossing(curve, -export_max, SELL_POSITION, CURVE_LENGTH - 1)
+
+
+def _crossing(curve: Floats, bound: float, first: int, last: int) -> float:
+    """Return the furthest position from ``first`` to ``last`` at which the curve is in bounds."""
+    if curve[first] > bound:
+        return float(first)
+    for knot in range(first + 1, last + 1):
+        if curve[knot] > bound:
+            return float(knot - (curve[knot] - bound) / (curve[knot] - curve[knot - 1]))
+    return float(last)

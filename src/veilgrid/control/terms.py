@@ -1,0 +1,230 @@
+"""What a site pays and earns at each price step of the live signal, and which limits apply to it.
+
+The community's bill is lowest if every site imports at ``x + fee`` and exports at ``x``, where the
+common price ``x`` lies between the tariff's ``sell`` and its ``buy`` less the network fee on shared
+energy. An owner's bill, however, has the community price in place of ``x``. Each site therefore
+imports at the higher of the two prices and exports at the lower one, so that a device trades with
+the neighbours only if both the community and its owner gain.
+"""
+
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, Final, Literal
+
+import numpy as np
+
+from veilgrid.billing.sharing import SharingKey
+from veilgrid.control.clearing import BUY_STEP, SELL_STEP, SURPLUS_STEP
+from veilgrid.grid.contract import Charges, charges_of
+from veilgrid.grid.day import Day
+from veilgrid.grid.devices import Battery
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+TIE_BREAK: Final = 1e-6
+"""Relative price difference that breaks ties."""
+
+_SCARCITY_PRICES: Final = np.array([1e6, 3.0, 1.5])
+"""The steps at which an import limit binds, as multiples of the site's price level."""
+
+_SURPLUS_PRICES: Final = np.array([-TIE_BREAK, -4.0 * TIE_BREAK, -1e6])
+"""The same for an export limit: stores take free energy, generation is curtailed, all else."""
+
+_FRACTIONS: Final = np.linspace(0.0, 1.0, SURPLUS_STEP - BUY_STEP + 1)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SharingRules:
+    """The rules of the community's bill, as far as plan and control have to know them.
+
+    Attributes
+    ----------
+    price : ``"dynamic"``, ``"mean"``, or currency/kWh
+        The price of shared energy.
+    network_fee : currency/kWh
+        The fee on shared energy, which its receiver pays.
+    key
+        The sharing key.
+    may_share_grid_energy
+        Whether a battery may feed in energy that it has charged from the grid.
+    """
+
+    price: Literal["dynamic", "mean"] | float = "dynamic"
+    network_fee: float = 0.0
+    key: SharingKey = "pro-rata"
+    may_share_grid_energy: bool = True
+
+    def restrict_storage(self, scenario: Scenario) -> Scenario:
+        """Return the scenario with batteries that share no energy from the grid, if required.
+
+        A battery that may discharge to the grid then charges only from its site's own surplus.
+        """
+        if self.may_share_grid_energy:
+            return scenario
+        devices: list[Any] = [
+            replace(device, discharge_to_grid=False)
+            if isinstance(device, Battery) and device.window_end is not None  # A car must charge.
+            else replace(device, charge_from_grid=False)
+            if isinstance(device, Battery) and device.discharge_to_grid
+            else device
+            for device in scenario.devices
+        ]
+        return replace(scenario, devices=tuple(devices))
+
+
+@dataclass(frozen=True, kw_only=True)
+class SiteTerms:
+    """A site's prices and limits. Prices are per per-unit of power held for one interval.
+
+    Arrays have shape (interval,).
+
+    Attributes
+    ----------
+    buy, sell
+        The tariff at the substation.
+    import_price, export_price
+        The charges of the site's contract for each unit that passes its meter.
+    network_fee
+        The fee on shared energy.
+    community_price
+        The price of shared energy, or None if it is dynamic.
+    demand_ratio : in [0, 1]
+        The expected ratio of the members' demand to their feed-in while the community exports. It
+        sets the dynamic price.
+    is_trading
+        Whether the community's net exchange decides how much energy is shared. Under the static
+        key it does not, and devices serve the site's own tariff unless a limit binds.
+    lower, upper : per-unit
+        Limits on the site's net demand from its connection and its operating envelope.
+    exchange_import_max, exchange_export_max : per-unit
+        The limits of the whole community at the substation, which the live clearing holds.
+    peak_price, peak_reached
+        The charge on the highest import, and the import that is already paid for.
+    """
+
+    buy: Floats
+    sell: Floats
+    import_price: Floats
+    export_price: Floats
+    lower: Floats
+    upper: Floats
+    network_fee: Floats | float = 0.0
+    community_price: Floats | None = field(default=None, repr=False)
+    demand_ratio: Floats | float = 0.0
+    is_trading: bool = True
+    exchange_import_max: Floats | float = np.inf
+    exchange_export_max: Floats | float = np.inf
+    peak_price: float = 0.0
+    peak_reached: float = 0.0
+
+    @classmethod
+    def of(
+        cls,
+        buy: Floats,
+        sell: Floats,
+        charges: Charges | None,
+        hours: float,
+        base_mva: float,
+        rules: SharingRules | None = None,
+    ) -> "SiteTerms":
+        """Combine the tariff of a :class:`~veilgrid.grid.day.Day` with a contract and the rules."""
+        zeros, rules = np.zeros(len(buy)), rules or SharingRules()
+        charges = charges or Charges(import_price=zeros, export_price=zeros)
+        unit_kwh = 1e3 * hours * base_mva
+        community_price = None
+        if rules.price == "mean":
+            community_price = (buy + sell) / 2.0
+        elif rules.price != "dynamic":
+            community_price = zeros + rules.price * unit_kwh
+        return cls(
+            buy=buy,
+            sell=sell,
+            import_price=charges.import_price * (hours * base_mva),
+            export_price=charges.export_price * (hours * base_mva),
+            network_fee=rules.network_fee * unit_kwh,
+            community_price=community_price,
+            is_trading=rules.key != "static",
+            lower=zeros - charges.export_max_mw / base_mva,
+            upper=zeros + charges.import_max_mw / base_mva,
+            peak_price=charges.peak_price * base_mva,
+            peak_reached=charges.peak_reached_mw / base_mva,
+        )
+
+    def with_limits(self, lower: Floats, upper: Floats) -> "SiteTerms":
+        """Add limits on the net demand; those of the site's connection take precedence."""
+        lower, upper = (np.clip(limit, self.lower, self.upper) for limit in (lower, upper))
+        return replace(self, lower=lower, upper=upper)
+
+    def with_exchange_limits(
+        self, import_max: Floats | float, export_max: Floats | float
+    ) -> "SiteTerms":
+        """State the community's limits at the substation, per-unit."""
+        return replace(self, exchange_import_max=import_max, exchange_export_max=export_max)
+
+    @cached_property
+    def price_scale(self) -> Floats:
+        """The site's price level in each interval, which is never zero."""
+        own = np.abs([self.buy + self.import_price, self.sell - self.export_price]).max(axis=0)
+        return np.asarray(np.where(own > 0.0, own, own.max() or 1.0))
+
+    @cached_property
+    def has_wedge(self) -> np.ndarray:
+        """Whether fees make energy from a neighbour dearer than the site's own, (interval,)."""
+        has_fees = self.import_price + self.export_price + self.network_fee > 0.0
+        return np.asarray(has_fees | (not self.is_trading))
+
+    @property
+    def import_prices(self) -> Floats:
+        """What the site pays for its import at each price step, (interval, step)."""
+        return self._step_prices[0]
+
+    @property
+    def export_prices(self) -> Floats:
+        """What the site earns for its export at each price step, (interval, step)."""
+        return self._step_prices[1]
+
+    @property
+    def own_prices(self) -> tuple[Floats, Floats]:
+        """The import and the export price of a site without a community signal."""
+        return self.import_prices[:, BUY_STEP], self.export_prices[:, SELL_STEP]
+
+    @cached_property
+    def _step_prices(self) -> tuple[Floats, Floats]:
+        buy, sell = self.buy[:, np.newaxis], self.sell[:, np.newaxis]
+        # Where the fee exceeds the spread, sharing gains nothing and only the tariff counts.
+        fee = self.buy - self.sell
+        fee = (np.minimum(self.network_fee, fee) if self.is_trading else fee)[:, np.newaxis]
+        high = buy - fee
+        low = np.minimum(np.maximum(sell, 0.0), high)
+        common = np.hstack([high + (low - high) * _FRACTIONS, sell])
+        if self.community_price is None:
+            # The dynamic price is at its highest once the members' demand meets their feed-in.
+            paid = np.repeat(high, common.shape[1], axis=1)
+            ratio = np.reshape(self.demand_ratio, (-1, 1))
+            paid[:, SURPLUS_STEP - BUY_STEP :] = sell + ratio * (high - sell)
+            earned = high
+        else:
+            paid = earned = np.clip(self.community_price[:, np.newaxis], sell, high)
+        scale = self.price_scale[:, np.newaxis]
+        # Where an owner is indifferent, its devices follow the community.
+        tie_break = TIE_BREAK * scale * np.append(1.0 - 2.0 * _FRACTIONS, -1.0)
+        importing = np.maximum(common, paid) + fee + self.import_price[:, np.newaxis] + tie_break
+        exporting = np.minimum(common, earned) - self.export_price[:, np.newaxis] + tie_break
+        highest = np.maximum(importing[:, :1], exporting[:, :1])
+        scarcity = np.maximum(scale * _SCARCITY_PRICES, highest)
+
+        def with_limit_steps(prices: Floats) -> Floats:
+            return np.hstack(
+                [scarcity, prices, np.minimum(scale * _SURPLUS_PRICES, prices[:, -1:])]
+            )
+
+        return with_limit_steps(importing), with_limit_steps(exporting)
+
+
+def site_terms(scenario: Scenario, day: Day, rules: SharingRules | None = None) -> list[SiteTerms]:
+    """Return the prices and the connection limits of each bus."""
+    names = [str(site.name) for site in day.sites]
+    return [
+        SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva, rules)
+        for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
+    ]

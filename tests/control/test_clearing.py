@@ -1,0 +1,63 @@
+"""The clearing rule against a search on a fine grid, and the order of the price steps."""
+
+import numpy as np
+import pytest
+
+from veilgrid.control.clearing import (
+    BUY_POSITION,
+    BUY_STEP,
+    CURVE_LENGTH,
+    SELL_POSITION,
+    SELL_STEP,
+    clearing_position,
+    exchange_bound,
+)
+from veilgrid.control.terms import SharingRules, SiteTerms
+from veilgrid.grid.contract import Charges
+
+
+def test_without_limits_the_community_clears_where_its_curve_crosses_zero() -> None:
+    curve = np.arange(CURVE_LENGTH) - 5.25
+    assert clearing_position(curve) == 5.25
+    assert clearing_position(curve + 9) == BUY_POSITION
+    assert clearing_position(curve - 99) == CURVE_LENGTH - 1
+
+
+def test_the_position_is_the_furthest_one_within_the_bound() -> None:
+    random, grid = np.random.default_rng(1), np.arange(0, 256 * (CURVE_LENGTH - 1) + 1) / 256
+    regions = set()
+    for _ in range(300):
+        curve = np.cumsum(random.exponential(1, CURVE_LENGTH)) - random.uniform(-3, 17)
+        import_max = random.choice([np.inf, random.uniform(-1, 4)])
+        export_max = random.choice([np.inf, random.uniform(1, 4)])
+        values = np.interp(grid, np.arange(CURVE_LENGTH), curve)
+        fits = values <= exchange_bound(grid, import_max, export_max)
+        assert not (np.diff(fits.astype(int)) > 0).any()  # A bisection may search for the end.
+        position = clearing_position(curve, import_max, export_max)
+        assert position == pytest.approx(grid[fits].max(initial=0), abs=1 / 256)
+        regions.add(int(position >= BUY_POSITION) + int(position > SELL_POSITION))
+    assert regions == {0, 1, 2}
+
+
+@pytest.mark.parametrize("price", ["dynamic", "mean", 0.02, 0.12, 0.5])
+@pytest.mark.parametrize("key", ["pro-rata", "static"])
+def test_prices_never_rise_along_the_steps(price, key) -> None:
+    random = np.random.default_rng(2)
+    buy = random.uniform(-0.1, 0.5, 200)
+    sell = np.minimum(random.uniform(-0.1, 0.2, 200), buy)
+    charges = Charges(
+        import_price=random.uniform(-0.1, 0.1, 200), export_price=random.uniform(-0.2, 0.1, 200)
+    )
+    for fee in (0.0, 0.06, 0.6):
+        rules = SharingRules(price=price, network_fee=fee, key=key)
+        terms = SiteTerms.of(buy, sell, charges, 1.0, 1e-3, rules)
+        assert (np.diff([terms.import_prices, terms.export_prices]) <= 1e-12).all()
+
+
+def test_under_a_fixed_price_a_site_trades_only_at_what_its_bill_has() -> None:
+    buy, sell = np.array([0.4]), np.array([0.08])
+    terms = SiteTerms.of(buy, sell, None, 1.0, 1e-3, SharingRules(price=0.12, network_fee=0.06))
+    steps = slice(BUY_STEP, SELL_STEP + 1)
+    assert terms.export_prices[0, steps].max() == pytest.approx(0.12, abs=1e-5)
+    assert terms.import_prices[0, steps].min() == pytest.approx(0.18, abs=1e-5)
+    assert np.ravel(terms.own_prices) == pytest.approx([0.4, 0.08], abs=1e-5)
