@@ -124,7 +124,7 @@ def _recurse(
 
 
 def _is_small(_slope: Floats, kinks: Floats, *_arrays: Floats) -> bool:
-    return kinks.shape[0] * kinks.shape[1] <= 48
+    return bool(kinks.shape[0] * kinks.shape[1] <= 48)
 
 
 _KERNEL = Kernel(_recurse, is_small=_is_small, interpreted_calls=4)
