@@ -18,7 +18,7 @@ import msgspec
 
 from veilgrid.billing.statements import Bill, Statement
 from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
-from veilgrid.billing.totals import Reconciliation
+from veilgrid.billing.totals import BASIC_TOTALS, Reconciliation
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.tables.reader import format_names
@@ -163,7 +163,7 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
         return {
             "--name": repr(terms.community),
             "--key": terms.key,
-            "--community-price": f"{terms.community_price:.10g} {terms.currency}/kWh",
+            "--community-price": terms.price_text(),
             "--network-fee": f"{terms.network_fee:.10g} {terms.currency}/kWh",
             "--membership-fee": f"{terms.membership_fee:.10g} {terms.currency}",
             "--vat": f"{terms.vat_percent:.10g} %",
@@ -213,7 +213,7 @@ def _is_unchanged(closed: Bill, new: Bill) -> bool:
         and current.recipient in (None, old.recipient)
         and abs(getattr(old.totals, name) - getattr(current.totals, name)) <= _TOLERANCE
         for old, current in zip(closed.statements, new.statements, strict=True)
-        for name in old.totals.__struct_fields__
+        for name in BASIC_TOTALS
     )
 
 

@@ -146,8 +146,7 @@ class _Community:
         self.mpc, self.terms = mpc, terms
         self.intervals = terms.horizon.interval_count
         self.presence = terms.membership_mask()
-        self.weights = terms.weights()
-        self.weight_sums: Integers = (self.weights @ self.presence).clip(min=1)
+        self.weights, self.weight_sums = terms.weights()
         self.bound = _RANGE_CHECK_GROUP * reading_limit(terms)
         self.sum_bound = self.bound * len(terms.members)
         self.fraction_bits = _fraction_bits(terms)
@@ -161,7 +160,7 @@ class _Community:
         return (list(rows[first : first + size]) for first in range(0, len(rows), size))
 
     def _weights_of(self, rows: list[int]) -> Integers:
-        return np.ravel(self.weights[rows, None] * self.presence[rows])
+        return np.ravel(self.weights[rows])
 
     def _row(self, block: Shares, index: int) -> Shares:
         return block[index * self.intervals : (index + 1) * self.intervals]

@@ -134,6 +134,7 @@ def bill(
         is_zone_known=is_zone_known,
     )
     parse = terms_input.parse_amount
+    price, price_rule = terms_input.parse_community_price(community_price, currency)
     terms = BillingTerms(
         community=community,
         currency=currency,
@@ -142,7 +143,8 @@ def bill(
         members=tuple(period_members),
         buy=tuple(buy.tolist()),
         sell=tuple(sell.tolist()),
-        community_price=parse(community_price, "--community-price", currency, per_kwh=True),
+        community_price=price,
+        price_rule=price_rule,
         network_fee=parse(network_fee, "--network-fee", currency, per_kwh=True),
         membership_fee=parse(membership_fee, "--membership-fee", currency, per_kwh=False),
         vat_percent=float(vat_percent),
@@ -167,6 +169,8 @@ def bill(
             InputFile(*_read_source(addresses, "addresses")), names, diagnostics
         )
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
+    if price_rule and parties:
+        raise InputError([Finding("--parties", "needs a fixed community price")])
     if not parties:
         totals = compute_totals(terms, series, substation_kwh)
         return with_addresses(make_bill(terms, totals, warnings=warnings), address_by_member)

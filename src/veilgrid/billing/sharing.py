@@ -85,8 +85,15 @@ def allocate(
     if net.ndim != 2 or not np.isfinite(net).all():
         raise ValueError("net_kwh must be a finite array with shape (members, intervals)")
     imported, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
+    return allocate_flows(imported, fed_in, key, normalise_shares(shares, net.shape))
+
+
+def allocate_flows(imported: Floats, fed_in: Floats, key: str, fractions: Floats) -> Allocation:
+    """Allocate separate series of import and feed-in, each with shape (meters, intervals).
+
+    ``fractions`` are the meters' parts of the feed-in. They may add up to less than one.
+    """
     generation = fed_in.sum(axis=0)
-    fractions = normalise_shares(shares, net.shape)
     if key == "pro-rata":
         received = _share_pro_rata(imported, generation)
     elif key == "repeated":

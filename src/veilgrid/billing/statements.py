@@ -14,11 +14,12 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from veilgrid.billing.protocol import Proof
+from veilgrid.billing.rates import MemberRates, RateTable, VatClass
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO, PeriodTotals, Reconciliation, Totals
 from veilgrid.errors import Finding
@@ -30,16 +31,34 @@ STATEMENT_FORMAT: Final = "veilgrid statement 1"
 ENERGY_ITEMS: Final = ("grid_import", "received", "supplied", "grid_export")
 ITEMS: Final = (*ENERGY_ITEMS, "network_fee", "membership_fee", "rounding")
 TAXED_ITEMS: Final = ("grid_import", "received", "network_fee", "membership_fee")
+CREDIT_ITEMS: Final = ("supplied", "grid_export")
+BASELINE: Final = "the same meter readings at the grid tariff, without sharing"
+"""What a statement's saving compares with. Readings do not show how devices would run alone."""
+SHARED_BASELINE: Final = "the shared energy at the grid tariff"
 _CENT: Final = MICRO // 100
 
 
-class Line(msgspec.Struct, frozen=True):
-    """A line of a statement: one of `ITEMS`, its kWh or months, its mean price, and its cents."""
+class Line(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A line of a statement: one of `ITEMS`, its kWh or months, its mean price, and its cents.
+
+    An item has one line for each of its VAT rates. ``vat_percent`` is stored only where it is not
+    the item's usual rate, so read it with `line_vat_percent`.
+    """
 
     item: str
     quantity: float
     price: float
     cents: int
+    vat_percent: float | None = None
+
+
+class VatAmount(NamedTuple):
+    """The sum of a statement's charges, or of its credits, at one VAT rate, and the tax on it."""
+
+    percent: float
+    is_credit: bool
+    net_cents: int
+    vat_cents: int
 
 
 class Address(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,7 +80,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     terms
         The digest of the billing terms.
     alone_cents
-        The cost without the community: the same readings at the tariff, with VAT and no fees.
+        The cost of the baseline (`saving_baseline`), with VAT and no fees.
     missing
         Why all of the member's readings were replaced by an estimate; empty if they were not.
     corrects, previous_cents
@@ -108,7 +127,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
         return sum(line.cents for line in self.lines if line.item == item)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the member's row of the operator's table, in kWh and currency."""
+        """Return the member's amounts in kWh and currency; see also `Bill.rows`."""
         energy = ("drawn", "received", "supplied", "fed_in")
         amounts = {item: self.cents(item) for item in ITEMS} | {
             "net": self.net_cents,
@@ -153,11 +172,21 @@ class Bill:
         """The operator's table with one row for each member, in kWh and currency."""
         import pandas as pd
 
-        return pd.DataFrame([statement.to_dict() for statement in self.statements])
+        return pd.DataFrame(self.rows())
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Return the rows of the operator's table. Without a tariff, the saving is ``None``."""
+        unknown = {} if self.terms.has_tariff else dict.fromkeys(("total_alone", "saving"))
+        return [statement.to_dict() | unknown for statement in self.statements]
 
     def to_dict(self) -> dict[str, Any]:
         """Return the JSON object that ``veilgrid bill --json`` prints."""
         terms, reconciliation, statements = self.terms, self.reconciliation, self.statements
+        saving = sum(s.alone_cents - s.total_cents for s in statements) / 100
+        members = [
+            row | {"vat_by_rate": _vat_rows(statement, terms)}
+            for row, statement in zip(self.rows(), statements, strict=True)
+        ]
         return {
             "period": terms.period(),
             "start": terms.horizon.start,
@@ -167,10 +196,13 @@ class Bill:
             "terms": terms.digest(),
             "parties": len(terms.party_keys),
             "revision": self.revision,
-            "members": [statement.to_dict() for statement in statements],
+            "community_price": terms.price_text(),
+            "shared_only": terms.shared_only,
+            "members": members,
             "shared_kwh": sum(s.totals.received for s in statements) / MICRO,
             "total": sum(s.total_cents for s in statements) / 100,
-            "saving": sum(s.alone_cents - s.total_cents for s in statements) / 100,
+            "saving": saving if terms.has_tariff else None,
+            "saving_baseline": saving_baseline(terms),
             "substation": reconciliation
             and {
                 "difference_kwh": reconciliation.difference / MICRO,
@@ -193,55 +225,151 @@ def _decimal_value(number: float) -> Fraction:
     return Fraction(repr(float(number)))
 
 
-def _energy_items(terms: BillingTerms, totals: Totals) -> list[tuple[int, Fraction | int]]:
-    """Return the energy and the unrounded amount of each of `ENERGY_ITEMS`, in millionths."""
-    price = _decimal_value(terms.community_price)
+def saving_baseline(terms: BillingTerms) -> str | None:
+    """Return what the saving of a statement compares with, or ``None`` if it states no saving."""
+    if not terms.has_tariff:
+        return None
+    return SHARED_BASELINE if terms.shared_only else BASELINE
+
+
+def _usual_vat_percent(item: str, terms: BillingTerms) -> float:
+    return terms.vat_percent if item in TAXED_ITEMS else 0.0
+
+
+def line_vat_percent(line: Line, terms: BillingTerms) -> float:
+    """Return the VAT rate of a line."""
+    return _usual_vat_percent(line.item, terms) if line.vat_percent is None else line.vat_percent
+
+
+def vat_by_rate(lines: Sequence[Line], terms: BillingTerms) -> list[VatAmount]:
+    """Return the net amount and the tax at each rate, including 0 %; charges come first."""
+    sums: dict[tuple[bool, float], int] = {}
+    for line in lines:
+        group = line.item in CREDIT_ITEMS, line_vat_percent(line, terms)
+        sums[group] = sums.get(group, 0) + line.cents
     return [
-        (totals.drawn - totals.received, totals.drawn_value - totals.received_value),
-        (totals.received, price * totals.received),
-        (totals.supplied, -price * totals.supplied),
-        (totals.fed_in - totals.supplied, totals.supplied_value - totals.fed_in_value),
+        VatAmount(percent, is_credit, cents, _vat_cents(percent, cents))
+        for (is_credit, percent), cents in sorted(sums.items())
+        if cents
     ]
 
 
-def energy_cost(terms: BillingTerms, totals: Totals) -> Fraction:
+def _vat_cents(percent: float, net_cents: int) -> int:
+    return to_cents(_decimal_value(percent) / 100 * _CENT * net_cents)
+
+
+def _vat_rows(statement: Statement, terms: BillingTerms) -> list[dict[str, Any]]:
+    return [
+        {"percent": percent, "is_credit": is_credit, "net": net / 100, "vat": vat / 100}
+        for percent, is_credit, net, vat in vat_by_rate(statement.lines, terms)
+    ]
+
+
+class _Item(NamedTuple):
+    """An unrounded line in millionths. ``price`` is ``None`` unless one price holds throughout."""
+
+    energy: int
+    amount: Fraction | int
+    price: float | None = None
+
+
+def _items(terms: BillingTerms, rates: MemberRates, totals: Totals) -> dict[str, _Item]:
+    """Return the items that are billed by energy."""
+
+    def priced(name: str, energy: int, sign: int = 1) -> _Item:
+        if name in rates.amounts:
+            return _Item(energy, sign * (getattr(totals, name) or 0))
+        price = rates.single_prices[name]
+        return _Item(energy, sign * _decimal_value(price) * energy, price)
+
+    items = {
+        "grid_import": _Item(
+            totals.drawn - totals.received, totals.drawn_value - totals.received_value
+        ),
+        "received": priced("received_amount", totals.received),
+        "supplied": priced("supplied_amount", totals.supplied, -1),
+        "grid_export": _Item(
+            totals.fed_in - totals.supplied, totals.supplied_value - totals.fed_in_value
+        ),
+        "network_fee": priced("fee_amount", totals.received),
+    }
+    if terms.shared_only:
+        del items["grid_import"], items["grid_export"]
+    if items["network_fee"].price == 0:
+        del items["network_fee"]
+    return items
+
+
+def energy_cost(terms: BillingTerms, rates: MemberRates, totals: Totals) -> Fraction:
     """Return a member's unrounded cost of energy in cents, before fees and VAT."""
-    return Fraction(sum(amount for _, amount in _energy_items(terms, totals))) / _CENT
+    items = _items(terms, rates, totals)
+    return Fraction(sum(items[name].amount for name in ENERGY_ITEMS if name in items)) / _CENT
+
+
+def _lines(terms: BillingTerms, rates: MemberRates, totals: Totals) -> list[Line]:
+    """Return a line for each item and VAT rate, except for the rounding."""
+
+    def line(item: str, percent: float, quantity: float, price: float, cents: int) -> Line:
+        own_rate = None if percent == _usual_vat_percent(item, terms) else percent
+        return Line(item, quantity, price, cents, own_rate)
+
+    groups: dict[str, dict[float, list[_Item]]] = {}
+    for vat_class, part in _parts(rates, totals):
+        for name, item in _items(terms, rates, part).items():
+            percent = vat_class.credits if name in CREDIT_ITEMS else vat_class.charges
+            groups.setdefault(name, {}).setdefault(percent, []).append(item)
+    lines = []
+    for name, by_rate in groups.items():
+        for percent, items in by_rate.items():
+            energy, amount = sum(i.energy for i in items), sum(i.amount for i in items)
+            price = items[0].price
+            if price is None:
+                price = float(amount / energy) if energy > MICRO // 2000 else 0.0
+                price = round(-price if name in CREDIT_ITEMS else price, 6)
+            elif name != "network_fee":
+                price = round(price, 6)
+            lines.append(line(name, percent, max(energy, 0) / MICRO, price + 0.0, to_cents(amount)))
+    fee = rates.membership_fee
+    for percent, months in rates.months.items() if fee else ():
+        cents = to_cents(_decimal_value(fee) * _decimal_value(months) * MICRO)
+        lines.append(line("membership_fee", percent, months, fee, cents))
+    return lines
+
+
+def _parts(rates: MemberRates, totals: Totals) -> list[tuple[VatClass, Totals]]:
+    return list(zip(rates.vat_classes, totals.parts or (totals,), strict=True))
+
+
+def _baseline_cents(terms: BillingTerms, rates: MemberRates, totals: Totals) -> int:
+    """Return the cost of the billed energy at the tariff, with VAT."""
+    net = vat = 0
+    for vat_class, part in _parts(rates, totals):
+        charge = part.received_value if terms.shared_only else part.drawn_value
+        credit = part.supplied_value if terms.shared_only else part.fed_in_value
+        net += charge - credit
+        vat += _vat_cents(vat_class.charges, to_cents(charge))
+        vat -= _vat_cents(vat_class.credits, to_cents(credit))
+    return to_cents(net) + vat
 
 
 def make_statement(
-    terms: BillingTerms, totals: Totals, months: float, energy_cents: int, /, **other_fields: Any
+    terms: BillingTerms, rates: MemberRates, totals: Totals, energy_cents: int, /, **others: Any
 ) -> Statement:
     """Return the statement of a member whose energy lines must add up to ``energy_cents``.
 
-    ``other_fields`` holds the remaining fields of `Statement`, such as its number and the member's
-    name.
+    ``others`` holds the remaining fields of `Statement`, such as its number and the member's name.
     """
-    lines = []
-    for item, (energy, amount) in zip(ENERGY_ITEMS, _energy_items(terms, totals), strict=True):
-        price = float(amount / energy) if energy > MICRO // 2000 else 0.0
-        price = terms.community_price if item in ("received", "supplied") else price
-        price = -price if item == "grid_export" else price
-        lines.append(Line(item, max(energy, 0) / MICRO, round(price, 6) + 0.0, to_cents(amount)))
-    rounding = energy_cents - sum(line.cents for line in lines)
-    if terms.network_fee:
-        cents = to_cents(_decimal_value(terms.network_fee) * totals.received)
-        lines.append(Line("network_fee", totals.received / MICRO, terms.network_fee, cents))
-    if terms.membership_fee:
-        cents = to_cents(_decimal_value(terms.membership_fee) * _decimal_value(months) * MICRO)
-        lines.append(Line("membership_fee", months, terms.membership_fee, cents))
-    if rounding:
+    lines = _lines(terms, rates, totals)
+    if rounding := energy_cents - sum(line.cents for line in lines if line.item in ENERGY_ITEMS):
         lines.append(Line("rounding", 0.0, 0.0, rounding))
-    rate = _decimal_value(terms.vat_percent) / 100
-    vat = to_cents(rate * _CENT * sum(line.cents for line in lines if line.item in TAXED_ITEMS))
-    stand_alone_vat = to_cents(rate * _CENT * to_cents(totals.drawn_value))
+    vat = sum(amount.vat_cents for amount in vat_by_rate(lines, terms))
     return Statement(
         totals=totals,
         lines=tuple(lines),
         vat_cents=vat,
         total_cents=sum(line.cents for line in lines) + vat,
-        alone_cents=to_cents(totals.drawn_value - totals.fed_in_value) + stand_alone_vat,
-        **other_fields,
+        alone_cents=_baseline_cents(terms, rates, totals),
+        **others,
     )
 
 
@@ -261,14 +389,15 @@ def make_bill(
     warnings: Sequence[Finding] = (),
 ) -> Bill:
     """Return the statements for the totals of a period, however those were computed."""
-    costs = [energy_cost(terms, member) for member in totals.members]
+    table, digest, period = RateTable(terms), terms.digest(), terms.period()
+    rates = [table.of_member(row).without_series() for row in range(len(terms.members))]
+    costs = [energy_cost(terms, *pair) for pair in zip(rates, totals.members, strict=True)]
     energy_cents = apportion(costs, to_cents(Fraction(sum(costs)) * _CENT))
-    digest, period, months = terms.digest(), terms.period(), terms.months()
     statements = tuple(
         make_statement(
             terms,
+            rates[row],
             totals.members[row],
-            months[row],
             energy_cents[row],
             number=f"{period}-{row + 1:03}",
             member=member.name,
@@ -309,7 +438,8 @@ def _estimate_warnings(statements: Sequence[Statement]) -> list[Finding]:
     for statement in statements:
         where, count = f"member {statement.member}", statement.totals.estimated_intervals
         if statement.missing:
-            problem = f"readings are {statement.missing}; the other members' average draw is billed"
+            billed = "the other members' average draw" if statement.totals.drawn else "no energy"
+            problem = f"readings are {statement.missing}; {billed} is billed"
             warnings.append(Finding(where, problem, advice))
         elif count:
             problem = f"{count} missing readings are estimated from the member's other readings"

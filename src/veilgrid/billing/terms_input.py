@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from veilgrid.billing.readings import explain_for_billing, raise_errors
-from veilgrid.billing.terms import PRICE_DECIMALS, Member
+from veilgrid.billing.terms import PRICE_DECIMALS, PRICE_RULES, Member, PriceRule
 from veilgrid.billing.time_axis import has_offsets
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
@@ -56,8 +56,37 @@ def _split_amount(text: str, option: str, kind: str, example: str) -> tuple[floa
     return float(match[1].replace(",", ".")), unit
 
 
-def currency_of(price: str, stated: str) -> str:
-    """Return the currency ``stated``, or else the one in the unit of the community price."""
+def price_rule_of(text: str) -> PriceRule | None:
+    """Return the rule that a community price names, or ``None`` if it names none."""
+    return next((rule for rule in PRICE_RULES if rule == text.strip().casefold()), None)
+
+
+def parse_community_price(
+    text: str, currency: str, option: str = "--community-price"
+) -> tuple[float, PriceRule | None]:
+    """Return ``community_price`` and ``price_rule`` of the terms for a price or a rule's name.
+
+    Raises
+    ------
+    InputError
+        If the text is neither.
+    """
+    if rule := price_rule_of(text):
+        return 0.0, rule
+    if text and not _AMOUNT.fullmatch(text):
+        problem = f"is {text!r}, but a number with a unit, dynamic or mean is needed"
+        raise InputError([Finding(option, problem, f'for example "0.12 {currency}/kWh"')])
+    return parse_amount(text, option, currency, per_kwh=True), None
+
+
+def currency_of(price: str, stated: str, default: str = "EUR") -> str:
+    """Return the currency ``stated``, or else the one in the unit of the community price.
+
+    A price rule has no unit, so ``default`` applies to it.
+    """
+    if not _AMOUNT.fullmatch(price):
+        parse_community_price(price, stated.upper() or default)
+        return stated.upper() or default
     codes = _split_amount(price, "--community-price", "price", "0.12 EUR/kWh")[1].currencies
     if not stated and len(codes) != 1:
         problem = f"is {price!r}, which does not name one currency"

@@ -8,27 +8,52 @@ to another's import is called *shared*. The *terms* are the public prices, membe
 period.
 """
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
 
-from veilgrid.billing.sharing import allocate, price_allocation
+from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable
+from veilgrid.billing.sharing import allocate_flows
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.grid.network import Floats, Integers
 
 MICRO: Final = 1_000_000
+BASIC_TOTALS: Final = (
+    *("drawn", "fed_in", "received", "supplied"),
+    *("drawn_value", "fed_in_value", "received_value", "supplied_value"),
+)
+"""The fields of `Totals` that every member has; `MemberRates.amounts` names the optional ones."""
 
 
 class MeterSeries(msgspec.Struct, frozen=True):
-    """One member's net demand by interval in kWh, and how many of the values are estimates."""
+    """One meter's net demand by interval in kWh, and how many of the values are estimates.
+
+    ``two_way_kwh`` is the energy that passed the meter in both directions within an interval, which
+    is the smaller of import and feed-in. It counts only under terms with ``separate_directions``.
+    """
 
     net_kwh: Floats
     estimated_intervals: int = 0
+    two_way_kwh: Floats | None = None
+
+    @classmethod
+    def from_directions(
+        cls, import_kwh: Floats, export_kwh: Floats, estimated_intervals: int = 0
+    ) -> "MeterSeries":
+        """Return the series of a meter with separate, non-negative import and export readings."""
+        two_way = np.minimum(import_kwh, export_kwh)
+        return cls(import_kwh - export_kwh, estimated_intervals, two_way if two_way.any() else None)
+
+    def directions(self, *, is_separate: bool) -> tuple[Integers, Integers]:
+        """Return the import and the feed-in in millionths of a kWh."""
+        net, two_way = to_micro(self.net_kwh), self.two_way_kwh
+        both = to_micro(two_way).clip(min=0) if is_separate and two_way is not None else 0
+        return net.clip(min=0) + both, (-net).clip(min=0) + both
 
 
-class Totals(msgspec.Struct, frozen=True):
+class Totals(msgspec.Struct, frozen=True, omit_defaults=True):
     """One member's totals in millionths.
 
     Attributes
@@ -41,6 +66,11 @@ class Totals(msgspec.Struct, frozen=True):
         The value of the energy fed in and supplied at the tariff's selling price.
     estimated_intervals
         The number of intervals without a reading. It is not scaled to millionths.
+    received_amount, supplied_amount, fee_amount
+        The price of the energy received and supplied, and the network fee. Each is ``None`` if
+        one rate holds for all of the member's energy, because it then follows from the energy.
+    parts
+        The totals for each of the member's VAT classes (`MemberRates`), if it has several.
     """
 
     drawn: int
@@ -52,6 +82,23 @@ class Totals(msgspec.Struct, frozen=True):
     received_value: int
     supplied_value: int
     estimated_intervals: int
+    received_amount: int | None = None
+    supplied_amount: int | None = None
+    fee_amount: int | None = None
+    parts: "tuple[Totals, ...]" = ()
+
+    @classmethod
+    def from_parts(
+        cls, parts: Sequence[Sequence[int]], amounts: Sequence[str], estimated_intervals: int
+    ) -> "Totals":
+        """Return totals from the values of `BASIC_TOTALS` and ``amounts`` in each VAT class."""
+
+        def build(values: Sequence[int], count: int, inner: tuple[Totals, ...]) -> Totals:
+            fields = dict(zip((*BASIC_TOTALS, *amounts), values, strict=True))
+            return cls(**fields, estimated_intervals=count, parts=inner)
+
+        inner = tuple(build(part, 0, ()) for part in parts) if len(parts) > 1 else ()
+        return build([sum(c) for c in zip(*parts, strict=True)], estimated_intervals, inner)
 
 
 class Reconciliation(msgspec.Struct, frozen=True):
@@ -81,38 +128,89 @@ def to_micro(values: Floats) -> Integers:
     return np.rint(np.asarray(values) * MICRO).astype(np.int64)
 
 
+class Flows(NamedTuple):
+    """The energies of all connections in kWh, with shape (connections, intervals).
+
+    ``price`` is the community's price of shared energy in currency per kWh, by interval.
+    """
+
+    drawn: Floats
+    fed_in: Floats
+    received: Floats
+    supplied: Floats
+    price: Floats
+
+    def series(self, row: int, rates: Rates) -> dict[str, Floats]:
+        """Return what each interval adds to the totals of one connection, in kWh and currency."""
+        drawn, fed_in, received, supplied = (energy[row] for energy in self[:4])
+        price, credit_price = (
+            np.where(np.isnan(own), self.price, own) for own in (rates.price, rates.credit_price)
+        )
+        energies = [drawn, fed_in, received, supplied]
+        values = [*energies, *map(np.multiply, energies, [rates.buy, rates.sell] * 2)]
+        return dict(zip(BASIC_TOTALS, values, strict=True)) | {
+            "received_amount": received * price,
+            "supplied_amount": supplied * credit_price,
+            "fee_amount": received * rates.network_fee,
+        }
+
+
+def compute_flows(table: RateTable, readings: Mapping[str, MeterSeries]) -> Flows:
+    """Apply the sharing key to the readings, which are given by the name of their connection.
+
+    A connection without readings is estimated to import the average of those with readings in
+    each interval, and to feed in nothing. One of ``terms.producers`` imports nothing either.
+    """
+    terms, presence = table.terms, table.terms.connection_mask()
+    names = [connection.name for connection in table.connections]
+    has_readings = np.array([name in readings for name in names])
+    drawn, fed_in = np.zeros((2, *presence.shape), np.int64)
+    for row in np.flatnonzero(has_readings):
+        directions = readings[names[row]].directions(is_separate=terms.separate_directions)
+        drawn[row], fed_in[row] = np.array(directions) * presence[row]
+    average = drawn.sum(axis=0) // presence[has_readings].sum(axis=0).clip(min=1)
+    is_estimated = ~has_readings & ~np.isin(names, terms.producers)
+    drawn[is_estimated] = average * presence[is_estimated]
+    drawn_kwh, fed_in_kwh = drawn / MICRO, fed_in / MICRO
+    for row in range(len(names)):
+        if (factors := table.factors(row)) is not None:
+            drawn[row], fed_in[row] = _scale(drawn[row], factors), _scale(fed_in[row], factors)
+    price = table.community_price(drawn.sum(axis=0), fed_in.sum(axis=0))
+    weights, whole = terms.weights()
+    allocation = allocate_flows(drawn / MICRO, fed_in / MICRO, terms.key, weights / whole)
+    return Flows(drawn_kwh, fed_in_kwh, *allocation, price)
+
+
+def _scale(energy: Integers, factors: Integers) -> Integers:
+    """Multiply by fixed-point factors and round down, in two halves that fit 64 bits."""
+    high, low = np.divmod(energy, 1 << 16)
+    scaled: Integers = (high * factors + (low * factors >> 16)) >> (FACTOR_BITS - 16)
+    return scaled
+
+
 def compute_totals(
     terms: BillingTerms, readings: Mapping[str, MeterSeries], substation_kwh: Floats | None = None
 ) -> PeriodTotals:
-    """Apply the sharing key and add up the period.
-
-    A member without readings is estimated to import the average of the members with readings in
-    each interval, and to feed in nothing.
-    """
-    presence = terms.membership_mask()
-    has_readings = np.array([member.name in readings for member in terms.members])
-    net = np.zeros(presence.shape, np.int64)
-    for row in np.flatnonzero(has_readings):
-        net[row] = to_micro(readings[terms.members[row].name].net_kwh * presence[row])
-    average = net.clip(min=0).sum(axis=0) // presence[has_readings].sum(axis=0).clip(min=1)
-    net[~has_readings] = average * presence[~has_readings]
-    net_kwh = net / MICRO
-    allocation = allocate(net_kwh, terms.key, terms.weights()[:, None] * presence)
-    charges = price_allocation(net_kwh, allocation, terms.buy, terms.sell, terms.community_price)
-    drawn, fed_in = net_kwh.clip(min=0), (-net_kwh).clip(min=0)
-    drawn_value, fed_in_value = drawn * terms.buy, fed_in * terms.sell
-    series = (
-        *(drawn, fed_in, *allocation, drawn_value, fed_in_value),
-        *(drawn_value - charges.grid_import, fed_in_value + charges.grid_export),
-    )
-    estimated = [
-        readings[m.name].estimated_intervals if m.name in readings else m.end - m.first
-        for m in terms.members
-    ]
-    table = np.column_stack([*(to_micro(values.sum(axis=1)) for values in series), estimated])
+    """Apply the sharing key and add up the period; `compute_flows` describes ``readings``."""
+    table = RateTable(terms)
+    flows, members, missing = compute_flows(table, readings), [], {}
+    for index, member in enumerate(terms.members):
+        rates = table.of_member(index)
+        names = (*BASIC_TOTALS, *rates.amounts)
+        sums, estimated = np.zeros((len(rates.vat_classes), len(names))), 0
+        for row, own in rates.by_connection.items():
+            series = flows.series(row, own)
+            values = np.array([series[name] for name in names])
+            for part, vat_class in zip(sums, rates.vat_classes, strict=True):
+                part += (values * own.mask(vat_class)).sum(axis=1)
+            meter = readings.get(table.connections[row].name)
+            estimated += meter.estimated_intervals if meter else int(own.is_billed.sum())
+        members.append(Totals.from_parts(to_micro(sums).tolist(), rates.amounts, estimated))
+        if not any(table.connections[row].name in readings for row in rates.by_connection):
+            missing[member.name] = "missing"
     reconciliation = None
     if substation_kwh is not None:
-        differences = to_micro(substation_kwh) - net.sum(axis=0)
+        net_kwh = flows.drawn.sum(axis=0) - flows.fed_in.sum(axis=0)
+        differences = to_micro(substation_kwh) - to_micro(net_kwh)
         reconciliation = Reconciliation(int(differences.sum()), int(np.abs(differences).sum()))
-    missing = {m.name: "missing" for m in terms.members if m.name not in readings}
-    return PeriodTotals(tuple(Totals(*row) for row in table.tolist()), missing, reconciliation)
+    return PeriodTotals(tuple(members), missing, reconciliation)

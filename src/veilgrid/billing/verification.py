@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.billing.protocol import open_proof
+from veilgrid.billing.rates import RateTable
 from veilgrid.billing.statements import (
     ENERGY_ITEMS,
     Statement,
@@ -69,10 +70,11 @@ def verify_statement(
 def _check_amounts(statement: Statement, terms: BillingTerms, row: int) -> list[str]:
     totals, problems = statement.totals, []
     energy_cents = sum(map(statement.cents, (*ENERGY_ITEMS, "rounding")))
-    if abs(energy_cents - energy_cost(terms, totals)) > 1:
+    rates = RateTable(terms).of_member(row)
+    if abs(energy_cents - energy_cost(terms, rates, totals)) > 1:
         problems.append("the cost of energy is more than a cent away from its exact value")
     identity = {"number": statement.number, "member": statement.member, "terms": statement.terms}
-    expected = make_statement(terms, totals, terms.months()[row], energy_cents, **identity)
+    expected = make_statement(terms, rates, totals, energy_cents, **identity)
     if expected.lines != statement.lines:
         items = sorted({line.item for line in set(expected.lines) ^ set(statement.lines)})
         problems.append(f"these lines do not follow from the totals: {', '.join(items)}")
