@@ -1,0 +1,1 @@
+"""The billing services of the site processes and the MPC parties."""
