@@ -1,8 +1,9 @@
 """Atomic writing of files and folders.
 
 The content is written under a temporary name beside the target and renamed at the end, so a reader
-sees the old content or the new one, and a failure leaves nothing behind. Temporary names begin with
-a dot, which readers of data sets and of folders ignore. Every function raises ``OSError``; the
+sees the old content or the new one, and a failure leaves nothing behind. The content is flushed
+before the rename and the name after it, so the same holds after a power cut. Temporary names begin
+with a dot, which readers of data sets and of folders ignore. Every function raises ``OSError``; the
 caller turns it into its own message.
 """
 
@@ -10,7 +11,7 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from errno import EEXIST
+from errno import EACCES, EEXIST, EINVAL
 from pathlib import Path
 
 PRIVATE_FILE = 0o600
@@ -20,6 +21,8 @@ PRIVATE_FOLDER = 0o700
 """Permissions of a folder that holds secrets."""
 
 _PREFIX = ".part-"
+_FLUSH_FLAGS = os.O_RDWR if os.name == "nt" else os.O_RDONLY
+"""Windows flushes only a file that is open for writing; elsewhere it may be read-only."""
 
 
 def write_file(
@@ -28,7 +31,7 @@ def write_file(
     *,
     mode: int = 0o666,
     overwrite: bool = True,
-    durable: bool = False,
+    durable: bool = True,
 ) -> None:
     """Write a file atomically, with the options of :func:`atomic_file`. Text is stored as UTF-8."""
     with atomic_file(path, mode=mode, overwrite=overwrite, durable=durable) as temporary:
@@ -37,7 +40,7 @@ def write_file(
 
 @contextmanager
 def atomic_file(
-    path: Path, *, mode: int = 0o666, overwrite: bool = True, durable: bool = False
+    path: Path, *, mode: int = 0o666, overwrite: bool = True, durable: bool = True
 ) -> Iterator[Path]:
     """Yield an empty temporary file that becomes ``path`` if the block succeeds.
 
@@ -50,14 +53,14 @@ def atomic_file(
     overwrite
         If False, an existing target is left as it is and ``FileExistsError`` is raised.
     durable
-        If True, the content and the new name are flushed to the disk.
+        If False, nothing is flushed to the disk, so a power cut may leave an empty file.
     """
     temporary = _temporary_sibling(path)
     _create_empty(temporary, mode)
     try:
         yield temporary
         if durable:
-            _flush(temporary, os.O_RDWR)
+            _flush(temporary, _FLUSH_FLAGS)
         if overwrite:
             temporary.replace(path)
         else:
@@ -85,9 +88,11 @@ def atomic_folder(path: Path, *, mode: int = 0o777, overwrite: bool = False) -> 
     """
     path = path.absolute()
     temporary = _temporary_sibling(path)
-    temporary.mkdir(mode, parents=True)
+    make_folder(path.parent)
+    temporary.mkdir(mode)
     try:
         yield temporary
+        _flush_tree(temporary)
         if not path.exists():
             temporary.rename(path)
         elif path.is_dir() and (overwrite or not any(path.iterdir())):
@@ -96,12 +101,30 @@ def atomic_folder(path: Path, *, mode: int = 0o777, overwrite: bool = False) -> 
             raise FileExistsError(EEXIST, os.strerror(EEXIST), str(path))
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
+    sync_folder(path.parent)
+
+
+def make_folder(path: Path, *, mode: int = 0o777) -> None:
+    """Create a folder and its parents, all with ``mode``, as far as they are missing."""
+    if not path.is_dir():
+        if not path.parent.exists():
+            make_folder(path.parent, mode=mode)
+        path.mkdir(mode, exist_ok=True)
+        sync_folder(path.parent)
 
 
 def sync_folder(folder: Path) -> None:
-    """Flush the names in a folder to the disk, except on Windows, which cannot open a folder."""
+    """Flush the names in a folder to the disk, where the system allows that.
+
+    Windows cannot open a folder, a folder may be writable without being readable, and some network
+    file systems cannot flush one.
+    """
     if hasattr(os, "O_DIRECTORY"):
-        _flush(folder, os.O_RDONLY)
+        try:
+            _flush(folder, os.O_RDONLY)
+        except OSError as error:
+            if error.errno not in (EACCES, EINVAL):
+                raise
 
 
 def is_temporary(name: str) -> bool:
@@ -124,6 +147,17 @@ def _flush(path: Path, flags: int) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _flush_tree(folder: Path) -> None:
+    for path in folder.iterdir():
+        if path.is_symlink():
+            continue
+        if path.is_dir():
+            _flush_tree(path)
+        else:
+            _flush(path, _FLUSH_FLAGS)
+    sync_folder(folder)
 
 
 def _rename_exclusively(source: Path, target: Path) -> None:

@@ -1,5 +1,7 @@
 """Daily inputs, absent members, changes of membership and renewals, over the real service."""
 
+import dataclasses
+import hashlib
 import json
 import time
 from collections.abc import Iterator
@@ -14,10 +16,18 @@ import pytest
 from tests.support.community import Community, veilgrid
 from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily import member, operator, transport
-from veilgrid.deploy.daily.messages import Request, Response, sign_message, verify_message
+from veilgrid.deploy.daily.messages import (
+    DailyInputs,
+    Request,
+    Response,
+    sign_message,
+    verify_message,
+)
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.store import (
+    REUSE_WARNING,
     announced_deployment,
+    load_record,
     membership_changes,
     save_record,
     settings_for_run,
@@ -28,6 +38,7 @@ from veilgrid.deploy.maintenance import renew_certificate
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.role import session_name
 from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.state import MemoryDisk
 from veilgrid.errors import InputError, SetupError
 from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.pki import Authority, validity_of
@@ -166,6 +177,7 @@ def test_without_the_operator_the_last_inputs_are_used_with_a_warning(
     )
     assert party == site
     assert "the operator is unreachable" in site.inputs.warnings[-1]
+    assert site.is_reused
     assert community.known("anna-site", later, site).sites
 
 
@@ -250,10 +262,23 @@ def test_the_operator_cannot_mark_delivered_inputs_as_reused(
     inputs = msgspec.structs.replace(
         honest.inputs, run_id=LONG.run_id, warnings=("the operator is unreachable", "another")
     )
-    response = Response(daily_inputs=msgspec.structs.replace(honest, inputs=inputs))
+    response = Response(daily_inputs=msgspec.structs.replace(honest, inputs=inputs, is_reused=True))
     monkeypatch.setattr(member, "call_operator", lambda *_: response)
     stored = member.fetch_daily_inputs(community.settings("anna-site"), LONG, lambda *_: None)
-    assert stored.inputs.warnings == ("another",)
+    assert not stored.is_reused
+    assert load_record(community.settings("anna-site"), LONG.run_id, DailyInputs) == stored
+
+
+def test_daily_inputs_of_earlier_releases_keep_their_mark_and_digest(community: Community) -> None:
+    honest, disk = community.open(NEXT, SITES), MemoryDisk()
+    settings = dataclasses.replace(community.settings("anna-site"), disk=disk)
+    for warnings in ((), (REUSE_WARNING,)):
+        inputs = msgspec.structs.replace(honest.inputs, warnings=warnings)
+        content = msgspec.msgpack.encode({"inputs": inputs, "register": b"day", "left_out": {}})
+        disk.files[f"bulletins/{NEXT.run_id}/bulletin.msgpack"] = content
+        stored = load_record(settings, NEXT.run_id, DailyInputs)
+        assert (stored.inputs, stored.is_reused) == (inputs, bool(warnings))
+        assert stored.digest() == hashlib.sha256(content).hexdigest()
 
 
 def test_a_declared_size_cannot_replace_a_checked_array() -> None:

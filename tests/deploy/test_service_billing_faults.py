@@ -14,7 +14,6 @@ from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.terms import Member
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record, save_record
-from veilgrid.deploy.maintenance import BILLING_RETENTION_DAYS
 from veilgrid.deploy.service import bill_runs
 from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
 from veilgrid.deploy.service.bill_messages import Account, StatementDelivery
@@ -28,6 +27,7 @@ from veilgrid.deploy.service.periods import (
     period_of,
     site_rejection_reason,
 )
+from veilgrid.deploy.state import BILLING_RETENTION_DAYS
 from veilgrid.errors import SetupError
 from veilgrid.machine import Send
 from veilgrid.mpc import Submission

@@ -127,6 +127,11 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         No sum over fewer site processes is revealed.
     member_power_max_kw
         The largest import or export for each bus that a member may put into a sum.
+    signal_period_s, signal_noise_kw
+        The time between two live signals, and the standard deviation of the noise that is added to
+        the community's demand before it is cleared.
+    substation_meter
+        The site process that reports the live meter at the substation, if there is one.
     absent_reserve_kw
         The import or export for which the network limits keep a margin at each bus that is excluded
         from a plan.
@@ -165,6 +170,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     service_offset: int = 0
     min_group_size: int = GROUP_SIZE_MIN
     member_power_max_kw: float = 1000.0
+    signal_period_s: float = 60.0
+    signal_noise_kw: float = 0.5
+    substation_meter: str = ""
     absent_reserve_kw: float = 5.0
     risk: float = 0.0
     community_price: str = ""
@@ -306,6 +314,9 @@ def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Ite
     if not 1 <= deployment.member_power_max_kw <= 100_000:
         problem = f"is {deployment.member_power_max_kw:g}"
         yield Finding(f"{where}, key member_power_max_kw", problem, "give 1 to 100000")
+    for key, lowest, highest in (("signal_period_s", 1, 900), ("signal_noise_kw", 0, 100)):
+        if not lowest <= (value := getattr(deployment, key)) <= highest:
+            yield Finding(f"{where}, key {key}", f"is {value:g}", f"give {lowest} to {highest}")
     if not 0 <= deployment.risk < 0.5:
         advice = "0.01 stands for 1 % of the intervals, and 0 turns operating envelopes off"
         yield Finding(f"{where}, key risk", f"is {deployment.risk:g}", advice)

@@ -2,7 +2,6 @@
 
 import contextlib
 import logging
-import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -10,14 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.settings import ProcessEntry, Settings
+from veilgrid.deploy.state import StateError
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.pki import Authority, has_same_key, validity_of, write_mounted
 
-JOURNAL_RETENTION_DAYS: Final = 14
-BILLING_RETENTION_DAYS: Final = 100
-"""Stored daily inputs hold a billing period's prices and members, which corrected bills need."""
-HISTORY_RETENTION_DAYS: Final = 400
-"""Plans and their data are needed to settle meter readings, which may come months later."""
 _DAY_S: Final = 86_400.0
 _POLL_S: Final = 5.0
 _RETRY_S: Final = 600.0
@@ -89,25 +84,7 @@ def prune(settings: Settings, now_s: float) -> list[Path]:
     """
     if not settings.deployment.gate_closure_time:
         return []
-    # The folder "bulletins" holds the operator's daily inputs.
-    retention_days = {"*.journal": JOURNAL_RETENTION_DAYS, "bulletins/*": JOURNAL_RETENTION_DAYS}
-    retention_days |= dict.fromkeys(
-        ("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_RETENTION_DAYS
-    )
-    if settings.deployment.service_offset:
-        retention_days["bulletins/*"] = BILLING_RETENTION_DAYS
-    old = [
-        path
-        for pattern, days in retention_days.items()
-        for path in sorted(settings.state_folder.glob(pattern))
-        if now_s - path.stat().st_mtime > days * _DAY_S
-    ]
-    for path in old:
-        if path.is_dir():
-            shutil.rmtree(path)
-        else:
-            path.unlink()
-    return old
+    return settings.state.prune(now_s, has_billing=bool(settings.deployment.service_offset))
 
 
 @contextlib.contextmanager
@@ -132,7 +109,7 @@ def background_maintenance(
                 try:
                     if old := prune(settings, time.time()):
                         _log.info("pruned %d old files and folders of the state", len(old))
-                except OSError as error:
+                except StateError as error:
                     _log.warning("old state cannot be pruned: %s", error)
 
     report()

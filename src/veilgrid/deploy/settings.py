@@ -41,6 +41,7 @@ from veilgrid.deploy.deployment_file import (
 )
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, Broker, parse_broker
+from veilgrid.deploy.state import Disk, StateStore
 from veilgrid.errors import ConfigError, Finding, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.pki import Credentials
@@ -65,6 +66,7 @@ __all__ = [
     "SCHEMES",
     "SERVICE_OFFSET",
     "DeploymentFile",
+    "HttpFile",
     "Ledger",
     "MqttFile",
     "NodeFile",
@@ -102,6 +104,21 @@ class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
     discovery: str = DISCOVERY_PREFIX
 
 
+class HttpFile(msgspec.Struct, frozen=True, kw_only=True):
+    """The HTTP interface for the devices of a site process.
+
+    Attributes
+    ----------
+    address
+        The ``HOST:PORT`` to listen on.
+    token_file
+        The file with the bearer token, relative to the process's file.
+    """
+
+    address: str
+    token_file: str
+
+
 class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of one process, ``nodes/NODE.toml``; paths are relative to that file.
 
@@ -129,6 +146,8 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
         The interface through which this node obtains hardware evidence [attestation 9].
     mqtt
         The broker for a committee's results, or for the devices of a site process.
+    http
+        The HTTP interface for the devices of a site process.
     """
 
     format: int
@@ -143,6 +162,7 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     sealed: bool = False
     status: str = ""
     mqtt: MqttFile | None = None
+    http: HttpFile | None = None
     hardware: HardwareSettings | None = None
 
 
@@ -163,6 +183,8 @@ class Settings:
     revision
         For a committee: the encoded changes to its list of meters, which all its processes must
         share.
+    disk
+        Takes the place of the state folder for `state`, in tests and simulations.
     """
 
     path: Path
@@ -173,6 +195,12 @@ class Settings:
     planning_run: PlanningRun | None = None
     snapshot_folder: Path | None = None
     revision: bytes = b""
+    disk: Disk | None = None
+
+    @property
+    def state(self) -> StateStore:
+        """The state that survives a restart."""
+        return StateStore(self.state_folder, self.disk)
 
     @property
     def state_folder(self) -> Path:
@@ -258,6 +286,12 @@ class Settings:
         where = f"{self.path}, key mqtt"
         names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
         return parse_broker(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
+
+    @property
+    def http_token_path(self) -> Path | None:
+        """The file with the token of the devices' HTTP interface, if that is configured."""
+        http = self.file.http
+        return None if http is None else _resolve_relative(self.path, http.token_file)
 
     def read_public_parameters(self) -> bytes:
         """Return the public parameters, checked against their hash in the membership file.
@@ -385,6 +419,9 @@ def read_settings(path: Path) -> Settings:
         advice = "`veilgrid devices` publishes plans"
         problem = "is for a committee, or for a site process that plans every day"
         raise ConfigError([Finding(f"{path}, key mqtt", problem, advice)])
+    if file.http is not None and not has_devices:
+        problem = "is for a site process that plans every day"
+        raise ConfigError([Finding(f"{path}, key http", problem, "remove it")])
     return Settings(
         path=path,
         me=matching_entries[0],

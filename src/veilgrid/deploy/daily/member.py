@@ -17,6 +17,7 @@ from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInp
 from veilgrid.deploy.daily.operator import WaitCallback
 from veilgrid.deploy.daily.public_parameters import make_declaration
 from veilgrid.deploy.daily.store import (
+    REUSE_WARNING,
     announced_deployment,
     earlier_run_ids,
     load_record,
@@ -29,7 +30,6 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.scenario.folders import open_scenario
 
-_UNREACHABLE: Final = "the operator is unreachable"
 _POLL_S: Final = 1.0
 _OPERATOR_TIMEOUTS: Final = 10
 """After this many timeouts without the operator, the previous daily inputs are reused."""
@@ -82,7 +82,7 @@ def fetch_daily_inputs(
             response.daily_inputs is not None
             and response.daily_inputs.inputs.run_id == planning_run.run_id
         ):
-            daily_inputs = _without_reuse_warning(response.daily_inputs)
+            daily_inputs = msgspec.structs.replace(response.daily_inputs, is_reused=False)
             break
         if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
             try:
@@ -95,17 +95,6 @@ def fetch_daily_inputs(
         pause(_POLL_S, {operator: response.error} if response.error else {})
     save_record(settings, planning_run.run_id, daily_inputs)
     return daily_inputs
-
-
-def _without_reuse_warning(daily_inputs: DailyInputs) -> DailyInputs:
-    """Remove the warning that marks inputs as those of an earlier day.
-
-    Billing does not check the prices of such a day, so the operator must not be able to set it.
-    """
-    inputs = daily_inputs.inputs
-    warnings = tuple(text for text in inputs.warnings if not text.startswith(_UNREACHABLE))
-    inputs = msgspec.structs.replace(inputs, warnings=warnings)
-    return msgspec.structs.replace(daily_inputs, inputs=inputs)
 
 
 def _declare_sites(
@@ -125,10 +114,9 @@ def _reuse_daily_inputs(settings: Settings, planning_run: PlanningRun) -> DailyI
             continue
         horizon = horizon_on(last.inputs.horizon, planning_run.day, settings.deployment.zone)
         if horizon.interval_count == last.inputs.horizon.interval_count:
-            warning = f"{_UNREACHABLE}; the prices, limit and members of an earlier day apply"
-            warnings = (*_without_reuse_warning(last).inputs.warnings, warning)
+            warnings = last.inputs.warnings + (() if last.is_reused else (REUSE_WARNING,))
             inputs = msgspec.structs.replace(
                 last.inputs, run_id=planning_run.run_id, horizon=horizon, warnings=warnings
             )
-            return msgspec.structs.replace(last, inputs=inputs)
+            return msgspec.structs.replace(last, inputs=inputs, is_reused=True)
     return None

@@ -10,6 +10,7 @@ the *register*. In encoded messages, ``turn`` is the ID of the run and ``directo
 membership file.
 """
 
+import hashlib
 from typing import Final, Literal, TypeVar
 
 import msgspec
@@ -75,11 +76,25 @@ class Declaration(msgspec.Struct, frozen=True):
 
 
 class DailyInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """The inputs and public parameters of a run, and the reason for each excluded site process."""
+    """The inputs and public parameters of a run, and the reason for each excluded site process.
+
+    ``is_reused`` is true if this process could not reach the operator and has moved the inputs of
+    an earlier day to this one. Each process sets it for itself, whatever the operator sends.
+    """
 
     inputs: OperatorInputs
     encoded_parameters: bytes = msgspec.field(name="register")
     excluded: dict[str, str] = msgspec.field(name="left_out")
+    is_reused: bool = False
+
+    def digest(self) -> str:
+        """Return the hash of what the operator has published, in hexadecimal."""
+        published = {
+            "inputs": self.inputs,
+            "register": self.encoded_parameters,
+            "left_out": self.excluded,
+        }
+        return hashlib.sha256(msgspec.msgpack.encode(published)).hexdigest()
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -13,7 +13,6 @@ from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
@@ -23,52 +22,76 @@ from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.gate_closure import RUN_ID, PlanningRun, local_gate_closure
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, set_toml_keys
 from veilgrid.deploy.settings import DEPLOYMENT_FILE, DeploymentFile, Settings, read_deployment
+from veilgrid.deploy.state import (
+    DAILY_INPUTS,
+    OPERATOR_INPUTS,
+    REPLACED_RUN,
+    RUN_DEPLOYMENT,
+    RUN_PARAMETERS,
+)
 from veilgrid.errors import ConfigError, SetupError
-from veilgrid.pki import write_private
 
-DAILY_INPUTS_FOLDER: Final = "bulletins"
+REUSE_WARNING: Final = (
+    "the operator is unreachable; the prices, limit and members of an earlier day apply"
+)
 _HISTORY_RUNS: Final = 200
-_REPLACED_RUN_FILE: Final = "replaced-run"
 T = TypeVar("T", OperatorInputs, DailyInputs)
+
+
+class _StoredDailyInputs(msgspec.Struct, frozen=True):
+    """`DailyInputs` as any release has stored them; earlier ones lack ``is_reused``."""
+
+    inputs: OperatorInputs
+    register: bytes
+    left_out: dict[str, str]
+    is_reused: bool | None = None
+
+    def migrate(self) -> DailyInputs:
+        is_reused = self.is_reused
+        if is_reused is None:  # Earlier releases marked reused inputs only by this warning.
+            start = "the operator is unreachable"
+            is_reused = any(text.startswith(start) for text in self.inputs.warnings)
+        return DailyInputs(
+            inputs=self.inputs,
+            encoded_parameters=self.register,
+            excluded=self.left_out,
+            is_reused=is_reused,
+        )
 
 
 def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
-    path = _path(settings, run_id, kind)
-    try:
-        return msgspec.msgpack.decode(path.read_bytes(), type=kind)
-    except FileNotFoundError:
-        return None
-    except (OSError, msgspec.DecodeError) as error:
-        raise SetupError(f"{path} cannot be read ({error}); remove it") from None
+    if issubclass(kind, OperatorInputs):
+        return settings.state.load(OPERATOR_INPUTS, kind, run_id)
+    stored = settings.state.load(DAILY_INPUTS, _StoredDailyInputs, run_id)
+    return None if stored is None else stored.migrate()
 
 
 def save_record(settings: Settings, run_id: str, record: OperatorInputs | DailyInputs) -> None:
     """Store the operator inputs or the complete daily inputs of a run."""
-    _write(_path(settings, run_id, type(record)), msgspec.msgpack.encode(record))
+    kind = OPERATOR_INPUTS if isinstance(record, OperatorInputs) else DAILY_INPUTS
+    settings.state.save(kind, record, run_id)
 
 
 def earlier_run_ids(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return the IDs of the most recent runs before the given one, oldest first."""
-    names = sorted(path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
-    return [name for name in names if name < planning_run.run_id][-_HISTORY_RUNS:]
+    run_ids = sorted({*settings.state.keys(OPERATOR_INPUTS), *settings.state.keys(DAILY_INPUTS)})
+    return [run_id for run_id in run_ids if run_id < planning_run.run_id][-_HISTORY_RUNS:]
 
 
 def has_daily_inputs(settings: Settings) -> bool:
     """Return whether the complete daily inputs of any run are stored."""
-    folders = (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*")
-    return any(_path(settings, folder.name, DailyInputs).exists() for folder in folders)
+    return bool(settings.state.keys(DAILY_INPUTS))
 
 
 def mark_replaced(settings: Settings, run_id: str) -> None:
     """Record that the operator plans the next day instead of this re-plan."""
-    _write(settings.state_folder / _REPLACED_RUN_FILE, run_id.encode())
+    settings.state.save(REPLACED_RUN, run_id.encode())
 
 
 def is_replaced(settings: Settings, run_id: str) -> bool:
     """Return whether the operator plans the next day instead of this re-plan."""
-    path = settings.state_folder / _REPLACED_RUN_FILE
-    return path.exists() and path.read_bytes() == run_id.encode()
+    return settings.state.load(REPLACED_RUN, bytes) == run_id.encode()
 
 
 def announced_deployment(settings: Settings, inputs: OperatorInputs) -> DeploymentFile:
@@ -130,7 +153,7 @@ def _earlier_memberships(settings: Settings, planning_run: PlanningRun) -> Itera
     """Yield the accepted memberships of earlier runs, latest first, and then the installed one."""
     # A re-plan of today may follow the run for tomorrow, so the order of the IDs is not enough.
     closure_of = partial(local_gate_closure, settings.deployment)
-    names = (path.name for path in (settings.state_folder / DAILY_INPUTS_FOLDER).glob("*"))
+    names = settings.state.keys(DAILY_INPUTS)
     closure = closure_of(planning_run.run_id)
     run_ids = [name for name in names if RUN_ID.fullmatch(name) and closure_of(name) < closure]
     for run_id in sorted(run_ids, key=closure_of, reverse=True):
@@ -149,7 +172,7 @@ def settings_for_run(
     processes to which the operator has sent different daily inputs do not talk to each other.
     """
     announced = announced_deployment(settings, daily_inputs.inputs)
-    path = settings.state_folder / DAILY_INPUTS_FOLDER / planning_run.run_id / DEPLOYMENT_FILE
+    path = settings.state.path(RUN_DEPLOYMENT, planning_run.run_id)
     expected = msgspec.structs.replace(
         announced,
         public_parameters_file=PUBLIC_PARAMETERS_FILE,
@@ -161,10 +184,10 @@ def settings_for_run(
         "register_sha256": json.dumps(expected.public_parameters_sha256),
         "run": str(expected.run),
     }
-    digest = hashlib.sha256(msgspec.msgpack.encode(daily_inputs)).hexdigest()
-    text = f"# bulletin {digest}\n{set_toml_keys(daily_inputs.inputs.membership_text, keys)}"
-    _write(path.with_name(PUBLIC_PARAMETERS_FILE), daily_inputs.encoded_parameters)
-    _write(path, text.encode())
+    membership_text = set_toml_keys(daily_inputs.inputs.membership_text, keys)
+    text = f"# bulletin {daily_inputs.digest()}\n{membership_text}"
+    settings.state.save(RUN_PARAMETERS, daily_inputs.encoded_parameters, planning_run.run_id)
+    settings.state.save(RUN_DEPLOYMENT, text.encode(), planning_run.run_id)
     deployment = read_deployment(path)
     # Replacing a line of crafted TOML can change the meaning of the others, so check what is used.
     if deployment != expected:
@@ -177,16 +200,3 @@ def settings_for_run(
     return replace(
         settings, me=me, deployment=deployment, deployment_path=path, planning_run=planning_run
     )
-
-
-def _path(settings: Settings, run_id: str, kind: type) -> Path:
-    name = "inputs.msgpack" if kind is OperatorInputs else "bulletin.msgpack"
-    return settings.state_folder / DAILY_INPUTS_FOLDER / run_id / name
-
-
-def _write(path: Path, content: bytes) -> None:
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_private(path, content)
-    except OSError as error:
-        raise SetupError(f"{path} cannot be written ({error.strerror})") from None

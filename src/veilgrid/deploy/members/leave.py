@@ -9,9 +9,8 @@ from veilgrid.deploy.daily.messages import Request
 from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.state import LEFT_AT, StateError
 from veilgrid.errors import Finding, InputError
-from veilgrid.files import PRIVATE_FOLDER
-from veilgrid.pki import write_private
 
 
 def leave_community(settings: Settings) -> None:
@@ -26,27 +25,23 @@ def leave_community(settings: Settings) -> None:
     """
     if error := call_operator(settings, Request(kind="leave")).error:
         raise InputError([Finding(settings.me.node, f"cannot leave: {error}")])
-    with contextlib.suppress(OSError):  # The member has left; only a later warning needs the file.
-        settings.state_folder.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-        write_private(_path(settings), str(time.time()).encode())
+    with contextlib.suppress(StateError):  # The member has left; only a later warning needs this.
+        settings.state.save(LEFT_AT, time.time())
 
 
 def forget_leave(folder: Path, nodes: Iterable[str]) -> None:
     """Delete the records of an earlier leave, because these site processes have joined again."""
     for node in nodes:
-        _path(read_settings(folder / "nodes" / f"{node}.toml")).unlink(missing_ok=True)
+        read_settings(folder / "nodes" / f"{node}.toml").state.delete(LEFT_AT)
 
 
 def undone_leave_warnings(settings: Settings, planning_run: PlanningRun) -> list[str]:
     """Return a warning if this process, which the run lists as a member, had left before it."""
-    with contextlib.suppress(OSError, ValueError):
-        if float(_path(settings).read_bytes()) < planning_run.gate_closure_s:
+    with contextlib.suppress(StateError):
+        left_s = settings.state.load(LEFT_AT, float)
+        if left_s is not None and left_s < planning_run.gate_closure_s:
             return [
                 "you have left the community, but the operator lists you as a member again, "
                 "perhaps after restoring a backup; repeat `veilgrid member leave`"
             ]
     return []
-
-
-def _path(settings: Settings) -> Path:
-    return settings.state_folder / "left-at"

@@ -35,7 +35,7 @@ from veilgrid.deploy.service.meters import GRID_TABLE, METERS_FOLDER, MeterHisto
 from veilgrid.deploy.service.periods import Period, interval_at, period_of_terms
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, sync_folder, write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
@@ -140,9 +140,10 @@ class Archive:
             remarks=(*warnings, *small_group_warnings(delivery.job.terms)),
         )
         files = {name: data for name, data in self.render(bill).items() if "/" in name}
-        target.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(target.parent)
         with tempfile.TemporaryDirectory(prefix=".part-", dir=self.folder) as scratch:
             close_period(bill, Path(scratch), lambda _: files).folder.rename(target)
+            sync_folder(target.parent)
         return target
 
     def _folder_of(self, terms: BillingTerms, revision: int) -> Path:

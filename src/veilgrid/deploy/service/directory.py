@@ -12,8 +12,9 @@ from datetime import date
 from typing import Final, NamedTuple
 
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import DAILY_INPUTS_FOLDER, announced_deployment, load_record
+from veilgrid.deploy.daily.store import announced_deployment, load_record
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
+from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.errors import ConfigError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
@@ -27,6 +28,7 @@ class RecordedDay(NamedTuple):
 
     inputs: OperatorInputs
     sites: tuple[ProcessEntry, ...]
+    is_reused: bool = False
 
 
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
@@ -63,9 +65,7 @@ class Directory:
 
     def refresh(self) -> None:
         """Read the daily inputs that have been stored since the last call."""
-        run_ids = sorted(
-            path.name for path in (self.settings.state_folder / DAILY_INPUTS_FOLDER).glob("*")
-        )
+        run_ids = self.settings.state.keys(DAILY_INPUTS)
         self._runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
         self.days = {
             date.fromisoformat(run_id[:10]): run for run_id, run in self._runs.items() if run
@@ -84,7 +84,7 @@ class Directory:
             return None  # The planning run reports invalid daily inputs.
         sites = tuple(entry for entry in processes if entry.role == "site")
         self._excluded[run_id] = frozenset(daily_inputs.excluded)
-        return RecordedDay(daily_inputs.inputs, sites)
+        return RecordedDay(daily_inputs.inputs, sites, daily_inputs.is_reused)
 
     def planned_sites(self, run_id: str) -> dict[str, tuple[str, ...]]:
         """Return the buses of each site process in a planning run; empty if it is unknown."""

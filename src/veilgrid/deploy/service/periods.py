@@ -18,11 +18,11 @@ from veilgrid.billing.terms import POWER_MAX_KW, PRICE_DECIMALS, BillingTerms, M
 from veilgrid.billing.terms_input import currency_of, parse_amount
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.maintenance import BILLING_RETENTION_DAYS
 from veilgrid.deploy.service.bill_messages import Account, BillJob
 from veilgrid.deploy.service.bill_tables import SHARES_FILE, read_member_shares
 from veilgrid.deploy.service.directory import Directory, RecordedDay, member_buses
 from veilgrid.deploy.settings import DeploymentFile
+from veilgrid.deploy.state import BILLING_RETENTION_DAYS
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -30,8 +30,6 @@ from veilgrid.tables.reader import Diagnostics
 
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
-_REUSE_WARNING: Final = "the operator is unreachable"
-"""The start of the warning with which a process marks daily inputs that it has reused."""
 _MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
 
 
@@ -178,7 +176,7 @@ def _substitute_day(directory: Directory, day: date, diagnostics: Diagnostics) -
     diagnostics.add_warning(
         str(day), f"has no published prices, so the prices and members of {earlier} apply"
     )
-    inputs, sites = directory.days[earlier]
+    inputs, sites, _ = directory.days[earlier]
     horizon = horizon_on(inputs.horizon, str(day), directory.settings.deployment.zone)
     intervals = source_intervals(inputs.horizon, horizon)
     buy, sell = (tuple(np.take(prices, intervals).tolist()) for prices in (inputs.buy, inputs.sell))
@@ -297,8 +295,7 @@ def _check_against_daily_inputs(
 def _is_final(deployment: DeploymentFile, day: date, recorded: RecordedDay) -> bool:
     """Return whether a day's inputs are the operator's, and no re-plan can have replaced them."""
     last_run = PlanningRun(0.0, str(day), max(deployment.replans, default=""))
-    is_reused = any(warning.startswith(_REUSE_WARNING) for warning in recorded.inputs.warnings)
-    return not is_reused and recorded.inputs.run_id >= last_run.run_id
+    return not recorded.is_reused and recorded.inputs.run_id >= last_run.run_id
 
 
 def interval_at(horizon: Horizon, other: Horizon) -> int:

@@ -1,0 +1,392 @@
+"""The durable state of a process, in ``state/NODE/``.
+
+Each kind of file is one row of the table below: its path, its encoding, its retention and the
+response to damage. A write is atomic and, unless its row says otherwise, on the disk when it
+returns. Callers supply the type of the content, since those types belong to higher layers.
+"""
+
+import errno
+import itertools
+import logging
+import os
+import shutil
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+from fnmatch import fnmatchcase
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Literal, Protocol, TypeVar
+
+import msgspec
+
+from veilgrid.errors import SetupError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, is_temporary, make_folder, write_file
+
+JOURNAL_RETENTION_DAYS: Final = 14
+BILLING_RETENTION_DAYS: Final = 100
+"""Stored daily inputs hold a billing period's prices and members, which corrected bills need."""
+HISTORY_RETENTION_DAYS: Final = 400
+"""Plans and their data are needed to settle meter readings, which may come months later."""
+DAMAGED_SUFFIX: Final = ".damaged"
+_DAY_S: Final = 86_400.0
+_set_aside_lock = threading.Lock()
+_log = logging.getLogger("veilgrid.node")
+
+T = TypeVar("T")
+
+
+class StateError(SetupError):
+    """A file of a process's state cannot be read or written."""
+
+
+class OnDamage(Enum):
+    """The response to a file that cannot be decoded."""
+
+    SET_ASIDE = auto()
+    """Rename it, log a warning, and continue as if it had never existed."""
+    IGNORE = auto()
+    """Read it as None and leave it in place, so that it still counts as a marker."""
+    FAIL = auto()
+    """Raise `StateError` until somebody restores it: guessing could cost privacy or money."""
+
+
+@dataclass(frozen=True)
+class StateKind:
+    """One kind of file.
+
+    Attributes
+    ----------
+    pattern
+        The path in the state folder. ``{}`` stands for a key without dots, such as a date.
+    retention_days
+        The age at which `StateStore.prune` deletes it; None to keep it.
+    is_flushed
+        False for files that are rewritten often and whose loss does no harm.
+    """
+
+    pattern: str
+    on_damage: OnDamage
+    retention_days: int | None = None
+    encoding: Literal["json", "msgpack", "bytes"] = "json"
+    is_flushed: bool = True
+
+
+_SET_ASIDE, _IGNORE, _FAIL = OnDamage.SET_ASIDE, OnDamage.IGNORE, OnDamage.FAIL
+_RUN_DAYS, _HISTORY_DAYS = JOURNAL_RETENTION_DAYS, HISTORY_RETENTION_DAYS
+
+# Planning. Journals and snapshots have writers of their own, and are listed for their retention.
+JOURNALS: Final = StateKind("{}.journal", _FAIL, _RUN_DAYS, "bytes")
+DATA_SNAPSHOTS: Final = StateKind("data/{}", _FAIL, _HISTORY_DAYS, "bytes")
+PLANS: Final = StateKind("plans/{}.json", _SET_ASIDE, _HISTORY_DAYS)
+OPERATOR_INPUTS: Final = StateKind("bulletins/{}/inputs.msgpack", _SET_ASIDE, _RUN_DAYS, "msgpack")
+DAILY_INPUTS: Final = StateKind("bulletins/{}/bulletin.msgpack", _SET_ASIDE, _RUN_DAYS, "msgpack")
+RUN_DEPLOYMENT: Final = StateKind("bulletins/{}/deployment.toml", _IGNORE, _RUN_DAYS, "bytes")
+RUN_PARAMETERS: Final = StateKind("bulletins/{}/register.day", _IGNORE, _RUN_DAYS, "bytes")
+REPLACED_RUN: Final = StateKind("replaced-run", _IGNORE, encoding="bytes")
+LEFT_AT: Final = StateKind("left-at", _IGNORE)
+# Control. The existence of a plan's sums or envelopes records that the site has contributed.
+METER_HISTORY: Final = StateKind("meters/{}.json", _SET_ASIDE, _HISTORY_DAYS)
+METER_COUNTERS: Final = StateKind("meter-counters.json", _SET_ASIDE)
+PLAN_SUMS: Final = StateKind("sums/{}.json", _IGNORE, _HISTORY_DAYS)
+PLAN_ENVELOPES: Final = StateKind("sums/{}.envelopes.json", _IGNORE, _HISTORY_DAYS)
+LAST_SLOT: Final = StateKind("last-{}-slot", _FAIL)
+WRITE_BUDGETS: Final = StateKind("write-budgets.json", _SET_ASIDE)
+STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False)
+SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
+# Billing.
+PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)
+BILLING_STATUS: Final = StateKind("billing/status.json", _IGNORE, is_flushed=False)
+LAST_BILLING_RUN: Final = StateKind("last-billing-run", _FAIL)
+
+KINDS: Final = tuple(value for value in list(globals().values()) if isinstance(value, StateKind))
+
+
+class Disk(Protocol):
+    """Files by their relative paths. Every method may raise ``OSError``."""
+
+    def read(self, name: str) -> bytes:
+        """Return a file's content."""
+
+    def write(self, name: str, content: bytes, *, flush: bool) -> None:
+        """Replace a file atomically, and create its folders if necessary."""
+
+    def modified_s(self, name: str) -> float:
+        """Return the time of the last change of a file or folder, in seconds since 1970."""
+
+    def names(self, folder: str) -> list[str]:
+        """Return the names in a folder, sorted; none if it does not exist."""
+
+    def rename(self, name: str, new_name: str) -> None:
+        """Rename a file within its folder."""
+
+    def delete(self, name: str) -> None:
+        """Delete a file or a whole folder, if it exists."""
+
+
+class StateStore:
+    """Reads and writes the kinds of `KINDS`. A failure of the disk raises `StateError`.
+
+    Parameters
+    ----------
+    folder
+        The state folder.
+    disk
+        Takes the place of that folder, for example a `MemoryDisk`.
+    """
+
+    def __init__(self, folder: Path, disk: Disk | None = None) -> None:
+        self._folder, self._disk = folder, disk or _FolderDisk(folder)
+
+    def load(self, kind: StateKind, content_type: type[T], key: str = "") -> T | None:
+        """Return the content of a file; None if it is absent, or damaged and may be done without.
+
+        Raises
+        ------
+        StateError
+            The file cannot be read, or it is damaged and its kind has `OnDamage.FAIL`.
+        """
+        name = kind.pattern.format(key)
+        if (content := self._read(name)) is None:
+            return None
+        try:
+            return _decode(kind, content, content_type)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            if kind.on_damage is OnDamage.FAIL:
+                path = self._folder / name
+                raise StateError(f"{path} cannot be read ({error}); restore it") from None
+            if kind.on_damage is OnDamage.SET_ASIDE:
+                self._set_aside(name, content, str(error))
+        return None
+
+    def save(self, kind: StateKind, value: object, key: str = "") -> None:
+        """Replace a file. JSON has no NaN or infinity; they are stored as ``null``."""
+        name, content = kind.pattern.format(key), _encode(kind, value)
+        self._call(name, "written", lambda: self._disk.write(name, content, flush=kind.is_flushed))
+
+    def claim(self, kind: StateKind, key: str = "", value: object = None) -> bool:
+        """Store a marker for something that may happen only once; false if it exists already.
+
+        Act only after this has returned true. A damaged marker counts as present.
+        """
+        if self.exists(kind, key):
+            return False
+        self.save(kind, value, key)
+        return True
+
+    def exists(self, kind: StateKind, key: str = "") -> bool:
+        """Return whether a file exists, even if it is damaged."""
+        return self.modified_s(kind, key) is not None
+
+    def modified_s(self, kind: StateKind, key: str = "") -> float | None:
+        """Return when a file was last written, in seconds since 1970; None if it is absent."""
+        return self._modified_s(kind.pattern.format(key))
+
+    def keys(self, kind: StateKind) -> list[str]:
+        """Return the keys of the existing files of a kind, sorted."""
+        folder, entry = _keyed_entry(kind)
+        prefix, _, suffix = entry.partition("{}")
+        keys = [
+            name.removeprefix(prefix).removesuffix(suffix)
+            for name in self._names(folder)
+            if fnmatchcase(name, f"{prefix}?*{suffix}")
+        ]
+        single_files = {other.pattern for other in KINDS}
+        return sorted(
+            key
+            for key in keys
+            if "." not in key
+            and kind.pattern.format(key) not in single_files
+            and self.exists(kind, key)
+        )
+
+    def delete(self, kind: StateKind, key: str = "") -> None:
+        """Delete a file, if it exists."""
+        name = kind.pattern.format(key)
+        self._call(name, "deleted", lambda: self._disk.delete(name))
+
+    def path(self, kind: StateKind, key: str = "") -> Path:
+        """Return the location of a file, for messages and for readers that need a path."""
+        return self._folder / kind.pattern.format(key)
+
+    def prune(self, now_s: float, *, has_billing: bool) -> list[Path]:
+        """Delete the files and folders that are past their retention, and return their paths."""
+        old: dict[str, None] = {}
+        for kind in KINDS:
+            if (days := kind.retention_days) is None:
+                continue
+            folder, entry = _keyed_entry(kind)
+            if has_billing and folder == _keyed_entry(DAILY_INPUTS)[0]:
+                days = BILLING_RETENTION_DAYS
+            for name in self._names(folder):
+                original = name.partition(DAMAGED_SUFFIX)[0]
+                if fnmatchcase(original, entry.format("*")) or is_temporary(name):
+                    path = f"{folder}/{name}".lstrip("/")
+                    modified_s = self._modified_s(path)
+                    if modified_s is not None and now_s - modified_s > days * _DAY_S:
+                        old[path] = None
+        for path in old:
+            self._call(path, "deleted", partial(self._disk.delete, path))
+        return [self._folder / path for path in old]
+
+    def _set_aside(self, name: str, content: bytes, problem: str) -> None:
+        with _set_aside_lock:
+            if self._read(name) != content:  # Another thread has dealt with it.
+                return
+            candidates = (f"{name}{DAMAGED_SUFFIX}-{number}" for number in itertools.count(1))
+            target = next(other for other in candidates if self._modified_s(other) is None)
+            self._call(name, "set aside", lambda: self._disk.rename(name, target))
+        _log.warning(
+            "%s is damaged (%s); it is kept as %s, and the process continues without it",
+            self._folder / name,
+            problem,
+            target.rpartition("/")[2],
+        )
+
+    def _read(self, name: str) -> bytes | None:
+        return self._call(name, "read", lambda: _unless_absent(self._disk.read, name))
+
+    def _modified_s(self, name: str) -> float | None:
+        return self._call(name, "read", lambda: _unless_absent(self._disk.modified_s, name))
+
+    def _names(self, folder: str) -> list[str]:
+        return self._call(folder, "read", lambda: self._disk.names(folder))
+
+    def _call(self, name: str, participle: str, operation: Callable[[], T]) -> T:
+        try:
+            return operation()
+        except OSError as error:
+            reason = error.strerror or error
+            raise StateError(f"{self._folder / name} cannot be {participle} ({reason})") from None
+
+
+class _FolderDisk:
+    """A `Disk` in a folder that only its owner can read."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def read(self, name: str) -> bytes:
+        return (self._folder / name).read_bytes()
+
+    def write(self, name: str, content: bytes, *, flush: bool) -> None:
+        path = self._folder / name
+        make_folder(path.parent, mode=PRIVATE_FOLDER)
+        write_file(path, content, mode=PRIVATE_FILE, durable=flush)
+
+    def modified_s(self, name: str) -> float:
+        return (self._folder / name).stat().st_mtime
+
+    def names(self, folder: str) -> list[str]:
+        try:
+            return sorted(path.name for path in (self._folder / folder).iterdir())
+        except FileNotFoundError:
+            return []
+
+    def rename(self, name: str, new_name: str) -> None:
+        (self._folder / name).rename(self._folder / new_name)
+
+    def delete(self, name: str) -> None:
+        path = self._folder / name
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+
+
+class MemoryDisk:
+    """A `Disk` in memory with faults, for tests and simulations.
+
+    Attributes
+    ----------
+    files
+        The content by relative path. Changing it damages a file.
+    is_full, is_unreadable
+        While true, every write or every read fails.
+    """
+
+    def __init__(self, clock: Callable[[], float] = float) -> None:
+        self.files: dict[str, bytes] = {}
+        self.is_full = self.is_unreadable = False
+        self._clock, self._written_s, self._unflushed = clock, dict[str, float](), set[str]()
+
+    def cut_power(self) -> None:
+        """Empty the files that were written without a flush, as a power cut can."""
+        self.files |= dict.fromkeys(self._unflushed & self.files.keys(), b"")
+        self._unflushed.clear()
+
+    def read(self, name: str) -> bytes:
+        """Return a file's content."""
+        self.modified_s(name)
+        return self.files[name]
+
+    def write(self, name: str, content: bytes, *, flush: bool) -> None:
+        """Replace a file."""
+        if self.is_full:
+            raise _os_error(errno.ENOSPC)
+        self.files[name], self._written_s[name] = content, self._clock()
+        self._unflushed = self._unflushed - {name} if flush else self._unflushed | {name}
+
+    def modified_s(self, name: str) -> float:
+        """Return the time of the last write to a file, or to any file of a folder."""
+        if self.is_unreadable:
+            raise _os_error(errno.EIO)
+        if not (paths := self._paths_at(name)):
+            raise _os_error(errno.ENOENT)
+        return max(self._written_s.get(path, 0.0) for path in paths)
+
+    def names(self, folder: str) -> list[str]:
+        """Return the names in a folder, sorted."""
+        if self.is_unreadable:
+            raise _os_error(errno.EIO)
+        prefix = f"{folder}/" if folder else ""
+        inside = (path.removeprefix(prefix) for path in self.files if path.startswith(prefix))
+        return sorted({path.partition("/")[0] for path in inside})
+
+    def rename(self, name: str, new_name: str) -> None:
+        """Rename a file."""
+        self.files[new_name] = self.files.pop(name)
+        self._written_s[new_name] = self._written_s.pop(name, 0.0)
+
+    def delete(self, name: str) -> None:
+        """Delete a file or a whole folder."""
+        for path in self._paths_at(name):
+            del self.files[path]
+
+    def _paths_at(self, name: str) -> list[str]:
+        if name in self.files:
+            return [name]
+        return [path for path in self.files if path.startswith(f"{name}/")]
+
+
+def _keyed_entry(kind: StateKind) -> tuple[str, str]:
+    """Return the folder that has one entry for each key, and the pattern of these entries."""
+    before, _, after = kind.pattern.partition("{}")
+    folder, _, prefix = before.rpartition("/")
+    return folder, prefix + "{}" + after.partition("/")[0]
+
+
+def _encode(kind: StateKind, value: Any) -> bytes:
+    if kind.encoding == "bytes":
+        return bytes(value)
+    return (msgspec.json if kind.encoding == "json" else msgspec.msgpack).encode(value)
+
+
+def _decode(kind: StateKind, content: Any, content_type: type[T]) -> T:
+    if kind.encoding == "bytes":
+        return msgspec.convert(content, content_type)
+    if kind.encoding == "json":
+        return msgspec.json.decode(content, type=content_type)
+    return msgspec.msgpack.decode(content, type=content_type)
+
+
+def _unless_absent(operation: Callable[[str], T], name: str) -> T | None:
+    try:
+        return operation(name)
+    except FileNotFoundError:
+        return None
+
+
+def _os_error(number: int) -> OSError:
+    return OSError(number, os.strerror(number))
