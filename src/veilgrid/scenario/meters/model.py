@@ -1,0 +1,197 @@
+"""The options and the result of the meter reader."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.tables.encoding import fold_name
+
+DIRECTIONS: Final = ("import", "export", "net")
+"""What the positive numbers of a series mean. In a ``net`` series, feed-in is negative."""
+
+
+class Quality(IntEnum):
+    """The origin of the energy of one interval, from best to worst."""
+
+    MEASURED = 0
+    ESTIMATED = 1
+    """The file marks it as a substitute value, or it is a share of a longer reading."""
+    SUSPECT = 2
+    """It is as the file gives it, but the sensor seems to have been dead or stuck."""
+    MISSING = 3
+    """There is no usable reading, and the energy is NaN."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class MeterOptions:
+    """Options that apply to all files. ``meters.toml`` has those for single files.
+
+    Attributes
+    ----------
+    unit, zone, direction
+        The unit, the local time zone and one of :data:`DIRECTIONS`, where a file does not say.
+    default_unit
+        The unit that is assumed, with a warning, if there is no other.
+    names
+        Known names of members or meters. A column with such a name is always a meter.
+    only_names
+        True if the other columns of a table that has some of the ``names`` are not needed.
+    power_max_kw
+        A reading above this average power is rejected.
+    minutes_max
+        A meter whose readings are longer is rejected.
+    allows_gaps
+        True if the files need not cover the period, and may cover different spans.
+    """
+
+    unit: str = ""
+    zone: str = ""
+    direction: str = ""
+    default_unit: str = ""
+    names: Sequence[str] = ()
+    only_names: bool = False
+    power_max_kw: float = float("inf")
+    minutes_max: int = 60
+    allows_gaps: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Meter:
+    """The readings of one meter, by interval.
+
+    Attributes
+    ----------
+    name
+        The name of its column or file, or its metering point.
+    aliases
+        Its other names, such as the metering point if it is named after its file.
+    owner
+        The name of the customer, if the file states one.
+    import_kwh, export_kwh
+        The energy drawn and fed in. Neither is negative, and both are NaN in a missing interval.
+    quality
+        The :class:`Quality` of each interval.
+    directions
+        Those of :data:`DIRECTIONS` for which the files have a series, even an empty one.
+    generation_kwh, load_kwh
+        The generation and the total consumption behind the meter, if a file has them.
+    files
+        The files that hold its readings.
+    reading
+        How the numbers were read, such as ``kWh register``.
+    locations, lines
+        For messages: a file and column, and the row of each interval in it (0 without one).
+    """
+
+    name: str
+    import_kwh: Floats = field(repr=False)
+    export_kwh: Floats = field(repr=False)
+    quality: NDArray[np.uint8] = field(repr=False)
+    directions: tuple[str, ...] = ("net",)
+    aliases: tuple[str, ...] = ()
+    owner: str = ""
+    generation_kwh: Floats | None = field(default=None, repr=False)
+    load_kwh: Floats | None = field(default=None, repr=False)
+    files: tuple[str, ...] = ()
+    reading: str = "kWh"
+    locations: tuple[str, str] = ("", "")
+    lines: NDArray[np.int32] | None = field(default=None, repr=False)
+
+    @property
+    def net_kwh(self) -> Floats:
+        """Import minus export."""
+        return self.import_kwh - self.export_kwh
+
+    @property
+    def has_readings(self) -> bool:
+        """Whether any interval has a reading."""
+        return bool((self.quality != Quality.MISSING).any())
+
+    def location(self, interval: int | None = None) -> str:
+        """Name the meter's column, or the cell of an interval, for a message."""
+        file, column = self.locations
+        line = 0 if interval is None or self.lines is None else int(self.lines[interval])
+        return f"{file} row {line}, column {column}" if line else f"{file} column {column}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class MeterData:
+    """Meters on one time axis.
+
+    Attributes
+    ----------
+    meters
+        The meters by name, in the order of the files and their columns.
+    is_zone_known
+        False if neither the files nor the options relate the times to UTC.
+    source
+        The name of the file, or the number of files, for messages.
+    """
+
+    horizon: Horizon
+    meters: Mapping[str, Meter]
+    is_zone_known: bool = True
+    source: str = ""
+
+    def find(self, name: str) -> Meter | None:
+        """Return the only meter with this name or alias, in any letter case and punctuation."""
+        if name in self.meters:
+            return self.meters[name]
+        matches = [
+            meter
+            for meter in self.meters.values()
+            if fold_name(name) in map(fold_name, (meter.name, *meter.aliases))
+        ]
+        return matches[0] if len(matches) == 1 else None
+
+    def summary(self) -> list[dict[str, Any]]:
+        """Return what was understood of each meter, as JSON objects."""
+        return [self._summarise(meter) for meter in self.meters.values()]
+
+    def describe(self) -> list[str]:
+        """Return a line for each meter with its direction, unit, period and energy."""
+        return [describe_meter(entry) for entry in self.summary()]
+
+    def _summarise(self, meter: Meter) -> dict[str, Any]:
+        known = np.flatnonzero(meter.quality != Quality.MISSING)
+        start, end = (
+            (self.horizon.local_time(int(edge)).isoformat() for edge in (known[0], known[-1] + 1))
+            if len(known)
+            else (None, None)
+        )
+        counts = np.bincount(meter.quality, minlength=len(Quality))
+        return {
+            "meter": meter.name,
+            "files": list(meter.files),
+            "direction": " and ".join(meter.directions),
+            "unit": meter.reading,
+            "start": start,
+            "end": end,
+            "import_kwh": round(float(np.nansum(meter.import_kwh)), 6),
+            "export_kwh": round(float(np.nansum(meter.export_kwh)), 6),
+            "estimated_intervals": int(counts[Quality.ESTIMATED]),
+            "suspect_intervals": int(counts[Quality.SUSPECT]),
+            "missing_intervals": int(counts[Quality.MISSING]),
+        }
+
+
+def describe_meter(entry: Mapping[str, Any]) -> str:
+    """Format an entry of :meth:`MeterData.summary` as one line."""
+    if entry["start"] is None:
+        return f"{entry['meter']}: no readings"
+    start, end = (entry[edge][:16].replace("T", " ") for edge in ("start", "end"))
+    flaws = [
+        f"; {count} interval{'s' * (count > 1)} {kind}"
+        for kind in ("estimated", "suspect", "missing")
+        if (count := entry[f"{kind}_intervals"])
+    ]
+    return (
+        f"{entry['meter']}: {entry['direction']} in {entry['unit']}, {start} to {end}, "
+        f"{entry['import_kwh']:.1f} kWh drawn, {entry['export_kwh']:.1f} kWh fed in{''.join(flaws)}"
+    )
