@@ -12,7 +12,7 @@ from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.masked.masking.site_problem import site_form
-from veilgrid.masked.masking.transform import generate_mask
+from veilgrid.masked.masking.transform import FULL_MASKING, generate_mask
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import open_scenario
@@ -24,6 +24,7 @@ from veilgrid.study.leakage.audit import AUDITABLE_SCHEMES, audit
 from veilgrid.study.leakage.masked import _attack_linkability
 from veilgrid.study.leakage.outsider import MessageSizes, audit_public, infer_shape
 from veilgrid.study.leakage.score import RECOVERY_TOLERANCE
+from veilgrid.study.leakage.unmasking import opposite_pairs
 
 EXPECTED = {
     "dishonest-site": dict.fromkeys(("neighbour", "exchange"), "succeeded"),
@@ -150,6 +151,21 @@ def test_the_audit_of_masking_recovers_the_documented_leaks() -> None:
     assert on["schedule as share of its range", "worker"].share_recovered == 1.0
     assert on["battery equations", "worker"].share_recovered >= 0.5
     assert on["which rows are decoys", "worker"].share_recovered >= 0.75
+
+
+def test_parallel_bounds_are_paired_correctly_under_every_mask() -> None:
+    """A heat pump's first input and first energy have parallel rows; rounding must not mix them."""
+    site = next(site for site in open_scenario("six-bus").day().sites if site.name == "village")
+    form = site_form(site, 1.0)
+    for seed in range(25):
+        key = generate_mask(form.problem, SeededRandomness(seed), FULL_MASKING)
+        pairs, source = opposite_pairs(key.masked_problem()), key.true_rows()
+        gaps = [
+            abs(source[first] - source[second])
+            for first, second in zip(pairs.first, pairs.second, strict=True)
+            if first in source and second in source
+        ]
+        assert gaps == [form.setpoint_count] * form.setpoint_count, seed
 
 
 def test_payments_reveal_energies_under_a_flat_tariff() -> None:

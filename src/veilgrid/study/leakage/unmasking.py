@@ -17,13 +17,13 @@ from typing import NamedTuple
 import numpy as np
 from scipy import linalg, optimize
 
-from veilgrid.masked.masking.transform import MaskedProblem, opposite_unit_rows
+from veilgrid.masked.masking.transform import MaskedProblem
 from veilgrid.qp.problem import Floats
 
 Integers = np.ndarray
 
-PAIR_TOLERANCE = 1e-8
-"""Two unit rows count as opposite if the norm of their sum is below this."""
+PAIR_TOLERANCE = 1e-12
+"""Two rows count as opposite if the cosine of their angle is within this of -1."""
 
 
 def slacks(problem: MaskedProblem, y: Floats) -> Floats:
@@ -60,13 +60,24 @@ class OppositeRows(NamedTuple):
 
 
 def opposite_pairs(problem: MaskedProblem) -> OppositeRows:
-    """Find opposite rows whatever their order and positive scales."""
-    length = np.linalg.norm(problem.matrix, axis=1)
-    unit = problem.matrix / np.where(length > 0.0, length, 1.0)[:, np.newaxis]
-    first, second = opposite_unit_rows(unit, PAIR_TOLERANCE)
-    bound = problem.bound / np.where(length > 0.0, length, 1.0)
-    width = bound[first] + bound[second] if len(first) else np.zeros(0)
-    return OppositeRows(first, second, unit[second], np.asarray(width))
+    """Find opposite rows whatever their order and positive scales, sorted by their first row.
+
+    More than two rows can share a direction. For example, a store's first energy is an affine
+    function of its first input, and a decoy can be a multiple of a true row. Such rows differ only
+    in their bounds, so they are paired from the tightest bounds outwards.
+    """
+    length = np.where(problem.row_norms > 0.0, problem.row_norms, 1.0)
+    unit, bound = problem.matrix / length[:, np.newaxis], problem.bound / length
+    by_tightness = np.argsort(bound, kind="stable")
+    cosines = (unit @ unit.T)[:, by_tightness]
+    is_open, pairs = np.ones(len(unit), dtype=bool), []
+    for row in by_tightness:
+        partners = by_tightness[(cosines[row] < PAIR_TOLERANCE - 1.0) & is_open[by_tightness]]
+        if is_open[row] and len(partners):
+            is_open[[row, partners[0]]] = False
+            pairs.append(sorted((row, partners[0])))
+    first, second = np.array(sorted(pairs), dtype=np.int64).reshape(-1, 2).T
+    return OppositeRows(first, second, unit[second], bound[first] + bound[second])
 
 
 def fit_quadratic_costs(problem: MaskedProblem, basis: Floats, patterns: list[Floats]) -> Floats:
