@@ -7,17 +7,14 @@ planned demand and forecast errors. A job's *committee* is the set of parties th
 from functools import partial
 from typing import Any, Final
 
-from veilgrid.billing.machines import PartyMachine
 from veilgrid.control.secure_envelopes import envelope_program
 from veilgrid.control.secure_sums import INPUT_SCALE, SumQuery, build_program
 from veilgrid.deploy.node.sealed_roles import derive_decryption_key
-from veilgrid.deploy.service.bill_messages import BillJob
+from veilgrid.deploy.service.billing.bill_party import PartyBilling
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
-from veilgrid.deploy.service.periods import party_rejection_reason
 from veilgrid.deploy.service.status import DAY_SUMS, ENVELOPES, LIVE_SUMS
-from veilgrid.files import PRIVATE_FOLDER, write_file
 from veilgrid.machine import Effect, Machine, NodeId, Send
 from veilgrid.mpc import EnrolledClient
 from veilgrid.mpc.session.member import CommitteeMember
@@ -27,7 +24,6 @@ from veilgrid.tables.diagnostics import format_names
 
 _LIVE_INPUT_TIMEOUT_S: Final = 1.0
 _ROUND_TIMEOUT_S: Final = 10.0
-_LAST_BILL_FILE: Final = "last-billing-run"
 
 
 class PartyService(JobHost):
@@ -35,13 +31,8 @@ class PartyService(JobHost):
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Start a job that the operator announces."""
-        if not isinstance(message, Job) or not self.accepts(sender, message):
-            return []
-        if isinstance(message, BillJob):
-            problem = party_rejection_reason(self.directory, message)
-            problem = f"the terms are rejected: {problem}" if problem else self._record_run(message)
-            self.status.set_failure("billing", problem)
-            return [] if problem else self.start(message, self._bill_machine(message))
+        if not isinstance(message, SumJob) or not self.accepts(sender, message):
+            return PartyBilling(self).on_message(sender, message)
         if self.settings.node not in message.parties:
             return []
         machine = self._sum_machine(message)
@@ -65,21 +56,6 @@ class PartyService(JobHost):
         scale = 1 if job.is_envelope else INPUT_SCALE
         result = SumResult(job_id(job), tuple(value / scale for value in values), len(included))
         return [Send(NodeId(site), result) for site in included]
-
-    def _record_run(self, job: BillJob) -> str:
-        """Store the time of a billing run; return the problem if it is not new or cannot be stored.
-
-        After a restart, a replayed run would let the operator reuse the sites' submissions.
-        """
-        path = self.settings.state_folder / _LAST_BILL_FILE
-        try:
-            if path.exists() and job.issued_s <= float(path.read_text(encoding="ascii")):
-                return "the operator has announced a run that is not newer than the last one"
-            path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-            write_file(path, repr(job.issued_s).encode(), durable=True)
-        except (OSError, ValueError) as error:
-            return f"{path} cannot be used ({error})"
-        return ""
 
     def _sum_machine(self, job: SumJob) -> Machine | None:
         """Return a sum's state machine; None for an envelope job that does not fit its plan."""
@@ -117,14 +93,4 @@ class PartyService(JobHost):
             input_timeout_ns=round(input_timeout_s * 1e9),
             # A party that has all inputs must wait longer than one that still expects some.
             timeout_ns=round(max(input_timeout_s / 2, _ROUND_TIMEOUT_S) * 1e9),
-        )
-
-    def _bill_machine(self, job: BillJob) -> Machine:
-        return PartyMachine(
-            self.settings.node,
-            job.terms,
-            self.roster(job),
-            decryption_key=derive_decryption_key(self.signer),
-            signer=self.signer,
-            randomness=SystemRandomness(),
         )
