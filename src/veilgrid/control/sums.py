@@ -96,24 +96,25 @@ def bisect_path(
     fits: Callable[[Integers, Integers, Integers], Generator[Any, Any, NDArray[np.bool_]]],
     knot_count: int,
     interval_count: int,
+    resolution: int = PATH_RESOLUTION,
 ) -> Generator[Any, Any, Integers]:
-    """Find the last feasible grid position in each interval, or ``-PATH_RESOLUTION`` if none is.
+    """Find the last feasible grid position in each interval, or ``-resolution`` if none is.
 
-    ``fits(intervals, knots, offsets)`` tests the point ``offsets / PATH_RESOLUTION`` beyond each
+    ``fits(intervals, knots, offsets)`` tests the point ``offsets / resolution`` beyond each
     knot. The end of the path is tested first, because it is feasible in most intervals. The outcome
     of every test follows from the result, so the search reveals nothing else.
     """
-    end = (knot_count - 1) * PATH_RESOLUTION
+    end = (knot_count - 1) * resolution
     low, high = np.full(interval_count, -1), np.full(interval_count, end + 1)
     trial, undecided = np.full(interval_count, end), np.arange(interval_count)
     while len(undecided):
-        knot = np.minimum(trial // PATH_RESOLUTION, knot_count - 2)
-        is_fitting = yield from fits(undecided, knot, trial - knot * PATH_RESOLUTION)
+        knot = np.minimum(trial // resolution, knot_count - 2)
+        is_fitting = yield from fits(undecided, knot, trial - knot * resolution)
         low[undecided[is_fitting]] = trial[is_fitting]
         high[undecided[~is_fitting]] = trial[~is_fitting]
         undecided = np.flatnonzero(high - low > 1)
         trial = (low + high)[undecided] // 2
-    return np.where(low < 0, -PATH_RESOLUTION, low)
+    return np.where(low < 0, -resolution, low)
 
 
 def _weighted_sums(inputs: Contributions, weights: Floats) -> Floats:
