@@ -49,6 +49,7 @@ def test_evcc_and_emhass_get_the_sites_price_with_its_fees() -> None:
     assert emhass["maximum_power_from_grid"] == [2000, 0]
     assert emhass["maximum_power_to_grid"] == [0, 500]
     assert payloads["import_limit"] == "2000"
+    assert payloads["export_limit"] == "1", "evcc reads a limit of zero as no limit"
     assert signal_payloads(site, start + timedelta(hours=2)) == {}
 
 

@@ -60,6 +60,14 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     joined = ("home-2-site", "home-3-site")
     settings = [community.settings(node) for node in joined]
     assert [check_files(process, time.time()) for process in settings] == [[], []]
+    Path("password").write_text("sesame\n")
+    login = ("--mqtt", "127.0.0.1", "--mqtt-user", "zoë", "--mqtt-password-file", "password")
+    for _ in range(2):  # A login is added to a broker that had none.
+        veilgrid(*shlex.split(commands[0].removesuffix(" --up"))[1:], *login)
+    Path("password").unlink()
+    broker = community.settings(joined[0]).broker
+    assert (broker.address, broker.user, broker.password) == ("127.0.0.1:1883", "zoë", "sesame")
+    assert Path("home-2/keys/home-2-site.mqtt-password").stat().st_mode & 0o077 == 0
     assert settings[0].file.status != settings[1].file.status
     assert not list(community.dso.glob("keys/home-*"))
     assert json.loads(veilgrid("key", "show", "dso", "--json"))["sound"]

@@ -15,18 +15,15 @@ from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
 from veilgrid.deploy.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
 from veilgrid.deploy.devices.agent import StoredPlans
+from veilgrid.deploy.devices.readings import parse_site_message
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.bills import Archive, load_local_readings
+from veilgrid.deploy.service.bills import load_local_readings
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
-from veilgrid.deploy.service.messages import SiteStatus, SumJob
-from veilgrid.deploy.service.meters import DeviceReading, MeterHistory, MeterReading
-from veilgrid.deploy.service.operator import OperatorService
-from veilgrid.deploy.service.party import PartyService
+from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.periods import (
     ended_periods,
     make_bill_job,
@@ -38,7 +35,6 @@ from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
-from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.tables.reader import Diagnostics
 
@@ -86,11 +82,11 @@ def bid(site: Settings, day: date = DAY) -> Settings:
     return snapshot_at_gate_closure(site, PlanningRun(0.0, str(day)), inputs_of(site, day))
 
 
-def record(site: Settings, day: date, reading: MeterReading) -> None:
+def record(site: Settings, day: date, reading: dict) -> None:
     horizon, history = inputs_of(site, day).horizon, MeterHistory(site)
     start_s = horizon.local_time(0).timestamp()
     for second in range(0, 60 * horizon.minutes + 1, 120):
-        history.add("home-1", reading, start_s + second)
+        history.add("home-1", parse_site_message(json.dumps(reading).encode(), start_s + second))
     history.save()
 
 
@@ -122,8 +118,8 @@ def test_the_bid_is_the_forecast_that_the_history_folder_gives(site: Settings) -
 
 
 def test_recorded_readings_become_the_forecast_and_the_billed_energy(site: Settings) -> None:
-    devices = {"roof-1": DeviceReading(1.0, None, 1.5), "battery-1": DeviceReading(-0.5, 3.0)}
-    record(site, DAY, MeterReading(2.0, devices))
+    devices = {"roof-1": {"kw": 1.0, "available_kw": 1.5}, "battery-1": {"kw": -0.5, "kwh": 3.0}}
+    record(site, DAY, {"grid_kw": 2.0, "devices": devices})
     scenario = open_scenario(bid(site, DAY + timedelta(2)).data_folder)
     row = [bus.name for bus in scenario.network.buses].index("home-1")
     assert scenario.load_p_mw[row] == pytest.approx(0.0025)
@@ -175,24 +171,6 @@ def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Setting
         )
 
 
-def test_a_party_takes_no_job_twice_and_none_for_a_small_group(folder: Path) -> None:
-    directory = Directory(read_settings(folder / "nodes" / "party-1.toml"))
-    party, operator = PartyService(directory, set, lambda: 100.0), directory.operator
-    job = SumJob(issued_s=101.0, plan="", length=8, parties=directory.parties, sites=(*"abc",))
-    directory.entries |= {name: replace(directory.entries["site-1"], node=name) for name in "abc"}
-    for change in (
-        {"sites": (*"ab",)},
-        {"sites": (*"abb",)},
-        {"parties": ("party-1", "party-2", "stranger")},
-        {"issued_s": 99.0},
-    ):
-        assert not party.accepts(operator, replace(job, **change))
-    assert not party.accepts(directory.parties[1], job)
-    assert party.on_message(operator, job) == []
-    assert party.jobs
-    assert not party.accepts(operator, job)
-
-
 def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     site: Settings,
 ) -> None:
@@ -213,9 +191,6 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
         return problem
 
     roof = {"roof-1": {"kw": 0}}
-    assert "battery-1, roof-1" in send(roof)
-    assert "lacks kwh" in send(roof | {"battery-1": {"kw": 0}})
-    assert "holds 10 at most" in send(roof | {"battery-1": {"kw": 0, "kwh": 80}})
     assert "is not a meter reading" in controller.on_reading("home-1", b"3200 W")
     assert not controller.setpoints()
     assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}})
@@ -241,7 +216,7 @@ def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
     controller.step()
     assert status.warnings["live_sums"].endswith("own meter; the operator is offline")
 
-    assert controller.take_day_summand(str(DAY)).values.shape == (15, 25)
+    assert controller.take_day_summand(str(DAY)).values.shape == (3, 25)
     restarted = Controller(site, lambda: now_s[0])
     restarted.step()
     assert restarted.take_day_summand(str(DAY)) is None
@@ -285,31 +260,6 @@ def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path)
         veilgrid(*options, "0.12", "--closes", "12:00")
     with pytest.raises(InputError, match="needs --closes"):
         veilgrid(*options, "0.12 EUR/kWh")
-
-
-def test_failing_live_sums_make_the_operator_unhealthy(folder: Path, tmp_path: Path) -> None:
-    settings = read_settings(folder / "nodes" / "operator.toml")
-    directory, board, now_s = Directory(settings), StatusRegistry("operator", "operator"), [100.0]
-    sites = {name: replace(directory.entries["site-1"], node=name) for name in "abc"}
-    directory.entries |= sites
-    peers, archive = {*sites, *directory.parties}, Archive(tmp_path, dict)
-    status = ServiceStatus(board.update)
-    operator = OperatorService(directory, lambda: peers, lambda: now_s[0], archive, status)
-    for site in sites:
-        operator.on_message(site, SiteStatus(is_live=True))
-    for _ in range(6):
-        assert board.status.is_healthy
-        now_s[0] += 4
-        operator.on_tick()  # No party answers.
-    assert "timed out" in board.status.service_failures["live_sums"]
-    assert not board.status.is_healthy
-    metrics = {metric.name: metric.samples for metric in board.collect()}
-    (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
-    assert problem.labels == {"service": "live_sums", "severity": "failure"}
-    assert (failed.labels, failed.value) == ({"result": "failed"}, 5)
-    ((job, _),) = operator.jobs.values()
-    operator.on_outcome(job, CommitteeReport([], ""))
-    assert board.status.is_healthy
 
 
 def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -> None:

@@ -16,9 +16,11 @@ from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.run import bill
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
+from veilgrid.deploy.devices.readings import Sample
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-from veilgrid.deploy.service.setpoint_file import SetpointFile, setpoints_path
+from veilgrid.deploy.service.meters import MeterHistory
+from veilgrid.deploy.service.setpoint_file import SetpointFile, SiteReport, setpoints_path
 from veilgrid.report.statements import accounts_html, statement_html
 from veilgrid.secret import Secret
 from veilgrid.web.day_chart import step_paths
@@ -79,7 +81,8 @@ def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
     saving = (account.cost_alone - account.cost) / 1e6
     assert list(view["month"]["by_day"]) == ["2026-06-16", "2026-06-17", TODAY]
     assert view["month"]["total"] == pytest.approx(3 * saving, abs=1e-4)
-    assert f"Saved in June {3 * saving:.2f} EUR Estimate from 3 planned days" in text
+    assert f"Planned saving in June {3 * saving:.2f} EUR Estimate from 3 planned days" in text
+    assert "planned days, against planning alone" in text
     assert "the 15 of this month's 18 days that had no plan" in text
     plan, base_kw = view["plan"], 1000 * original.scenario.network.base_mva
     demand_kw = base_kw * original.plan.day.demands(original.plan.outcome.setpoints)[0][2]
@@ -217,12 +220,56 @@ def test_a_member_sees_live_set_points_while_they_are_fresh(community):
     ]
     assert "Producing 4.9 kW Controls itself (planned: producing 5.4 kW)." in text
     assert "Discharging 0.8 kW Adjusted by live control (planned: idle)." in text
-    assert "what your devices were told to do at 13:19:55" in text
+    assert "what your devices were told or expected to do at 13:19:55" in text
     assert not show(community.anna, "member?day=2026-06-19")[0]["live_at"]
     assert "Solar panels roof-1 Producing 5.4 kW" in show(community.anna, "member", NOW_S + 60)[1]
     idle = {"battery-1": LiveSetpoint("live", 0.0, None)}
     SetpointFile(community.settings("anna-site")).update(idle, NOW_S)
     assert "battery-1 Idle As planned." in show(community.anna, "member")[1]
+
+
+def test_a_member_sees_its_grid_reading_and_the_notices_of_its_controller(community):
+    assert show(community.anna, "member")[0]["measured"] is None
+    notice = "battery-1 does not follow its commands."
+    held = {"battery-1": LiveSetpoint("live", 0.0, None, 3, "hold")}
+    sites = {"home-1": SiteReport(-1.25, NOW_S - 70, (notice,))}
+    SetpointFile(community.settings("anna-site")).update(held, NOW_S, sites)
+    view, text = show(community.anna, "member")
+    assert view["measured"] == {"grid_kw": -1.25, "time": "2026-06-18T13:18:50+02:00"}
+    assert "Measured at 13:18: feeding in 1.2 kW" in text
+    assert "Told to keep its charge (planned: idle)." in text
+    assert notice in text
+    assert notice not in show(community.anna, "member", NOW_S + 60)[1]
+
+
+def test_a_member_sees_what_it_saved_against_staying_alone(community):
+    """The battery stood idle. Alone, it would have moved surplus from noon to the evening."""
+    (entry,) = show(community.anna, "member")[0]["statements"]
+    assert entry["saving_against_alone"] is None
+    shutil.rmtree(community.anna / "plans/bills")
+    shutil.rmtree(community.dso / "plans/bills")
+    readings = community.readings[-24:].copy()
+    readings["home-1"] = [0.0] * 10 + [-2.0] * 2 + [0.0] * 6 + [1.0] * 6
+    community.close(readings)
+    history = MeterHistory(community.settings("anna-site"))
+    for step in range(24 * 4 + 1):
+        time_s, grid_kw = (
+            readings.index[0].timestamp() + 900 * step,
+            readings.iloc[step // 4 % 24, 0],
+        )
+        values = [("", "grid_kw", grid_kw), ("roof-1", "kw", max(-grid_kw, 0.0))]
+        values += [("battery-1", "kw", 0.0), ("battery-1", "kwh", 0.0)]
+        history.add("home-1", [Sample(*value, time_s) for value in values])
+    history.save()
+    view, text = show(community.anna, "member")
+    battery = next(device for device in community.scenario.devices if device.name == "battery-1")
+    returned_kwh = 4.0 * battery.charge_efficiency * battery.discharge_efficiency
+    (entry,) = view["statements"]
+    expected = 1.19 * 0.30 * (6.0 - returned_kwh) - entry["total"]
+    assert entry["saving_against_alone"] == pytest.approx(expected, abs=0.011)
+    assert entry["saving"] > 0 > expected
+    assert f"Saved {entry['saving']:.2f} EUR against the same readings at the grid tariff" in text
+    assert f"Extra cost of {-entry['saving_against_alone']:.2f} EUR against staying alone" in text
 
 
 def test_set_points_are_written_at_intervals_and_when_a_mode_changes(community):

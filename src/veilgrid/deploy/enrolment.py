@@ -354,6 +354,7 @@ def _check_node_file(node: str, content: bytes, where: str) -> None:
         "state",
         "attestation",
         "mqtt",
+        "http",
         "listen_host",
         "hardware",
     )

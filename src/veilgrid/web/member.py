@@ -7,7 +7,7 @@ tables; the site's own one describes its devices and loads on a typical day.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, tzinfo
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,8 @@ from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.deploy.day_files import plan_files, reports_folder
 from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.service.setpoint_file import Setpoints, setpoints_path
+from veilgrid.deploy.service.meters import MeterHistory
+from veilgrid.deploy.service.setpoint_file import Setpoints, SiteReport, setpoints_path
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import DeviceState, read_reports
 from veilgrid.grid.horizon import Horizon
@@ -38,10 +39,13 @@ from veilgrid.web.host import (
     position_in,
 )
 from veilgrid.web.model import Process
+from veilgrid.web.staying_alone import cost_alone_cents
 from veilgrid.web.visibility import Visibility, visibility
 
 IDLE_KW: Final = 0.05
 """A smaller power is described as idle."""
+_costs_alone: dict[tuple[Path, str, str, int], int | None] = {}
+"""The replayed cost of each closed period, since a month takes about a second."""
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +66,8 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
     live_kw, live_mode
         The set-point of live control, which replaces ``now_kw``; None and empty if there is none.
         The mode is the one published to the device by MQTT, such as ``self-consumption``.
+    live_command
+        The operating mode that a device was given instead of a power, such as ``hold``.
     """
 
     name: str
@@ -78,6 +84,7 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
     reported_at: str
     live_kw: float | None = None
     live_mode: str = ""
+    live_command: str = ""
 
 
 class SiteDay(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +128,10 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     ----------
     total, due, saving
         The statement's total, the part of it that no earlier statement has billed, and the saving
-        against the same readings without the community.
+        against the same readings at the grid tariff.
+    saving_against_alone
+        The saving against staying alone, with batteries that follow the site's own meter; None if
+        this host has recorded too little of the period.
     corrects, is_superseded
         The number of the statement that this one corrects, and whether a later one corrects it.
     is_estimated
@@ -137,11 +147,19 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     total: float
     due: float
     saving: float
+    saving_against_alone: float | None
     corrects: str
     is_superseded: bool
     is_estimated: bool
     url: str
     terms_url: str
+
+
+class Measured(msgspec.Struct, frozen=True):
+    """The latest reading of the grid meter, with import positive, and its time in ISO 8601."""
+
+    grid_kw: float
+    time: str
 
 
 class MemberView(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,6 +175,10 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
         The outcome of the day's last planning run, and why the site was left out of it.
     live_at
         The time of the live set-points, or empty if the devices follow the plan.
+    measured
+        The site's latest live reading, or None if it has none.
+    notices
+        What the controller wants the owner to know, such as a device that does not follow.
     is_responding
         Whether the site's process responds, or None if that is unknown.
     service_problems
@@ -189,6 +211,8 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     visibility: Visibility
     next_run: str
     live_at: str
+    measured: Measured | None
+    notices: list[str]
     is_responding: bool | None
     service_problems: list[str]
     bills_by_key: bool
@@ -234,11 +258,17 @@ def member_view(
     if not day and result is not None and result.is_usable and scenario is not None:
         plan = next((_Plan(scenario, entry) for entry in result.sites if entry.site == site), None)
     reports = host.try_read(reports_folder(process), read_reports)
-    entries, billing_terms = _statements(host, {site, f"{site} ({process.me.node})"})
+    entries, billing_terms = _statements(host, process, site, plan_paths)
     status = next((entry for entry in processes if entry.node == process.me.node), None)
     previous_day, next_day = adjacent_days([*days, today], day)
     site_day = _site_day(plan, host.now_s, reports.states if reports else {}) if plan else None
-    site_day, live_s = _with_live_setpoints(host, process, site_day)
+    live_path = setpoints_path(process)
+    live = host.decode(live_path, Setpoints) if live_path.exists() else None
+    report = live.sites.get(site, SiteReport()) if live else SiteReport()
+    live = live if live and live.is_current(host.now_s) else None
+    site_day, live_s = _with_live_setpoints(live, site_day)
+    notices = list(report.notices) if live else []
+    problems = status.service_problems if status and status.answers else []
     return MemberView(
         community=process.deployment.name,
         site=site,
@@ -258,17 +288,23 @@ def member_view(
             process.deployment, billing_terms, is_operator_host=bool(host.with_role("operator"))
         ),
         next_run=host.next_run(),
-        live_at=datetime.fromtimestamp(live_s, zone).isoformat(timespec="seconds")
-        if live_s
-        else "",
+        live_at=_iso_time(live_s, zone) if live_s else "",
+        measured=None
+        if report.grid_kw is None
+        else Measured(report.grid_kw, _iso_time(report.time_s, zone)),
+        notices=notices,
         # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
-        service_problems=status.service_problems if status and status.answers else [],
+        service_problems=[text for text in problems if not any(n in text for n in notices)],
         bills_by_key=bool(process.deployment.community_price or entries),
         community_price=process.deployment.community_price,
         warnings=result.warnings if result else [],
         problems=host.problems,
     )
+
+
+def _iso_time(time_s: float, zone: tzinfo | None) -> str:
+    return datetime.fromtimestamp(time_s, zone).isoformat(timespec="seconds")
 
 
 def read_own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
@@ -346,17 +382,18 @@ def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> S
 
 
 def _with_live_setpoints(
-    host: HostFiles, process: Settings, day: SiteDay | None
+    live: Setpoints | None, day: SiteDay | None
 ) -> tuple[SiteDay | None, float]:
     """Add the current live set-points to a running plan, and return their time or zero."""
-    path = setpoints_path(process)
-    if day is None or day.interval is None or not path.exists():
-        return day, 0.0
-    live = host.decode(path, Setpoints)
-    if live is None or not live.is_current(host.now_s):
+    if day is None or day.interval is None or live is None:
         return day, 0.0
     devices = [
-        replace(flow, live_mode=live.devices[flow.name][0], live_kw=live.devices[flow.name][1])
+        replace(
+            flow,
+            live_mode=live.devices[flow.name][0],
+            live_kw=live.devices[flow.name][1],
+            live_command=live.commands.get(flow.name, ""),
+        )
         if flow.name in live.devices
         else flow
         for flow in day.devices
@@ -405,21 +442,55 @@ def _month_saving(
 
 
 def _statements(
-    host: HostFiles, names: set[str]
+    host: HostFiles, process: Settings, site: str, plan_paths: Mapping[str, tuple[Path, Path]]
 ) -> tuple[list[StatementEntry], list[BillingTerms]]:
-    """Return the statements issued to one of the names, newest first, and their terms."""
-    entries, terms = [], []
+    """Return the statements issued to a site, newest first, and their terms."""
+    entries, terms, names = [], [], {site, f"{site} ({process.me.node})"}
     for bills in host.periods():
         for closed in reversed(bills):
             issued = [s for s in closed.bill.statements if s.member in names]
             url, is_superseded = host.bill_url(closed), closed is not bills[-1]
-            entries += [_entry(s, closed, url, is_superseded=is_superseded) for s in issued]
+            for statement in issued:
+                alone_cents = None
+                if not is_superseded:
+                    alone_cents = _cost_alone(host, process, site, plan_paths, closed, statement)
+                entries.append(
+                    _entry(statement, closed, url, alone_cents, is_superseded=is_superseded)
+                )
             terms += [closed.bill.terms] if issued else []
     return entries, terms
 
 
+def _cost_alone(
+    host: HostFiles,
+    process: Settings,
+    site: str,
+    plan_paths: Mapping[str, tuple[Path, Path]],
+    closed: ClosedBill,
+    statement: Statement,
+) -> int | None:
+    """Return the cost of staying alone, with the devices of the period's last plan."""
+    terms = closed.bill.terms
+    key = process.state_folder, statement.terms, statement.number, statement.alone_cents
+    last_day = str(terms.horizon.local_time(terms.horizon.interval_count - 1).date())
+    planned_day = max((day for day in plan_paths if day <= last_day), default="")
+
+    def replay(folder: Path) -> None:
+        history, scenario = MeterHistory(process), open_scenario(folder)
+        _costs_alone[key] = cost_alone_cents(history, scenario, site, terms, statement)
+
+    if key not in _costs_alone and planned_day:
+        host.try_read(plan_paths[planned_day][1], replay)
+    return _costs_alone.get(key)
+
+
 def _entry(
-    statement: Statement, closed: ClosedBill, url: str, *, is_superseded: bool
+    statement: Statement,
+    closed: ClosedBill,
+    url: str,
+    alone_cents: int | None,
+    *,
+    is_superseded: bool,
 ) -> StatementEntry:
     terms = closed.bill.terms
     return StatementEntry(
@@ -429,6 +500,9 @@ def _entry(
         total=statement.total_cents / 100,
         due=statement.due_cents / 100,
         saving=(statement.alone_cents - statement.total_cents) / 100,
+        saving_against_alone=None
+        if alone_cents is None
+        else (alone_cents - statement.total_cents) / 100,
         corrects=statement.corrects,
         is_superseded=is_superseded,
         is_estimated=bool(statement.missing or statement.totals.estimated_intervals),

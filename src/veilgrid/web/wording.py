@@ -29,6 +29,12 @@ _DEVICE_PHRASES: Final = {
     "flexible_load": ("Flexible load", "Feeding in", "Running", "Off"),
 }
 """The name of each kind of device, and its activity at positive, negative and zero power."""
+_COMMAND_PHRASES: Final = {
+    "hold": "Told to keep its charge",
+    "charge": "Told to charge",
+    "block": "Told to pause",
+    "encourage": "Told to store heat",
+}
 
 
 def _phrases(kind: str) -> tuple[str, str, str, str]:
@@ -53,10 +59,12 @@ def describe_control(flow: Flow) -> str:
     planned = planned[:1].lower() + planned[1:]
     if flow.live_mode == "local":
         return "Controls itself." if is_as_planned else f"Controls itself (planned: {planned})."
+    if command := _COMMAND_PHRASES.get(flow.live_command):
+        return f"{command} (planned: {planned})."
     if is_as_planned:
         return "As planned."
     if flow.live_mode == "self-consumption":
-        return f"Adjusted to your own meter (planned: {planned})."
+        return f"Adjusted to your own meter and tariff (planned: {planned})."
     return f"Adjusted by live control (planned: {planned})."
 
 

@@ -9,6 +9,7 @@ under secure multi-party computation (MPC).
 
 import contextlib
 import json
+import re
 from pathlib import Path
 
 import click
@@ -29,6 +30,7 @@ from veilgrid.deploy.settings import (
     read_settings,
 )
 from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.files import PRIVATE_FILE, write_file
 
 _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 
@@ -59,6 +61,17 @@ _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator",
     help="First of the consecutive ports that your processes use. Default: 47000.",
 )
 @click.option("--mqtt", metavar="HOST[:PORT]", help="MQTT broker of your devices.")
+@click.option("--mqtt-user", metavar="NAME", help="User name at the MQTT broker.")
+@click.option(
+    "--mqtt-password-file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="File whose first line is the broker's password; it is copied into DIR/keys.",
+)
+@click.option(
+    "--mqtt-authority",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="CA certificate of the broker; enables TLS, and is copied into DIR/keys.",
+)
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
 @click.option(
     "--accept-weaker-privacy",
@@ -79,6 +92,9 @@ def join(
     host: str,
     base_port: int,
     mqtt: str | None,
+    mqtt_user: str | None,
+    mqtt_password_file: Path | None,
+    mqtt_authority: Path | None,
     starts: bool,
     accepts_weaker_privacy: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
@@ -97,8 +113,7 @@ def join(
 
       veilgrid join coop coop.bundle --up
     """
-    if mqtt:
-        parse_broker(mqtt, None, None, None)
+    _check_broker(mqtt, mqtt_user, mqtt_password_file, mqtt_authority)
     trusted: dict[str, str] = {}
     with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
         trusted = party_keys(folder)
@@ -129,7 +144,8 @@ def join(
     forget_leave(folder, sites)  # A member that has left before is joining again.
     _show_parties(folder, trusted)
     if mqtt:
-        _connect_devices(folder, sites, mqtt)
+        files = {"password_file": mqtt_password_file, "authority": mqtt_authority}
+        _connect_devices(folder, sites, mqtt, mqtt_user, files)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
     _report(folder, entries, as_json=as_json)
     if not starts:
@@ -137,6 +153,18 @@ def join(
     from veilgrid.deploy.node.supervise import run_host
 
     return run_host(folder, (), lambda text: click.echo(text, err=True))
+
+
+def _check_broker(
+    address: str | None, user: str | None, password_file: Path | None, authority: Path | None
+) -> None:
+    if address:
+        parse_broker(address, user, password_file, authority)
+    elif user or password_file or authority:
+        options = "--mqtt-user, --mqtt-password-file, --mqtt-authority"
+        raise InputError([Finding(options, "need a broker", "add --mqtt HOST")])
+    if password_file and not user:
+        raise InputError([Finding("--mqtt-password-file", "needs a user", "add --mqtt-user NAME")])
 
 
 def _show_parties(folder: Path, before: dict[str, str]) -> None:
@@ -174,17 +202,37 @@ def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None
         click.echo(f"{folder} runs {names}; `veilgrid up {folder}` starts them")
 
 
-def _connect_devices(folder: Path, nodes: list[str], address: str) -> None:
-    """Add the broker to the file of each site process; an existing entry is never replaced."""
+def _connect_devices(
+    folder: Path, nodes: list[str], address: str, user: str | None, files: dict[str, Path | None]
+) -> None:
+    """Add the broker and its login to the file of each site process; no entry is ever replaced.
+
+    ``files`` are copied beside the process's keys, where its service may read them.
+    """
     paths = [folder / "nodes" / f"{node}.toml" for node in nodes]
     if not paths or not read_settings(paths[0]).deployment.gate_closure_time:
         raise InputError([Finding("--mqtt", "is for a site process that plans every day")])
     for path in paths:
-        configured = read_settings(path).file.mqtt
-        if configured is None:
-            with path.open("a", encoding="utf-8") as file:
-                file.write(f"\n[mqtt]\nbroker = {json.dumps(address)}\n")
-        elif configured.broker != address:
-            raise InputError(
-                [Finding(str(path), f"names the broker {configured.broker}", "edit it")]
-            )
+        configured, text = read_settings(path).file.mqtt, path.read_text("utf-8")
+        sources = {key: source for key, source in files.items() if source is not None}
+        copies = {key: f"keys/{path.stem}.mqtt-{key.removesuffix('_file')}" for key in sources}
+        wanted = {"broker": address} | ({"user": user} if user else {})
+        wanted |= {key: f"../{copy}" for key, copy in copies.items()}
+        present = {key: value for key in wanted if (value := getattr(configured, key, None))}
+        for key in [key for key, value in present.items() if value != wanted[key]]:
+            problem = f"names the {key.replace('_', ' ')} {present[key]}"
+            raise InputError([Finding(str(path), problem, "edit it")])
+        lines = "".join(
+            f"\n{key} = {json.dumps(value, ensure_ascii=False)}"
+            for key, value in wanted.items()
+            if key not in present
+        )
+        header = re.search(r"^\[mqtt\].*$", text, re.MULTILINE)
+        if configured is not None and header is None and lines:
+            raise InputError([Finding(str(path), "has no line [mqtt]", "add the login yourself")])
+        for key, source in sources.items():
+            write_file(folder / copies[key], source.read_bytes(), mode=PRIVATE_FILE)
+        if lines:
+            end = header.end() if header else len(text)
+            table = lines if header else f"\n[mqtt]{lines}\n"
+            write_file(path, text[:end] + table + text[end:], mode=path.stat().st_mode & 0o777)

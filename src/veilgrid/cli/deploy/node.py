@@ -103,7 +103,7 @@ def node(
                 stack.enter_context(StatusServer(status_registry, settings.file.status))
             except SetupError as error:
                 _log.error("%s; planning continues without the status server", error)
-        if settings.deployment.service_offset or settings.file.mqtt is not None:
+        if settings.deployment.service_offset or settings.file.mqtt or settings.file.http:
             from veilgrid.deploy.service.runner import running_services
             from veilgrid.report.statements import render_files
 

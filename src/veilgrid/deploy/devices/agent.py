@@ -11,7 +11,14 @@ from typing import Protocol
 import numpy as np
 
 from veilgrid.deploy.day_files import plan_files
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule, apply_report, make_schedules
+from veilgrid.deploy.devices.mqtt_topics import (
+    LiveSetpoint,
+    Schedule,
+    apply_report,
+    make_schedules,
+    with_aliases,
+)
+from veilgrid.deploy.devices.readings import GRID
 from veilgrid.deploy.devices.site_signals import (
     SiteInterval,
     SiteSignals,
@@ -35,7 +42,11 @@ class LiveControl(Protocol):
         ...
 
     def on_reading(self, label: str, payload: bytes) -> str:
-        """Store a site's meter reading; return why it is rejected, or an empty string."""
+        """Store a message with a site's readings; return why any is rejected, or an empty text."""
+        ...
+
+    def on_value(self, label: str, device: str, key: str, payload: bytes) -> str:
+        """Store one value of a site's grid meter or device; return why it is rejected, if so."""
         ...
 
 
@@ -83,6 +94,23 @@ class DeviceAgent:
         """Return the prices and envelope of each site."""
         with self._lock:
             return self._signals()
+
+    def store_reading(self, path: str, payload: bytes) -> str:
+        """Pass a reading to live control; return why it is rejected, or an empty string.
+
+        The path must be one for which `reading_owner` returns an owner.
+        """
+        if self.control is None:
+            return "needs a site process with live control"
+        label, *rest = path.removeprefix("/").split("/")
+        if len(rest) == 2:
+            schedule = next((s for s in with_aliases(self.schedules()) if s.label == label), None)
+            if schedule is None:
+                return "no such device is planned"
+            return self.control.on_value(schedule.site_label, schedule.device, rest[0], payload)
+        if len(rest) == 3:
+            return self.control.on_reading(rest[0], payload)
+        return self.control.on_value(rest[0], GRID, rest[2], payload)
 
     def store_report(self, path: str, payload: bytes) -> tuple[str, str]:
         """Store a report to ``/DEVICE/…/set``; return the device, and why it is rejected if so."""

@@ -11,6 +11,7 @@ from veilgrid.deploy.devices.mqtt_topics import (
     setpoint_messages,
     with_aliases,
 )
+from veilgrid.deploy.devices.readings import reading_owner
 from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.node.health import PlainHandler
 from veilgrid.errors import SetupError
@@ -80,8 +81,14 @@ def _get_topic(agent: DeviceAgent, path: str) -> tuple[int, str]:
 
 
 def _post_report(agent: DeviceAgent, path: str, body: bytes) -> tuple[int, str]:
+    if reading_owner(path) and agent.control is not None:
+        problem = agent.store_reading(path, body)
+        return (422, problem) if problem else (200, "yes")
     if path.split("/", 2)[-1] not in _REPORTS:
-        return 404, "reports go to /DEVICE/energy/set and /DEVICE/forecast/set"
+        return 404, (
+            "reports go to /DEVICE/energy/set and /DEVICE/forecast/set; a site process with live "
+            "control also takes readings at /sites/SITE/meter/set and /DEVICE/KEY/set"
+        )
     try:
         _, problem = agent.store_report(path, body)
     except SetupError as error:

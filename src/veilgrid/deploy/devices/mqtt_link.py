@@ -25,6 +25,7 @@ from veilgrid.deploy.devices.mqtt_topics import (
     with_aliases,
     withdrawal_messages,
 )
+from veilgrid.deploy.devices.readings import DEVICE_KEYS, reading_owner
 from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.http_client import connection_problem
 from veilgrid.deploy.mqtt import Broker, make_client
@@ -35,6 +36,9 @@ BROKER_TIMEOUT_S: Final = 15.0
 _POLL_S: Final = 0.1
 _REFRESH_S: Final = 1.0
 """Plans are read this often. The real-time (live) set-points are compared at every poll."""
+_COMMAND_RETENTION_S: Final = 3600.0
+"""An unchanged live command is repeated only this often, since each message may be a write to a
+device's flash memory. Only ``DEVICE/setpoint`` is sent again whenever ``valid_until`` advances."""
 _RETRY_S: Final = 1.0
 _UNSUPPORTED_VERSION: Final = 132
 
@@ -55,6 +59,7 @@ class _Connection:
         self.denied: dict[str, str] = {}
         self._broker, self._status_topic = broker, status_topic
         self._pending: dict[int, str] = {}
+        self._retained: dict[str, tuple[str, float]] = {}
         self.is_v5 = is_v5
         reason = self._connect()
         if reason.value == _UNSUPPORTED_VERSION and is_v5:
@@ -120,6 +125,14 @@ class _Connection:
         for topic, payload in messages:
             sent = self._client.publish(topic, payload, qos=1, retain=True, properties=properties)
             self._pending[sent.mid] = topic
+            self._retained[topic] = payload, time.time() + (expiry_s or math.inf)
+
+    def update(self, messages: Iterable[Message], until_s: float, expiry_s: float | None) -> None:
+        """Publish the messages that the broker does not already retain up to a time since 1970."""
+        for message in messages:
+            payload, expires_s = self._retained.get(message.topic, (None, 0.0))
+            if payload != message.payload or expires_s < until_s - 1.0:
+                self.publish([message], expiry_s)
 
     def close(self) -> None:
         """Mark the status topic as offline and disconnect."""
@@ -149,14 +162,14 @@ class DeviceLink:
         self._broker, self._agent = broker, agent
         self._report = report or (lambda problem: problem and agent.log(problem))
         self._problem = ""
-        self._sites: Collection[str] = ()
+        self._meters: Collection[str] = ()
         devices = ",".join(sorted(schedule.device for schedule in agent.schedules()))
         name = name or hashlib.sha256(devices.encode()).hexdigest()[:8]
         self._status_topic = f"{broker.prefix}/agents/{name}/status"
         self._shared_status_topic = f"{broker.prefix}/status"
         self._schedules_by_label: dict[str, Schedule] = {}
         self._unknown_labels: deque[str] = deque(maxlen=1000)
-        self._reading_problems: dict[str, str] = {}
+        self._reading_problems: dict[str, dict[str, str]] = {}
         self._has_served = False
 
     def run(self, until: Callable[[], bool], *, withdraws: bool = True) -> None:
@@ -203,14 +216,12 @@ class DeviceLink:
         self, connection: _Connection, shared: _Connection, until: Callable[[], bool]
     ) -> None:
         prefix, where = self._broker.prefix, self._broker.address
-        for topic in (
-            f"{prefix}/+/energy/set",
-            f"{prefix}/+/forecast/set",
-            self._shared_status_topic,
-        ):
-            connection.subscribe(topic)
+        paths = ["+/energy/set", "+/forecast/set"]
         if self._agent.control is not None:
-            connection.subscribe(f"{prefix}/sites/+/meter/set")
+            paths += [f"+/{key}/set" for key in DEVICE_KEYS]
+            paths += ["sites/+/meter/set", "sites/+/meter/+/set"]
+        for topic in (*(f"{prefix}/{path}" for path in paths), self._shared_status_topic):
+            connection.subscribe(topic)
         published, published_live, refreshed_s = None, dict[str, LiveSetpoint](), -math.inf
         while published is None or not until():
             now = datetime.now(UTC)
@@ -219,7 +230,7 @@ class DeviceLink:
                 refreshed_s, devices = now.timestamp(), self._agent.schedules()
                 sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
                 current_state = devices, [schedule.interval(now) for schedule in devices], sites
-                self._sites = sites.keys()
+                self._meters = {f"sites/{label}/meter" for label in sites}
                 if current_state != published:
                     self._publish_devices(connection, devices, now)
                     self._publish_sites(connection, now)
@@ -275,13 +286,14 @@ class DeviceLink:
         prefix = self._broker.prefix
         for schedule in devices:
             if (end := schedule.valid_until(now)) is None:
-                connection.publish(withdrawal_messages(schedule, prefix))
-            else:
-                messages = [
-                    *setpoint_messages(schedule, now, prefix),
-                    instruction_message(schedule, now, prefix),
-                ]
-                connection.publish(messages, (end - now).total_seconds())
+                connection.update(withdrawal_messages(schedule, prefix), math.inf, None)
+                continue
+            left_s = (end - now).total_seconds()
+            retention_s = left_s if schedule.live is None else max(left_s, _COMMAND_RETENTION_S)
+            connection.update(
+                setpoint_messages(schedule, now, prefix), end.timestamp(), retention_s
+            )
+            connection.update([instruction_message(schedule, now, prefix)], end.timestamp(), left_s)
 
     def _publish_sites(self, connection: _Connection, now: datetime) -> None:
         for site in self._agent.signals():
@@ -293,20 +305,24 @@ class DeviceLink:
             messages = [Message(f"{site_topic}/{name}", payloads.get(name, "")) for name in SIGNALS]
             connection.publish(messages, (end - now).total_seconds())
 
-    def _on_reading(self, connection: _Connection, label: str, message: Any) -> None:
-        """Forward a meter reading. Readings are frequent, so only a changed status is published."""
-        control = self._agent.control
-        if control is None or label not in self._sites:
-            return  # The site belongs to another agent, or has never been planned.
+    def _on_reading(self, connection: _Connection, owner: str, path: str, message: Any) -> None:
+        """Forward a reading. Readings are frequent, so only a changed status is published.
+
+        The status of a meter or device is that of its first topic whose last message was rejected.
+        """
+        if owner not in self._schedules_by_label and owner not in self._meters:
+            return  # It belongs to another agent, or has never been planned.
         if message.retain:
             problem = "a retained reading is ignored because its age is unknown"
         else:
-            problem = control.on_reading(label, bytes(message.payload))
-        if self._reading_problems.get(label) != problem:
-            self._reading_problems[label] = problem
+            problem = self._agent.store_reading(path, bytes(message.payload))
+        problems = self._reading_problems.setdefault(owner, {})
+        if problems.get(path) != problem:
+            problems[path] = problem
+            label = owner.split("/")[1] if owner in self._meters else owner
             self._agent.log(f"{label}: meter reading {problem or 'accepted'}")
-            topic = f"{self._broker.prefix}/sites/{label}/meter/taken"
-            connection.publish([Message(topic, problem or "yes")])
+        status = next(filter(None, problems.values()), "yes")
+        connection.update([Message(f"{self._broker.prefix}/{owner}/taken", status)], math.inf, None)
 
     def _on_message(self, connection: _Connection, message: Any) -> None:
         prefix = self._broker.prefix
@@ -315,8 +331,8 @@ class DeviceLink:
                 connection.publish([Message(self._shared_status_topic, "online")])
             return
         path = message.topic.removeprefix(prefix)
-        if path.startswith("/sites/") and path.endswith("/meter/set"):
-            self._on_reading(connection, path.split("/")[2], message)
+        if owner := reading_owner(path):
+            self._on_reading(connection, owner, path, message)
             return
         label = path.split("/")[1]
         if label not in self._schedules_by_label and label not in self._unknown_labels:

@@ -43,13 +43,15 @@ class LiveSetpoint(NamedTuple):
 
     ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
     A ``live`` set-point balances the whole community, and ``contributors`` is then the number of
-    members' processes whose flexibility was aggregated for it; otherwise it is 0.
+    members' processes whose flexibility was aggregated for it; otherwise it is 0. ``command`` is
+    ``power``, or the operating mode of a device that takes no power; ``kw`` is then an expectation.
     """
 
     mode: str
     kw: float
     until: datetime
     contributors: int = 0
+    command: str = "power"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +72,8 @@ class Schedule:
         The start times of the intervals, and their common length.
     has_forecast
         Whether the device accepts a forecast of its available power.
+    site_label
+        The site's name in topics.
     live
         The real-time set-point that overrides the planned power, if there is one.
     """
@@ -85,6 +89,7 @@ class Schedule:
     capacity_kwh: float
     has_forecast: bool
     alias: str = ""
+    site_label: str = ""
     live: LiveSetpoint | None = field(default=None, compare=False)
 
     def interval(self, now: datetime) -> int | None:
@@ -132,6 +137,8 @@ def make_schedules(
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
     names = [device.name for device in scenario.devices]
     labels, plain_labels = unique_labels(names), [topic_label(name) for name in names]
+    buses = [str(bus.name) for bus in scenario.network.buses]
+    site_labels = dict(zip(buses, unique_labels(buses), strict=True))
     for device, label, plain_label in zip(scenario.devices, labels, plain_labels, strict=True):
         planned = series.get(device.name)
         if planned is None or (sites and str(device.bus) not in sites):
@@ -144,6 +151,7 @@ def make_schedules(
                 site=str(device.bus),
                 kind=device.kind,
                 label=label,
+                site_label=site_labels[str(device.bus)],
                 starts=starts,
                 minutes=horizon.interval_minutes,
                 power_kw=[1000.0 * float(power) for power in planned["p_mw"]],

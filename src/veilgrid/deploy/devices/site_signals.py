@@ -3,7 +3,7 @@
 sites/SITE/tariff/grid     [{"start", "end", "value"}, …] in currency/kWh, as evcc's rates
 sites/SITE/tariff/feedin   the same for exported energy
 sites/SITE/envelope        [{"start", "end", "import_max_kw", "export_max_kw"}, …]
-sites/SITE/import_limit    the present interval's limit in W; also export_limit
+sites/SITE/import_limit    the present interval's limit in W, at least 1; also export_limit
 sites/SITE/emhass          EMHASS runtime parameters, from the present interval on
 """
 
@@ -134,8 +134,9 @@ def signal_payloads(site: SiteSignals, now: datetime) -> dict[str, str]:
         "maximum_power_to_grid": [round(1e3 * slot.export_max_kw) for slot in slots],
     }
     return payloads | {
-        "import_limit": f"{1e3 * slots[0].import_max_kw:.0f}",
-        "export_limit": f"{1e3 * slots[0].export_max_kw:.0f}",
+        # evcc reads a limit of zero as no limit, so the lowest one is 1 W.
+        "import_limit": f"{max(1e3 * slots[0].import_max_kw, 1.0):.0f}",
+        "export_limit": f"{max(1e3 * slots[0].export_max_kw, 1.0):.0f}",
         "emhass": json.dumps(emhass),
     }
 

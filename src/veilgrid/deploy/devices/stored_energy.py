@@ -4,15 +4,15 @@ import contextlib
 import logging
 import math
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import STORED_ENERGY, StateError
 from veilgrid.errors import SetupError
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
+from veilgrid.files import PRIVATE_FILE, write_file
 
 _WRITE_INTERVAL_S: Final = 60.0
 """Readings arrive every second. Writing them less often limits wear on flash memory."""
@@ -28,7 +28,7 @@ class StoredEnergyFile:
     """Writes the latest stored energy once a minute, and at once when a device is new."""
 
     def __init__(self, settings: Settings) -> None:
-        self._path, self._written_s = _path(settings), -math.inf
+        self._store, self._written_s = settings.state, -math.inf
         self._readings: _Readings = {}
 
     def update(self, stored_kwh: Mapping[str, float], now_s: float) -> None:
@@ -37,9 +37,8 @@ class StoredEnergyFile:
         self._readings |= {device: (now_s, kwh) for device, kwh in stored_kwh.items()}
         if has_new_device or (stored_kwh and abs(now_s - self._written_s) >= _WRITE_INTERVAL_S):
             self._written_s = now_s
-            with contextlib.suppress(OSError):
-                self._path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-                write_file(self._path, msgspec.json.encode(self._readings), mode=PRIVATE_FILE)
+            with contextlib.suppress(StateError):
+                self._store.save(STORED_ENERGY, self._readings)
 
 
 def live_energy_mwh(settings: Settings, planning_run: PlanningRun) -> dict[str, float]:
@@ -70,12 +69,5 @@ def live_energy_mwh(settings: Settings, planning_run: PlanningRun) -> dict[str, 
 
 
 def _recent_kwh(settings: Settings, oldest_s: float) -> dict[str, float]:
-    try:
-        readings = msgspec.json.decode(_path(settings).read_bytes(), type=_Readings)
-    except (FileNotFoundError, msgspec.DecodeError):
-        return {}
+    readings = settings.state.load(STORED_ENERGY, _Readings) or {}
     return {device: kwh for device, (time_s, kwh) in readings.items() if time_s >= oldest_s}
-
-
-def _path(settings: Settings) -> Path:
-    return settings.state_folder / "stored-energy.json"

@@ -33,10 +33,12 @@ from veilgrid.control.realtime import (
 )
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
+from veilgrid.deploy.devices.readings import Sample, parse_site_message, parse_value, range_problem
 from veilgrid.deploy.devices.stored_energy import StoredEnergyFile
 from veilgrid.deploy.service.envelopes import derive_envelopes, envelope_summand, save_envelopes
-from veilgrid.deploy.service.meters import MeterHistory, MeterReading, parse_reading
+from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.planned_day import PlannedDay, load_planned_day
+from veilgrid.deploy.service.setpoint_file import SiteReport
 from veilgrid.deploy.service.status import (
     DAY_SUMS,
     ENVELOPES,
@@ -45,6 +47,7 @@ from veilgrid.deploy.service.status import (
     ServiceStatus,
 )
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import StateError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.grid.network import Floats
 from veilgrid.tables.diagnostics import format_names
@@ -62,6 +65,19 @@ class Summand(NamedTuple):
     values: Floats
     on_sum: Callable[[Floats, int], None]
     result_shape: tuple[int, ...]
+
+
+class _DeviceReading(NamedTuple):
+    kw: float = 0.0
+    kwh: float | None = None
+    available_kw: float | None = None
+
+
+class MeterReading(NamedTuple):
+    """The latest values of a site's grid meter and devices."""
+
+    grid_kw: float
+    devices: dict[str, _DeviceReading]
 
 
 class _Clearing(NamedTuple):
@@ -95,27 +111,51 @@ class Controller:
         self._scanned_s = -math.inf
         self._readings: dict[str, tuple[float, MeterReading]] = {}
         self._offers: tuple[float, dict[str, DemandCurve], Floats] = 0.0, {}, np.empty(0)
+        self._offered = self._offers
         self._clearing = _Clearing(0.0, {}, 0.0, 0)
         self._setpoints: dict[str, LiveSetpoint] = {}
         self._modes: dict[str, tuple[str, float]] = {}
 
     def on_reading(self, label: str, payload: bytes) -> str:
-        """Store a reading of the site with this MQTT topic label; return an error text, if any."""
+        """Store a message with readings of the site with this label; return any problem."""
+        return self._accept(label, lambda now_s: parse_site_message(payload, now_s))
+
+    def on_value(self, label: str, device: str, key: str, payload: bytes) -> str:
+        """Store one value of a site's grid meter or device; return any problem."""
+        return self._accept(label, lambda now_s: [parse_value(device, key, payload, now_s)])
+
+    def _accept(self, label: str, parse: Callable[[float], list[Sample]]) -> str:
         now_s, days = self._clock(), list(self._days.values())
         day = self._day_at(now_s) or (days[-1] if days else None)
         if day is None or (bus := day.buses.get(label)) is None:
             return "is ignored until the site has a plan"
         try:
-            reading = parse_reading(payload)
+            samples, power_max_kw = parse(now_s), self._settings.deployment.member_power_max_kw
         except ValueError as error:
             return str(error)
-        if problem := _find_mismatch(day.sites[bus].model, reading, day.base_kw):
-            return problem
-        self._readings[bus] = now_s, reading
+        for sample in samples:
+            if problem := range_problem(sample, power_max_kw):
+                return problem
+        self.history.add(bus, samples, power_max_kw)
+        read_s, (grid_kw, devices) = self._readings.get(bus, (0.0, MeterReading(0.0, {})))
+        devices = dict(devices)
+        for device, key, value, time_s in samples:
+            if key == "grid_kw":
+                read_s, grid_kw = time_s, value
+            elif key in _DeviceReading._fields:
+                devices[device] = devices.get(device, _DeviceReading())._replace(**{key: value})
+        reading = MeterReading(grid_kw, devices)
+        self._readings[bus] = read_s, reading
         self.changed.set()
-        self.history.add(bus, reading, now_s)
-        self._stored_energy.update(_stored_kwh(day.sites[bus].model, reading, day.base_kw), now_s)
+        if not _find_mismatch(day.sites[bus].model, reading, day.base_kw):
+            stored_kwh = _stored_kwh(day.sites[bus].model, reading, day.base_kw)
+            self._stored_energy.update(stored_kwh, now_s)
         return ""
+
+    def site_reports(self) -> dict[str, SiteReport]:
+        """Return the latest grid power of each site that has reported one."""
+        readings = dict(self._readings).items()
+        return {bus: SiteReport(one.grid_kw, read_s) for bus, (read_s, one) in readings if read_s}
 
     def setpoints(self) -> dict[str, LiveSetpoint]:
         """Return the live set-points that are still valid, by device."""
@@ -123,6 +163,22 @@ class Controller:
         return {
             name: setpoint for name, setpoint in setpoints if setpoint.until.timestamp() > now_s
         }
+
+    def offer_mw(self) -> Floats | None:
+        """Return the sum of the present offers of this process's sites, if there are any."""
+        made_s, offers, total_mw = self._offered = self._offers
+        if not offers or self._clock() - made_s > SUM_AGE_MAX_S:
+            return None
+        return np.append(total_mw, total_mw.mean())
+
+    def substation_mw(self) -> float | None:
+        """Return the interval's mean import that a live meter at the substation expects."""
+        return None
+
+    def on_signal(self, position: float, contributors: int) -> None:
+        """Take the clearing position that answers the latest offer."""
+        self._clearing = _Clearing(*self._offered[:2], position, contributors)
+        self.changed.set()
 
     def live_summand(self) -> Summand | None:
         """Return the sum of the present offers of this process's sites, if there are any."""
@@ -224,7 +280,11 @@ class Controller:
         total_mw = base_mva * np.sum([offer.demands for offer in offers.values()], axis=0)
         self._offers, self._setpoints = (now_s, offers, total_mw), setpoints
         self._report_modes(day, modes, now_s)
-        self.history.save_if_due(now_s)
+        try:
+            if self.history.save_if_due(now_s):
+                self._status.set_warning("meter_history", "")
+        except StateError as error:
+            self._status.set_warning("meter_history", f"{error}; the readings are kept in memory")
 
     def _control_site(
         self, day: PlannedDay, bus: str, reading: MeterReading, now_s: float

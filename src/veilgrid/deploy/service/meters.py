@@ -1,157 +1,279 @@
-"""Live meter readings of a site, and the history that a site process records from them."""
+"""The meter history that a site process records from its live readings.
 
-import json
-import math
+Each sensor is integrated on its own, so sensors may have different periods. Energy counters take
+precedence over sampled powers, because they miss nothing between two readings.
+"""
+
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
-import msgspec
 import numpy as np
 
+from veilgrid.deploy.devices.readings import GRID, Sample
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import SetupError
+from veilgrid.deploy.state import METER_COUNTERS, METER_HISTORY, StateError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.pki import write_private
 
 METERS_FOLDER: Final = "meters"
 GRID_TABLE: Final = "grid_mw"
-"""The table of a site's net demand. The other tables are named as in a scenario."""
-EXAMPLE_READING: Final = '{"grid_kw": 1.2, "devices": {"battery-1": {"kw": -0.5, "kwh": 3.2}}}'
+"""The table of a site's net demand. Load and available generation are named as in a scenario."""
+DEVICE_TABLE: Final = "device_mw"
+"""The table of the devices' feed-in."""
+ENERGY_TABLE: Final = "energy_mwh"
+"""The table of the devices' stored energy."""
+INTERPOLATED_TABLE: Final = "interpolated"
+"""The fraction of each interval in which a site's grid counters were silent for too long.
+
+The energy of such a gap is known, but not its distribution over the intervals.
+"""
+HOLD_S: Final = 1020.0
+"""The longest gap between two readings that counts as measured: 15 minutes, and two for delays.
+
+A period's history is therefore complete only this long after its end.
+"""
+_LOAD_TABLE, _AVAILABLE_TABLE = "load_p_mw", "available_mw"
+_SAMPLED_TABLES: Final = {
+    "grid_kw": GRID_TABLE,
+    "kw": DEVICE_TABLE,
+    "available_kw": _AVAILABLE_TABLE,
+    "kwh": ENERGY_TABLE,
+}
+_COUNTER_TABLES: Final = {
+    GRID_TABLE: ("import_kwh", "export_kwh"),
+    DEVICE_TABLE: ("produced_kwh", "consumed_kwh"),
+}
+"""The counters of the positive and of the negative direction of a power."""
+_OPPOSITE: Final = {a: b for pair in _COUNTER_TABLES.values() for a, b in (pair, pair[::-1])}
+_SEPARATOR: Final = "\x1f"
+"""Separates the bus from the device in the column of a device's power."""
 _BIN_S: Final = 300
-HOLD_S: Final = 120.0
-"""A reading is taken to hold until the next one, if that follows within this time."""
-_POWER_MAX_KW: Final = 100_000.0
+_DAY_S: Final = 86_400
+_GAP_MAX_S: Final = 40 * _DAY_S
+_IDLE_MW: Final = 5e-5
+_RESOLUTION_KWH: Final = 1.0
+"""The coarsest step of a counter, which may appear within any short time."""
 _Bins = dict[str, dict[int, tuple[float, float]]]
-"""The integral of the power in MW s and the seconds covered, by series and start of a bin."""
-
-
-class DeviceReading(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A device's power (feed-in is positive), its stored energy and its available generation."""
-
-    kw: float
-    kwh: float | None = None
-    available_kw: float | None = None
-
-
-class MeterReading(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Simultaneous readings of a site's grid meter (import is positive) and of its devices."""
-
-    grid_kw: float
-    devices: dict[str, DeviceReading] = {}
-
-    @property
-    def load_kw(self) -> float:
-        """The demand that remains without the listed devices."""
-        return self.grid_kw + sum(device.kw for device in self.devices.values())
-
-
-def parse_reading(payload: bytes) -> MeterReading:
-    """Decode a live reading.
-
-    Raises
-    ------
-    ValueError
-        The payload is invalid; the message is meant for its sender.
-    """
-    try:
-        reading = msgspec.json.decode(payload, type=MeterReading)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ValueError(
-            f"is not a meter reading ({error}); for example {EXAMPLE_READING}"
-        ) from None
-    devices = reading.devices.values()
-    amounts = [value or 0.0 for device in devices for value in (device.kwh, device.available_kw)]
-    if min(amounts, default=0.0) < 0.0:
-        raise ValueError("has a negative kwh or available_kw")
-    if (
-        max(map(abs, [reading.grid_kw, *amounts, *(device.kw for device in devices)]))
-        > _POWER_MAX_KW
-    ):
-        raise ValueError(f"has a value above {_POWER_MAX_KW:g}; the units are kW and kWh")
-    return reading
+"""The integral of a value over seconds and the seconds covered, by series and start of a bin."""
+_Latest = dict[str, tuple[float, float]]
+"""The time and the value of the latest sample, by series."""
 
 
 class MeterHistory:
     """Mean powers in bins of five minutes, in one file for each UTC day in the state folder."""
 
     def __init__(self, settings: Settings) -> None:
-        self._folder = settings.state_folder / METERS_FOLDER
-        self._previous: dict[str, tuple[float, MeterReading]] = {}
-        self._unsaved: _Bins = {}
+        self._store = settings.state
+        self._sampled: _Latest = {}
+        self._counters: _Latest | None = None
+        self._jumps: _Latest = {}
+        self._steady_since: dict[str, float] = {}
+        self._unsaved: dict[str, _Bins] = {}
         self._saved_bin = 0
         self._lock = threading.RLock()
 
-    def add(self, bus: str, reading: MeterReading, now_s: float) -> None:
-        """Record a site's previous reading for the time up to this one."""
+    def add(self, bus: str, samples: Iterable[Sample], power_max_kw: float = np.inf) -> None:
+        """Record the time since each sensor's previous sample. Samples out of order are dropped."""
         with self._lock:
-            since_s, previous = self._previous.get(bus, (-math.inf, reading))
-            self._previous[bus] = now_s, reading
-            while 0.0 < now_s - since_s <= HOLD_S:
-                start = int(since_s // _BIN_S) * _BIN_S
-                seconds = min(now_s, start + _BIN_S) - since_s
-                for series, power_kw in _series_of(bus, previous):
-                    _add_to_bin(self._unsaved, series, start, power_kw / 1e3 * seconds, seconds)
-                since_s += seconds
+            for sample in samples:
+                column = bus if sample.device == GRID else f"{bus}{_SEPARATOR}{sample.device}"
+                if sample.key in _OPPOSITE:
+                    self._add_counter(column, sample, power_max_kw)
+                elif table := _SAMPLED_TABLES.get(sample.key):
+                    is_power = table in _COUNTER_TABLES
+                    self._add_sampled(f"{table} {column if is_power else sample.device}", sample)
 
-    def save_if_due(self, now_s: float) -> None:
-        """Save once in each bin, which limits wear on the flash memory of small hosts."""
-        if int(now_s // _BIN_S) != self._saved_bin:
-            self._saved_bin = int(now_s // _BIN_S)
+    def _add_sampled(self, series: str, sample: Sample) -> None:
+        since_s, previous = self._sampled.get(series, (-np.inf, 0.0))
+        if since_s - HOLD_S < sample.time_s < since_s:
+            return  # A longer step back is a correction of the clock.
+        self._sampled[series] = sample.time_s, sample.value
+        if sample.time_s - since_s <= HOLD_S:
+            self._spread(series, since_s, sample.time_s, previous / 1e3)
+
+    def _add_counter(self, column: str, sample: Sample, power_max_kw: float) -> None:
+        """Record the advance of a counter.
+
+        A value that falls or jumps is a glitch if the next one continues the earlier values, and a
+        reset or a new meter if the next one continues from it.
+        """
+        series, counters, time_s = f"{sample.key} {column}", self._load_counters(), sample.time_s
+        previous, current = counters.setdefault(series, (time_s, sample.value)), sample.value
+
+        def continues(since_s: float, kwh: float) -> bool:
+            most_kwh = power_max_kw * (time_s - since_s) / 3600 + _RESOLUTION_KWH
+            return 0.0 < time_s - since_s <= _GAP_MAX_S and 0.0 <= current - kwh <= most_kwh
+
+        if previous[0] - HOLD_S < time_s <= previous[0]:
+            return
+        jump = self._jumps.pop(series, None)
+        if not continues(*previous):
+            if jump is None or not continues(*jump):
+                self._jumps[series] = time_s, current
+                return
+            previous = jump
+        (since_s, kwh), counters[series] = previous, (time_s, current)
+        self._spread(series, since_s, time_s, 3.6 * (current - kwh) / (time_s - since_s))
+        if time_s - since_s > HOLD_S:
+            self._steady_since.pop(series, None)
+            if sample.device == GRID:
+                self._spread(f"{INTERPOLATED_TABLE} {column}", since_s, time_s, 1.0)
+        elif time_s - self._steady_since.setdefault(series, time_s) > HOLD_S:
+            self._assume_standstill(f"{_OPPOSITE[sample.key]} {column}", time_s)
+
+    def _assume_standstill(self, series: str, time_s: float) -> None:
+        """Record no energy for a silent counter while that of the other direction reports.
+
+        Many sensors report only changes, so an export counter is silent all night.
+        """
+        counters = self._load_counters()
+        silent_s, kwh = counters.get(series, (time_s, 0.0))
+        if HOLD_S < time_s - silent_s <= _GAP_MAX_S:
+            counters[series] = time_s - _BIN_S, kwh
+            self._spread(series, silent_s, time_s - _BIN_S, 0.0)
+
+    def _load_counters(self) -> _Latest:
+        """Return the counters' latest values, which survive a restart so that no energy is lost."""
+        if self._counters is None:
+            try:
+                self._counters = self._store.load(METER_COUNTERS, _Latest) or {}
+            except StateError:  # The disk's problem is reported by the next `save`.
+                self._counters = {}
+        return self._counters
+
+    def _spread(self, series: str, since_s: float, until_s: float, value: float) -> None:
+        while since_s < until_s:
+            start = int(since_s // _BIN_S) * _BIN_S
+            end_s = min(until_s, start + _BIN_S)
+            bins, seconds = self._unsaved.setdefault(_day_key(start), {}), end_s - since_s
+            _add_to_bin(bins, series, start, float(value) * seconds, seconds)
+            since_s = end_s
+
+    def save_if_due(self, now_s: float) -> bool:
+        """Save once in each bin, which limits wear on flash memory; return whether it was due."""
+        is_due, self._saved_bin = int(now_s // _BIN_S) != self._saved_bin, int(now_s // _BIN_S)
+        if is_due:
             self.save()
+        return is_due
 
     def save(self) -> None:
-        """Add what has been recorded since the last call to the files."""
+        """Add what has been recorded since the last call to the files.
+
+        Raises
+        ------
+        StateError
+            A file cannot be written. Its readings stay in memory for the next call.
+        """
         with self._lock:
-            unsaved, self._unsaved = self._unsaved, {}
-            days: dict[Path, _Bins] = {}
-            for series, bins in unsaved.items():
-                for start, amounts in bins.items():
-                    path = self._path(start)
-                    if path not in days:
-                        days[path] = _load_bins(path)
-                    _add_to_bin(days[path], series, start, *amounts)
-            for path, content in days.items():
-                path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                write_private(path, json.dumps(content).encode())
+            has_changed = bool(self._unsaved)
+            for day in list(self._unsaved):
+                content = self._store.load(METER_HISTORY, _Bins, day) or {}
+                for series, bins in self._unsaved[day].items():
+                    for start, amounts in bins.items():
+                        _add_to_bin(content, series, start, *amounts)
+                self._store.save(METER_HISTORY, content, day)
+                del self._unsaved[day]
+            if has_changed and self._counters:
+                self._store.save(METER_COUNTERS, self._counters)
 
     def means(self, horizon: Horizon, coverage: float) -> dict[tuple[str, str], Floats]:
-        """Return the mean of each series in MW, by table and column.
+        """Return the mean of each series in MW or MWh, by table and column.
 
-        An interval is NaN if less than the fraction ``coverage`` of it has been recorded.
+        An interval is NaN if less than the fraction ``coverage`` of it has been recorded. A damaged
+        day file is set aside with a warning, and its day is then missing.
         """
+        length_s, totals = 60 * horizon.interval_minutes, self._totals(horizon)
+        means = {key: _mean(total, coverage * length_s) for key, total in totals.items()}
+        for table, counters in _COUNTER_TABLES.items():
+            for column in {column for counter, column in totals if counter in counters}:
+                pair = [totals.get((counter, column)) for counter in counters]
+                sampled = means.get((table, column))
+                means[table, column] = _net_power(pair, sampled, coverage, length_s)
+        for (table, column), total in totals.items():
+            if table in _OPPOSITE:
+                del means[table, column]
+            elif table == INTERPOLATED_TABLE:
+                means[table, column] = np.minimum(total[:, 1] / length_s, 1.0)
+        return _with_loads(means, _DAY_S // length_s)
+
+    def _totals(self, horizon: Horizon) -> dict[tuple[str, str], Floats]:
+        """Return the integral and the seconds covered, (interval, 2), by table and column."""
         first_s, length_s = horizon.local_time(0).timestamp(), 60 * horizon.interval_minutes
-        count, totals = horizon.interval_count, dict[str, Floats]()
+        count, totals = horizon.interval_count, dict[tuple[str, str], Floats]()
         if length_s % _BIN_S:
             return {}
         for day_s in range(
-            int(first_s // 86_400) * 86_400, int(first_s) + count * length_s, 86_400
+            int(first_s // _DAY_S) * _DAY_S, int(first_s) + count * length_s, _DAY_S
         ):
-            for series, bins in _load_bins(self._path(day_s)).items():
-                total = totals.setdefault(series, np.zeros((count, 2)))
-                for start, amounts in bins.items():
-                    if 0 <= (interval := int((start - first_s) // length_s)) < count:
-                        total[interval] += amounts
-        means = {}
-        for series, total in totals.items():
-            table, _, column = series.partition(" ")
-            seconds = np.where(total[:, 1] >= coverage * length_s, total[:, 1], np.nan)
-            means[table, column] = total[:, 0] / seconds
-        return means
-
-    def _path(self, time_s: float) -> Path:
-        return self._folder / f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d}.json"
+            content = self._store.load(METER_HISTORY, _Bins, _day_key(day_s)) or {}
+            for series, bins in content.items():
+                table, _, column = series.partition(" ")
+                total = totals.setdefault((table, column), np.zeros((count, 2)))
+                intervals = (np.array(list(bins), float) - first_s) // length_s
+                is_inside = (intervals >= 0) & (intervals < count)
+                amounts = np.reshape(list(bins.values()), (-1, 2))[is_inside]
+                np.add.at(total, intervals[is_inside].astype(int), amounts)
+        return totals
 
 
-def _series_of(bus: str, reading: MeterReading) -> Iterator[tuple[str, float]]:
-    yield f"{GRID_TABLE} {bus}", reading.grid_kw
-    yield f"load_p_mw {bus}", reading.load_kw
-    for name, device in reading.devices.items():
-        available = max(device.kw, 0.0) if device.available_kw is None else device.available_kw
-        yield f"available_mw {name}", available
+def _mean(total: Floats, seconds_min: float) -> Floats:
+    is_covered = (total[:, 1] >= seconds_min) & (total[:, 1] > 0.0)
+    return np.asarray(total[:, 0] / np.where(is_covered, total[:, 1], np.nan))
+
+
+def _net_power(
+    counters: list[Floats | None], sampled: Floats | None, coverage: float, length_s: int
+) -> Floats:
+    """Return the power from a pair of counters, and from sampled powers where one is missing.
+
+    Without sampled powers, a counter that is absent or silent has not advanced.
+    """
+    totals = np.array(np.broadcast_arrays(*(0.0 if one is None else one for one in counters)))
+    directions = np.array([_mean(total, coverage * length_s) for total in totals])
+    is_missing = np.isnan(directions)
+    directions = np.where(is_missing, totals[:, :, 0] / length_s, directions)
+    net = np.where(is_missing.all(axis=0), np.nan, directions[0] - directions[1])
+    if sampled is None:
+        return net
+    return np.where(is_missing.any(axis=0) & np.isfinite(sampled), sampled, net)
+
+
+def _with_loads(
+    means: dict[tuple[str, str], Floats], intervals_per_day: int
+) -> dict[tuple[str, str], Floats]:
+    """Add each site's load and the generation, and name the devices' powers without their bus.
+
+    Earlier releases recorded the load itself, which is kept where it exists.
+    """
+    loads = {bus: values for (table, bus), values in means.items() if table == GRID_TABLE}
+    derived: dict[tuple[str, str], Floats] = {}
+    for table, column in [key for key in means if key[0] == DEVICE_TABLE]:
+        bus, _, device = column.partition(_SEPARATOR)
+        power = derived[DEVICE_TABLE, device] = means.pop((table, column))
+        filled = _fill_idle(power, intervals_per_day)
+        is_known = np.maximum.accumulate(np.isfinite(power))
+        derived[_AVAILABLE_TABLE, device] = np.where(is_known, np.maximum(filled, 0.0), np.nan)
+        if bus in loads:
+            loads[bus] = loads[bus] + filled
+            derived[_AVAILABLE_TABLE, device][np.isnan(loads[bus]) & np.isnan(power)] = np.nan
+    derived |= {(_LOAD_TABLE, bus): load for bus, load in loads.items()}
+    for key, values in derived.items():
+        means[key] = np.where(np.isnan(recorded := means.get(key, values)), values, recorded)
+    return means
+
+
+def _fill_idle(power: Floats, intervals_per_day: int) -> Floats:
+    """Return a device's power with zeros where its silence is no gap in the load.
+
+    A device that has not reported for a day counts as part of the load. One whose last power was
+    about zero is asleep, like a PV inverter at night.
+    """
+    index = np.arange(len(power))
+    last = np.maximum.accumulate(np.where(np.isfinite(power), index, -1))
+    is_idle = (last < 0) | (index - last > intervals_per_day) | (np.abs(power[last]) < _IDLE_MW)
+    return np.where(np.isnan(power) & is_idle, 0.0, power)
 
 
 def _add_to_bin(bins: _Bins, series: str, start: int, integral: float, seconds: float) -> None:
@@ -159,10 +281,5 @@ def _add_to_bin(bins: _Bins, series: str, start: int, integral: float, seconds: 
     bins[series][start] = before[0] + integral, before[1] + seconds
 
 
-def _load_bins(path: Path) -> _Bins:
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=_Bins)
-    except FileNotFoundError:
-        return {}
-    except (OSError, msgspec.DecodeError) as error:
-        raise SetupError(f"{path} cannot be read ({error}); remove it") from None
+def _day_key(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d}"

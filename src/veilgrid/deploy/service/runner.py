@@ -1,6 +1,6 @@
 """Run the services of a process in background threads, alongside its day-ahead planning.
 
-The services are the MQTT link to the devices, real-time control and billing. Control uses *live
+The services are the links to the devices, real-time control and billing. Control uses *live
 sums*, which add up the sites' real-time flexibility under MPC.
 """
 
@@ -11,13 +11,17 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.day_files import reports_folder
 from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
+from veilgrid.deploy.devices.http import device_handler
+from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
+from veilgrid.deploy.mqtt import Broker
+from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.service.bills import BILLS_FOLDER, Archive, BillRenderer
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
@@ -40,6 +44,7 @@ _POLL_S: Final = 1.0
 _RETRY_S: Final = 5.0
 _STOP_S: Final = 5.0
 _CONTROL, _LINKS, _DEVICES = "control", "service_links", "device_link"
+_DEVICE_SERVER: Final = "device_server"
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -47,7 +52,7 @@ _log = logging.getLogger("veilgrid.node")
 def running_services(
     settings: Settings, plans: Path, render: BillRenderer, publish: Callable[..., object] = dict
 ) -> Iterator[None]:
-    """Run the MQTT device link, the controller and the MPC jobs, as far as they are configured.
+    """Run the device links, the controller and the MPC jobs, as far as they are configured.
 
     Bills go to ``plans/bills``, with the printable files that ``render`` returns. ``publish``
     receives the problems and counters of :class:`ServiceStatus`.
@@ -68,15 +73,8 @@ def running_services(
         tasks[_LINKS] = lambda: asyncio.run(
             until_fatal(_run_jobs(settings, archive, controller, status, stopped))
         )
-    if role == "site" and (broker := settings.broker) is not None:
-
-        def serve_devices() -> None:
-            agreed_plans, folder = StoredPlans(settings, ()), reports_folder(settings)
-            agent = DeviceAgent(agreed_plans, folder, _log.info, agreed_plans.signals, controller)
-            report = partial(status.set_failure, _DEVICES)
-            DeviceLink(broker, agent, settings.me.node, report).run(stopped.is_set)
-
-        tasks[_DEVICES] = serve_devices
+    if role == "site":
+        tasks |= _device_tasks(settings, controller, status, stopped)
     threads = [
         threading.Thread(
             target=_run_with_restarts, args=(name, task, status, stopped), name=name, daemon=True
@@ -94,6 +92,42 @@ def running_services(
         if controller is not None:
             with contextlib.suppress(OSError, VeilgridError):
                 controller.history.save()
+
+
+def _device_tasks(
+    settings: Settings,
+    controller: Controller | None,
+    status: ServiceStatus,
+    stopped: threading.Event,
+) -> dict[str, Callable[[], object]]:
+    """Return the MQTT link and the HTTP server of the devices, as far as they are configured."""
+    tasks, lock = dict[str, Callable[[], object]](), threading.Lock()
+
+    @cache
+    def make_agent() -> DeviceAgent:
+        plans, folder = StoredPlans(settings, ()), reports_folder(settings)
+        return DeviceAgent(plans, folder, _log.info, plans.signals, controller)
+
+    def shared_agent() -> DeviceAgent:
+        with lock:
+            return make_agent()
+
+    def serve_mqtt(broker: Broker) -> None:
+        report = partial(status.set_failure, _DEVICES)
+        DeviceLink(broker, shared_agent(), settings.me.node, report).run(stopped.is_set)
+
+    def serve_http(address: str, token_path: Path) -> None:
+        handler = device_handler(shared_agent(), read_secret_file(token_path))
+        with ThreadServer(handler, address, "change `address` under [http]") as server:
+            _log.info("set-points are at http://%s/DEVICE/setpoint", server.address)
+            status.set_failure(_DEVICE_SERVER, "")
+            stopped.wait()
+
+    if (broker := settings.broker) is not None:
+        tasks[_DEVICES] = partial(serve_mqtt, broker)
+    if settings.file.http is not None and (token_path := settings.http_token_path) is not None:
+        tasks[_DEVICE_SERVER] = partial(serve_http, settings.file.http.address, token_path)
+    return tasks
 
 
 def _run_with_restarts(
@@ -117,7 +151,7 @@ def _run_controller(
         controller.changed.wait(_POLL_S)
         controller.changed.clear()
         controller.step()
-        file.update(controller.setpoints(), time.time())
+        file.update(controller.setpoints(), time.time(), controller.site_reports())
         status.set_failure(_CONTROL, "")
 
 

@@ -1,4 +1,4 @@
-"""A site process's latest live set-points, in a private file that the dashboard reads."""
+"""A site process's live set-points, grid readings and notices, in a file for the dashboard."""
 
 import contextlib
 import math
@@ -9,20 +9,33 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from veilgrid.deploy.settings import Settings
-from veilgrid.files import PRIVATE_FILE, write_file
+from veilgrid.deploy.state import SETPOINTS, StateError
 
 if TYPE_CHECKING:
     from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 
 _WRITE_INTERVAL_S: Final = 15.0
-"""Set-points change every second. Writing them less often limits wear on flash memory."""
+"""Readings may change every second. Writing them less often limits wear on flash memory."""
+
+
+class SiteReport(msgspec.Struct, frozen=True):
+    """A site's latest grid power (import is positive) with its time, and notices for its owner."""
+
+    grid_kw: float | None = None
+    time_s: float = 0.0
+    notices: tuple[str, ...] = ()
 
 
 class Setpoints(msgspec.Struct, frozen=True):
-    """The control mode and the feed-in in kW by device, at a time in seconds since 1970."""
+    """The control mode and the feed-in in kW by device, at a time in seconds since 1970.
+
+    ``commands`` holds the instruction of each device that takes modes instead of a power.
+    """
 
     time_s: float
     devices: dict[str, tuple[str, float]]
+    commands: dict[str, str] = {}
+    sites: dict[str, SiteReport] = {}
 
     def is_current(self, now_s: float) -> bool:
         """Return whether the process that wrote them still appears to control the devices."""
@@ -31,24 +44,31 @@ class Setpoints(msgspec.Struct, frozen=True):
 
 def setpoints_path(settings: Settings) -> Path:
     """Return the file with a site process's `Setpoints`."""
-    return settings.state_folder / "setpoints.json"
+    return settings.state.path(SETPOINTS)
 
 
 class SetpointFile:
-    """Writes the set-points at intervals, and at once when a device changes its mode."""
+    """Writes the set-points at intervals, and at once when a mode or a notice changes."""
 
     def __init__(self, settings: Settings) -> None:
-        self._path, self._written_s = setpoints_path(settings), -math.inf
-        self._modes: dict[str, str] = {}
+        self._store, self._written_s = settings.state, -math.inf
+        self._summary: object = {}, {}, {}
 
-    def update(self, setpoints: Mapping[str, "LiveSetpoint"], now_s: float) -> None:
+    def update(
+        self,
+        setpoints: Mapping[str, "LiveSetpoint"],
+        now_s: float,
+        sites: Mapping[str, SiteReport] | None = None,
+    ) -> None:
         """Store the set-points if that is due. On a full disk, the dashboard shows the plan."""
+        reports = dict(sites or {})
         modes = {device: setpoint.mode for device, setpoint in setpoints.items()}
-        is_due = bool(modes) and abs(now_s - self._written_s) >= _WRITE_INTERVAL_S
-        if not is_due and modes == self._modes:
+        commands = {name: s.command for name, s in setpoints.items() if s.command != "power"}
+        summary = modes, commands, {bus: report.notices for bus, report in reports.items()}
+        is_due = bool(modes or reports) and abs(now_s - self._written_s) >= _WRITE_INTERVAL_S
+        if not is_due and summary == self._summary:
             return
-        self._written_s, self._modes = now_s, modes
+        self._written_s, self._summary = now_s, summary
         devices = {device: (setpoint.mode, setpoint.kw) for device, setpoint in setpoints.items()}
-        with contextlib.suppress(OSError):
-            content = msgspec.json.encode(Setpoints(now_s, devices))
-            write_file(self._path, content, mode=PRIVATE_FILE)
+        with contextlib.suppress(StateError):
+            self._store.save(SETPOINTS, Setpoints(now_s, devices, commands, reports))
