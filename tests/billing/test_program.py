@@ -12,7 +12,7 @@ from tests.support.billing_oracle import (
 from veilgrid.billing import program
 from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.totals import compute_totals, to_micro
-from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc import CleartextEngine, concatenate
 from veilgrid.mpc.field.fields import decode
 
 
@@ -32,7 +32,7 @@ def run_plain(terms, readings):
     }
     shared = mpc.run(program.compute_shared_totals(mpc, terms, series))
     scale = program.total_scale(terms) * 10**6
-    totals = np.array([value / scale for value in decode(shared.totals.data)])
+    totals = np.array([value / scale for value in decode(concatenate(shared.totals).data)])
     return totals.reshape(-1, 8), shared.rejected
 
 

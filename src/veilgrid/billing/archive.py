@@ -8,9 +8,11 @@ prices, fees, members and allocation rule (``key``) from which it was computed. 
 stored as ``remarks``.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -18,7 +20,7 @@ import msgspec
 
 from veilgrid.billing.statements import Bill, Statement
 from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
-from veilgrid.billing.totals import BASIC_TOTALS, Reconciliation
+from veilgrid.billing.totals import Reconciliation, Totals
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.tables.reader import format_names
@@ -167,6 +169,7 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
             "--network-fee": f"{terms.network_fee:.10g} {terms.currency}/kWh",
             "--membership-fee": f"{terms.membership_fee:.10g} {terms.currency}",
             "--vat": f"{terms.vat_percent:.10g} %",
+            "--shared-only": "given" if terms.shared_only else "not given",
             "--zone": terms.horizon.time_zone or "not given",
             "the interval": f"{terms.horizon.interval_minutes} minutes",
         }
@@ -179,8 +182,15 @@ def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
     ]
     if (old.buy, old.sell) != (new.buy, new.sell):
         changes.append("the prices of --tariff differ")
+    dated = ("community_prices", "network_fees", "vat_percents")
+    if any(getattr(old, name) != getattr(new, name) for name in dated):
+        changes.append("the community prices, fees or VAT rates of --tariff differ")
+    if old.share_total != new.share_total:
+        changes.append("the part of the feed-in that the shares (--members) give out differs")
     if names := sorted({member.name for member in set(old.members) ^ set(new.members)}):
-        changes.append(f"the membership or share (--members) differs for {format_names(names)}")
+        changes.append(
+            f"the membership, share or contract (--members) differs for {format_names(names)}"
+        )
     return changes
 
 
@@ -204,16 +214,31 @@ def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> N
             raise InputError([Finding(str(path.parent), problem, advice)])
 
 
+def _agreed_terms(terms: BillingTerms) -> BillingTerms:
+    """Return the terms without what follows from the readings, their order, or the computation."""
+    members = tuple(sorted(terms.members, key=lambda member: member.name))
+    return msgspec.structs.replace(
+        terms, members=members, party_keys=(), separate_directions=False, producers=()
+    )
+
+
+def _has_same_totals(old: Totals, new: Totals) -> bool:
+    """Compare two totals of one member under the same terms."""
+    tolerance = _TOLERANCE * max(len(old.parts), 1)
+    pairs = zip(old.values(), new.values(), strict=True)
+    return old.estimated_intervals == new.estimated_intervals and all(
+        abs((before or 0) - (after or 0)) <= tolerance for before, after in pairs
+    )
+
+
 def _is_unchanged(closed: Bill, new: Bill) -> bool:
-    """Return whether the terms, totals and addresses agree, whichever MPC parties computed them."""
-    terms = [msgspec.structs.replace(bill.terms, party_keys=()) for bill in (closed, new)]
-    return terms[0] == terms[1] and all(
-        old.totals.estimated_intervals == current.totals.estimated_intervals
-        and current.issuer in (None, old.issuer)
-        and current.recipient in (None, old.recipient)
-        and abs(getattr(old.totals, name) - getattr(current.totals, name)) <= _TOLERANCE
-        for old, current in zip(closed.statements, new.statements, strict=True)
-        for name in BASIC_TOTALS
+    """Return whether the terms, totals and addresses agree, in whichever order the members are."""
+    earlier = {statement.member: statement for statement in closed.statements}
+    return _agreed_terms(closed.terms) == _agreed_terms(new.terms) and all(
+        _has_same_totals(earlier[current.member].totals, current.totals)
+        and current.issuer in (None, earlier[current.member].issuer)
+        and current.recipient in (None, earlier[current.member].recipient)
+        for current in new.statements
     )
 
 
@@ -228,12 +253,16 @@ def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
     if closed.terms.currency != bill.terms.currency:
         raise InputError([Finding(str(folder), f"was billed in {closed.terms.currency}")])
     revision, statements = closed.revision + 1, []
+    # A member keeps its number whatever its new position, and a new member gets an unused one.
+    numbers = {name: re.sub(r"-C\d+$", "", old.number) for name, old in earlier.items()}
+    candidates = (f"{bill.terms.period()}-{position:03}" for position in count(1))
+    unused = (number for number in candidates if number not in numbers.values())
     for statement in bill.statements:
         old = earlier.get(statement.member)
         statements.append(
             msgspec.structs.replace(
                 statement,
-                number=f"{statement.number}-C{revision}",
+                number=f"{numbers.get(statement.member) or next(unused)}-C{revision}",
                 corrects=old.number if old else "",
                 previous_cents=old.total_cents if old else 0,
                 issuer=statement.issuer or (old.issuer if old else None),

@@ -95,7 +95,8 @@ def member_machine(
 ) -> Gateway:
     """Return the machine of a node that holds the readings of some members.
 
-    ``missing`` names members of this node without readings, so that parties need not wait.
+    ``readings`` and ``missing`` use the names of connections. ``missing`` names those of this node
+    that have no readings, so that parties need not wait.
     ``admit_round`` is called before each submission, and prevents it by returning False.
     """
 

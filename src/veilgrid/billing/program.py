@@ -16,30 +16,32 @@ repeated  0                              remaining feed-in / remaining weight
 ========  =============================  ========================================
 
 Divisions are therefore needed only once per interval, and all other work is linear in the number
-of readings. The program reveals which members sent a reading out of range and, for the repeated
-key, the number of passes that the whole period needs.
+of readings. The dynamic price takes one more division per interval and stays secret; only its
+products with a member's shared energy, added up over the period, enter the totals. The program
+reveals which meters have a reading out of range and, for the repeated key, the number of passes
+that the whole period needs.
 
 *Shares* are secret shares, except in the phrase "share of the feed-in", and a member's *weight* is
 its agreed part of the feed-in as an integer. *Shared energy* is the feed-in that is allocated to
 members. The ``repeated`` key is water-filling. Every `Shares` value carries a public ``bound`` on
-its magnitude, and a *row* is a member's index in the billing terms.
+its magnitude. The key applies to each meter, so a *member* of the key is a `Connection`, and a
+*row* is its index.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
 from typing import Final
 
 import numpy as np
 
+from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable, price_units
 from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
 from veilgrid.billing.totals import MICRO
-from veilgrid.grid.network import Integers
+from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.boolean import COMPARABLE_BITS
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
-
-TOTAL_COUNT: Final = 8
-"""The number of totals per member, in the order of the fields of `Totals`."""
 
 _FRACTION_BITS: Final = 36
 _BLOCK_READINGS: Final = 1 << 16
@@ -54,15 +56,16 @@ class SharedTotals:
 
     Attributes
     ----------
-    totals : (member, TOTAL_COUNT), flattened
-        Multiples of ``1 / total_scale(terms)`` millionths.
+    totals
+        For each member of the terms, the argument ``parts`` of `Totals.from_parts`, flattened, in
+        multiples of ``1 / total_scale(terms)`` millionths.
     net : (interval,)
         The net demand of all members together.
     rejected
-        The members whose readings were out of range and were replaced by the estimate.
+        The connections whose readings were out of range and were replaced by the estimate.
     """
 
-    totals: Shares
+    totals: list[Shares]
     net: Shares
     rejected: list[str]
 
@@ -70,6 +73,11 @@ class SharedTotals:
 def reading_limit(terms: BillingTerms) -> int:
     """Return the largest magnitude of a valid reading, in millionths of a kWh."""
     return round(terms.power_max_kw * terms.horizon.hours * MICRO)
+
+
+def reading_count(terms: BillingTerms) -> int:
+    """Return the length of one meter's input: its net demand, then any two-way energy."""
+    return terms.horizon.interval_count * (2 if terms.separate_directions else 1)
 
 
 def total_scale(terms: BillingTerms) -> int:
@@ -80,7 +88,8 @@ def total_scale(terms: BillingTerms) -> int:
 
 def _fraction_bits(terms: BillingTerms) -> int:
     """Return the fixed-point precision at which the community's sums still fit a comparison."""
-    sum_max = len(terms.members) * _RANGE_CHECK_GROUP * reading_limit(terms)
+    count = sum(len({a.meter for a in member.assignments}) or 1 for member in terms.members)
+    sum_max = count * _RANGE_CHECK_GROUP * reading_limit(terms)
     return min(_FRACTION_BITS, COMPARABLE_BITS - 2 - sum_max.bit_length())
 
 
@@ -140,19 +149,24 @@ class _Coverage:
 
 
 class _Community:
-    """One party's shares of all imports and feed-ins, with the steps of the computation."""
+    """One party's shares of all imports and feed-ins, with the steps of the computation.
+
+    ``drawn`` and ``exported`` are the metered series, and ``imported`` and ``fed_in`` the parts of
+    them that enter the sharing key.
+    """
 
     def __init__(self, mpc: Mpc, terms: BillingTerms) -> None:
         self.mpc, self.terms = mpc, terms
         self.intervals = terms.horizon.interval_count
-        self.presence = terms.membership_mask()
+        self.table, self.presence = RateTable(terms), terms.connection_mask()
         self.weights, self.weight_sums = terms.weights()
         self.bound = _RANGE_CHECK_GROUP * reading_limit(terms)
-        self.sum_bound = self.bound * len(terms.members)
+        self.sum_bound = self.bound * len(self.presence)
         self.fraction_bits = _fraction_bits(terms)
         self.zeros = mpc.constant([0] * self.intervals)
-        self.imported = [self.zeros] * len(terms.members)
-        self.fed_in = [self.zeros] * len(terms.members)
+        self.drawn, self.exported, self.imported, self.fed_in = (
+            [self.zeros] * len(self.presence) for _ in range(4)
+        )
 
     def _blocks(self, rows: Sequence[int] | None = None) -> Iterator[list[int]]:
         rows = range(len(self.imported)) if rows is None else rows
@@ -175,33 +189,60 @@ class _Community:
         padded = np.arange(self.intervals + -self.intervals % _RANGE_CHECK_GROUP)
         padded = padded.clip(max=self.intervals - 1)
         for rows in self._blocks(sorted(readings)):
-            net = concatenate(readings[row] for row in rows)
-            net = _scale(net, self.presence[rows].astype(np.int64).ravel())
+            presence = self.presence[rows].astype(np.int64).ravel()
+            net = _scale(concatenate(readings[row][: self.intervals] for row in rows), presence)
             fed_in = yield from mpc.select_if_negative(net, -net)
             imported = net + fed_in
+            largest = (imported + fed_in).with_bound(net.bound)
+            if self.terms.separate_directions:
+                both = concatenate(readings[row][self.intervals :] for row in rows)
+                both = _scale(both, presence)
+                both = yield from mpc.select_if_negative(-both, both)
+                imported, fed_in, largest = imported + both, fed_in + both, largest + both
             order = np.arange(len(rows))[:, None] * self.intervals + padded
-            magnitudes = (
-                (imported + fed_in).with_bound(net.bound)[order.ravel()].sum(_RANGE_CHECK_GROUP)
-            )
+            magnitudes = largest[order.ravel()].sum(_RANGE_CHECK_GROUP)
             excesses = yield from mpc.is_negative(self.bound - magnitudes)
             is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
             for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
-                self.imported[rows[index]] = self._row(imported, index).with_bound(self.bound)
-                self.fed_in[rows[index]] = self._row(fed_in, index).with_bound(self.bound)
+                self.drawn[rows[index]] = self._row(imported, index).with_bound(self.bound)
+                self.exported[rows[index]] = self._row(fed_in, index).with_bound(self.bound)
                 valid.append(rows[index])
         return valid
 
     def estimate_missing(self, valid: list[int]) -> MpcCoroutine[None]:
-        """Give each member without valid readings the average import of the others."""
-        absent = sorted(set(range(len(self.imported))) - set(valid))
+        """Give each consumer without valid readings the average import of the others."""
+        names = [connection.name for connection in self.table.connections]
+        absent = sorted(set(range(len(names))) - set(valid))
+        absent = [row for row in absent if names[row] not in self.terms.producers]
         if not absent:
             return
         counts = self.mpc.constant(self.presence[valid].sum(axis=0).clip(min=1))
-        average = yield from _divide(self.mpc, self.total(self.imported), counts, self.bound, 0)
+        average = yield from _divide(self.mpc, self.total(self.drawn), counts, self.bound, 0)
         for row in absent:
-            self.imported[row] = _scale(
+            self.drawn[row] = _scale(
                 average.with_bound(self.bound), self.presence[row].astype(np.int64)
             )
+
+    def apply_factors(self) -> MpcCoroutine[None]:
+        """Find the energy that enters the key, rounded down to millionths of a kWh."""
+        self.imported, self.fed_in = list(self.drawn), list(self.exported)
+        all_factors = ((row, self.table.factors(row)) for row in range(len(self.drawn)))
+        factors = {row: values for row, values in all_factors if values is not None}
+        for rows in self._blocks(list(factors)):
+            targets = [(series, row) for series in (self.imported, self.fed_in) for row in rows]
+            products = concatenate(_scale(series[row], factors[row]) for series, row in targets)
+            scaled = yield from self.mpc.truncate(products, FACTOR_BITS)
+            for index, (series, row) in enumerate(targets):
+                series[row] = self._row(scaled, index).with_bound(self.bound)
+
+    def premium(self, demand: Shares, generation: Shares) -> MpcCoroutine[Shares]:
+        """Return how far the dynamic price lies above ``sell``, as in `price_units`.
+
+        Without feed-in the result is arbitrary, but no energy is shared at that price.
+        """
+        spread = self.table.spread_units()
+        shared = _scale((yield from _minimum(self.mpc, demand, generation)), spread)
+        return (yield from _divide(self.mpc, shared, generation, int(spread.max()), 0))
 
     def find_covered(self, energy: Shares, weight: Shares | None = None) -> MpcCoroutine[_Coverage]:
         """Find the members whose part of ``energy / weight`` covers their import.
@@ -251,12 +292,20 @@ class _Community:
         joined = yield from _divide(self.mpc, numerator, denominator, 1, self.fraction_bits)
         return [self._row(joined, index) for index in range(len(numerators))]
 
-    def member_totals(self, rule: "_AllocationRule") -> MpcCoroutine[Shares]:
+    def member_totals(
+        self, rule: "_AllocationRule", premium: Shares | None
+    ) -> MpcCoroutine[list[Shares]]:
         """Apply the rule to every reading and return the totals of all members."""
-        mpc, scale, totals = self.mpc, 2**self.fraction_bits, []
-        unit = np.full(self.intervals, 10**PRICE_DECIMALS, np.int64)
-        prices = np.array([self.terms.buy, self.terms.sell])
-        buy, sell = np.rint(prices * 10**PRICE_DECIMALS).astype(np.int64)
+        mpc, scale, table = self.mpc, 2**self.fraction_bits, self.table
+        forms = [
+            table.of_member(index).without_series() for index in range(len(self.terms.members))
+        ]
+        sums: list[dict[int, Shares]] = [{} for _ in forms]
+
+        def add(member: int, position: int, value: Shares) -> None:
+            earlier = sums[member].get(position)
+            sums[member][position] = value if earlier is None else earlier + value
+
         for block_index, rows in enumerate(self._blocks()):
             imported = concatenate(self.imported[row] for row in rows)
             fed_in = concatenate(self.fed_in[row] for row in rows)
@@ -269,15 +318,42 @@ class _Community:
                     rule.is_covered[block_index], imported * scale - received
                 )
             supplied = yield from mpc.multiply(fed_in, rule.supplied_fraction.tile(len(rows)))
-            # Shared energy never exceeds the reading that it is a part of.
-            blocks = (imported * scale, fed_in * scale, received, supplied)
-            for index in range(len(rows)):
-                series = [
-                    self._row(block, index).with_bound(self.bound * scale) for block in blocks
-                ]
-                totals += [values.weighted_sum(unit) for values in series]
-                totals += map(Shares.weighted_sum, series, (buy, sell, buy, sell))
-        return concatenate(totals)
+            dynamic: list[tuple[int, int, Shares]] = []
+            for index, row in enumerate(rows):
+                metered = (self.drawn[row] * scale, self.exported[row] * scale)
+                shared = (self._row(received, index), self._row(supplied, index))
+                # Shared energy never exceeds the reading that it is a part of.
+                energies = [series.with_bound(self.bound * scale) for series in (*metered, *shared)]
+                member, rates = table.connections[row].member, table.of_connection(row)
+                summands = _summands(energies, rates, forms[member].amounts)
+                cases = product(map(rates.mask, forms[member].vat_classes), summands)
+                for position, (mask, (energy, prices)) in enumerate(cases):
+                    is_dynamic = np.isnan(prices)
+                    public = price_units(np.where(is_dynamic, table.sell, prices))
+                    add(member, position, energy.weighted_sum(public * mask))
+                    if (is_dynamic := is_dynamic & mask).any():
+                        dynamic.append((member, position, _scale(energy, is_dynamic * 1)))
+            if premium is not None and dynamic:
+                values = yield from mpc.inner_product(
+                    concatenate(energy for *_, energy in dynamic),
+                    premium.tile(len(dynamic)),
+                    self.intervals,
+                )
+                for index, (member, position, _) in enumerate(dynamic):
+                    add(member, position, values[index])
+        return [concatenate(by_position.values()) for by_position in sums]
+
+
+def _summands(
+    energies: Sequence[Shares], rates: Rates, amounts: Sequence[str]
+) -> list[tuple[Shares, Floats]]:
+    """Return the energy and the prices of each total, in the order of `Totals.from_parts`."""
+    ones, (*_, received, supplied) = np.ones(len(rates.buy)), energies
+    return [
+        *((energy, ones) for energy in energies),
+        *zip(energies, [rates.buy, rates.sell] * 2, strict=True),
+        *((supplied if a == "supplied_amount" else received, rates.of_amount(a)) for a in amounts),
+    ]
 
 
 @dataclass(frozen=True)
@@ -355,13 +431,15 @@ def compute_shared_totals(
 ) -> MpcCoroutine[SharedTotals]:
     """Compute all members' totals without revealing them.
 
-    ``readings`` holds the net demand by interval of each member that submitted it. The readings
+    ``readings`` holds the `reading_count` values of each connection that submitted them. They
     must be within the bound that their shares state, which may exceed `reading_limit`.
     """
     community = _Community(mpc, terms)
-    rows = {member.name: row for row, member in enumerate(terms.members)}
+    names = [connection.name for connection in community.table.connections]
+    rows = {name: row for row, name in enumerate(names)}
     valid = yield from community.split({rows[name]: series for name, series in readings.items()})
     yield from community.estimate_missing(valid)
+    yield from community.apply_factors()
     demand, generation = community.total(community.imported), community.total(community.fed_in)
     if terms.key == "pro-rata":
         rule = yield from _pro_rata(community, demand, generation)
@@ -369,9 +447,12 @@ def compute_shared_totals(
         rule = yield from _repeated(community, generation)
     else:
         rule = yield from _static_or_hybrid(community, demand, generation)
-    totals = yield from community.member_totals(rule)
-    rejected = sorted(readings.keys() - {terms.members[row].name for row in valid})
-    return SharedTotals(totals, demand - generation, rejected)
+    premium = None
+    if terms.price_rule == "dynamic":
+        premium = yield from community.premium(demand, generation)
+    totals = yield from community.member_totals(rule, premium)
+    net = community.total(community.drawn) - community.total(community.exported)
+    return SharedTotals(totals, net, sorted(readings.keys() - {names[row] for row in valid}))
 
 
 def add_masking_noise(mpc: Mpc, totals: Shares, scale: int) -> MpcCoroutine[Shares]:

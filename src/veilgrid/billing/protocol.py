@@ -1,6 +1,6 @@
 """Billing under MPC: submissions, the parties' program, and the result that they sign.
 
-1. Each member of the community secret-shares its readings among the parties (`submit_readings`).
+1. Each member secret-shares the readings of each of its meters (`submit_readings`).
 2. The community's operator sends the substation's readings, if there are any, and fresh PRG seeds
    for each member's totals (`submit_operator`).
 3. The parties run `billing_program`. It reveals each member's totals only under a one-time pad
@@ -22,8 +22,16 @@ import msgspec
 import numpy as np
 
 from veilgrid.billing import program
+from veilgrid.billing.rates import RateTable
 from veilgrid.billing.terms import BillingTerms
-from veilgrid.billing.totals import MeterSeries, PeriodTotals, Reconciliation, Totals, to_micro
+from veilgrid.billing.totals import (
+    BASIC_TOTALS,
+    MeterSeries,
+    PeriodTotals,
+    Reconciliation,
+    Totals,
+    to_micro,
+)
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import (
@@ -87,7 +95,7 @@ class PaddedOutput(msgspec.Struct, frozen=True):
     padded
         The values plus the pad.
     missing
-        Why the member's readings were estimated; empty if they were used.
+        Why the member's readings were estimated; empty if those of any of its meters were used.
     """
 
     client: str
@@ -127,9 +135,9 @@ def client_name(digest: str, kind: str, member: str = "") -> str:
     return f"{digest} {kind} {member}"
 
 
-def readings_client(terms: BillingTerms, member: str) -> str:
-    """Return the name under which a member submits its readings."""
-    return client_name(terms.digest(), _READINGS, member)
+def readings_client(terms: BillingTerms, connection: str) -> str:
+    """Return the name under which a member submits the readings of a connection."""
+    return client_name(terms.digest(), _READINGS, connection)
 
 
 def enrol_clients(
@@ -138,9 +146,13 @@ def enrol_clients(
     """Return the key and the length of each permitted submission, by client name."""
     digest, size = terms.digest(), terms.horizon.interval_count + 1
     clients = {client_name(digest, _SUBSTATION): EnrolledClient(operator_key, size)}
+    for connection in terms.connections():
+        key, count = (
+            member_keys[terms.members[connection.member].name],
+            program.reading_count(terms),
+        )
+        clients[client_name(digest, _READINGS, connection.name)] = EnrolledClient(key, count + 1)
     for member in terms.members:
-        key = member_keys[member.name]
-        clients[client_name(digest, _READINGS, member.name)] = EnrolledClient(key, size)
         clients[client_name(digest, _TOTALS, member.name)] = EnrolledClient(operator_key, 1)
     return clients
 
@@ -165,15 +177,18 @@ def _submit(
 
 def submit_readings(
     terms: BillingTerms,
-    member: str,
+    connection: str,
     series: MeterSeries,
     round_: RoundParameters,
     signer: SupportsSigning,
     randomness: Randomness,
 ) -> Submission:
-    """Turn a member's readings into the one message that it sends to every party."""
-    values = np.append(to_micro(series.net_kwh), series.estimated_intervals)
-    return _submit(round_, readings_client(terms, member), values, signer, randomness)[0]
+    """Turn a meter's readings into the one message that its member sends to every party."""
+    parts = [to_micro(series.net_kwh)]
+    if terms.separate_directions:
+        parts.append(np.minimum(*series.directions(is_separate=True)))
+    values = np.concatenate([*parts, [series.estimated_intervals]])
+    return _submit(round_, readings_client(terms, connection), values, signer, randomness)[0]
 
 
 def submit_operator(
@@ -222,10 +237,12 @@ def _accept_inputs(
     digest, intervals = terms.digest(), terms.horizon.interval_count
     agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), rejected)
     limit = max(program.reading_limit(terms), intervals)
-    limits = {client_name(digest, _READINGS, member.name): limit for member in terms.members}
-    limits[client_name(digest, _SUBSTATION)] = limit * len(terms.members)
+    limits = {client_name(digest, _READINGS, c.name): limit for c in terms.connections()}
+    sizes = dict.fromkeys(limits, program.reading_count(terms) + 1)
+    substation = client_name(digest, _SUBSTATION)
+    limits[substation], sizes[substation] = limit * len(sizes), intervals + 1
     vectors = {
-        name: BoundedVector(_input_shares(mailbox, name), [(intervals + 1, 2 * bound)])
+        name: BoundedVector(_input_shares(mailbox, name), [(sizes[name], 2 * bound)])
         for name, bound in limits.items()
         if name in agreed
     }
@@ -247,23 +264,30 @@ def _compute(
     outputs = [*(client_name(digest, _TOTALS, member.name) for member in terms.members), substation]
     if unusable := [rejected[name] for name in outputs if name in rejected]:
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
-    clients = {m.name: client_name(digest, _READINGS, m.name) for m in terms.members}
+    connections = terms.connections()
+    clients = {c.name: client_name(digest, _READINGS, c.name) for c in connections}
     readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
     shared = yield from program.compute_shared_totals(mpc, terms, readings)
     rejected |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
-    valid_count = sum(client not in rejected for client in clients.values())
-    if valid_count < (needed := min(GROUP_SIZE_MIN, len(clients))):
+    valid_members = {c.member for c in connections if clients[c.name] not in rejected}
+    valid_count = len(valid_members)
+    if valid_count < (needed := min(GROUP_SIZE_MIN, len(terms.members))):
         raise RunAborted(
             f"{valid_count} members have submitted valid readings; {needed} are needed"
         )
-    totals = yield from program.add_masking_noise(mpc, shared.totals, program.total_scale(terms))
-    values = []
-    for row, member in enumerate(terms.members):
-        client, first = clients[member.name], row * program.TOTAL_COUNT
-        count = (
-            mpc.constant([member.end - member.first]) if client in rejected else inputs[client][-1]
-        )
-        values.append(concatenate([totals[first : first + program.TOTAL_COUNT], count]).data)
+    scale = program.total_scale(terms)
+    totals = yield from program.add_masking_noise(mpc, concatenate(shared.totals), scale)
+    counts, reasons = [mpc.constant([0])] * len(terms.members), [""] * len(outputs)
+    for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
+        client, row = clients[connection.name], connection.member
+        counts[row] += int(is_billed.sum()) if client in rejected else inputs[client][-1]
+        if row not in valid_members:
+            reasons[row] = rejected[client]
+    ends = np.cumsum([0, *map(len, shared.totals)]).tolist()
+    values = [
+        concatenate([totals[ends[row] : ends[row + 1]], count]).data
+        for row, count in enumerate(counts)
+    ]
     # Only the sum is computed. The operator chooses the substation's series, so a sum of
     # magnitudes would let it read the members' net demand in an interval of its choice.
     difference = (inputs[substation][:-1] - shared.net).sum()
@@ -272,7 +296,6 @@ def _compute(
     values.append(concatenate([difference, has_meter]).data)
     opened = yield from mpc.open_words(add_pads(mpc, mailbox, outputs, values, _PAD_LABEL))
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
-    reasons = [*(rejected.get(client, "") for client in clients.values()), ""]
     return [
         PaddedOutput(
             client=client,
@@ -324,19 +347,23 @@ def open_result(
         for row, entry in enumerate(entries)
     ]
     difference, has_meter = seeds[last.client].remove_pads(last.padded, _PAD_LABEL)
+    table = RateTable(terms)
     totals = PeriodTotals(
-        tuple(_unpad(terms, entry, seeds[entry.client]) for entry in entries),
+        tuple(_unpad(table, row, e, seeds[e.client]) for row, e in enumerate(entries)),
         {m.name: e.missing for m, e in zip(terms.members, entries, strict=True) if e.missing},
         Reconciliation(difference, None) if has_meter else None,
     )
     return OpenedResult(totals, proofs)
 
 
-def _unpad(terms: BillingTerms, entry: PaddedOutput, seeds: Seeds) -> Totals:
-    scale = program.total_scale(terms)
-    *values, count = seeds.remove_pads(entry.padded, _PAD_LABEL)
-    estimated = min(max(count, 0), terms.horizon.interval_count)
-    return Totals(*[*((2 * value + scale) // (2 * scale) for value in values), estimated])
+def _unpad(table: RateTable, member: int, entry: PaddedOutput, seeds: Seeds) -> Totals:
+    scale, rates = program.total_scale(table.terms), table.of_member(member)
+    *scaled, count = seeds.remove_pads(entry.padded, _PAD_LABEL)
+    values = [(2 * value + scale) // (2 * scale) for value in scaled]
+    width = len(BASIC_TOTALS) + len(rates.amounts)
+    parts = [values[first : first + width] for first in range(0, len(values), width)]
+    count_max = table.terms.horizon.interval_count * len(rates.by_connection)
+    return Totals.from_parts(parts, rates.amounts, min(max(count, 0), count_max))
 
 
 def open_proof(terms: BillingTerms, member: str, proof: Proof) -> Totals:
@@ -364,5 +391,6 @@ def open_proof(terms: BillingTerms, member: str, proof: Proof) -> Totals:
     ):
         problem = "is not opened by the seeds that the parties have signed for"
     else:
-        return _unpad(terms, entry, seeds)
+        row = [known.name for known in terms.members].index(member)
+        return _unpad(RateTable(terms), row, entry, seeds)
     raise InputError([Finding("signed result", problem)])

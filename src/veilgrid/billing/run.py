@@ -169,8 +169,6 @@ def bill(
             InputFile(*_read_source(addresses, "addresses")), names, diagnostics
         )
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
-    if price_rule and parties:
-        raise InputError([Finding("--parties", "needs a fixed community price")])
     if not parties:
         totals = compute_totals(terms, series, substation_kwh)
         return with_addresses(make_bill(terms, totals, warnings=warnings), address_by_member)

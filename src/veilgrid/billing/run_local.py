@@ -51,7 +51,9 @@ class RoleArguments(msgspec.Struct, frozen=True):
     Attributes
     ----------
     readings
-        By member, its net demand in kWh as float64 bytes, and its number of estimated intervals.
+        By connection, its net demand in kWh as float64 bytes, and its number of estimates.
+    two_way
+        By connection, its `MeterSeries.two_way_kwh` as float64 bytes, if it has any.
     substation
         The substation's readings in kWh as float64 bytes; only the operator has them.
     """
@@ -61,6 +63,7 @@ class RoleArguments(msgspec.Struct, frozen=True):
     signing_key: bytes
     decryption_key: bytes = msgspec.field(default=b"", name="box_key")
     readings: dict[str, tuple[bytes, int]] = {}
+    two_way: dict[str, bytes] = {}
     substation: bytes | None = None
 
 
@@ -89,11 +92,12 @@ def build_role(
         "randomness": randomness,
     }
     if me == MEMBERS:
+        two_way = {name: np.frombuffer(data) for name, data in arguments.two_way.items()}
         readings = {
-            member: MeterSeries(np.frombuffer(data), estimated)
-            for member, (data, estimated) in arguments.readings.items()
+            name: MeterSeries(np.frombuffer(data), estimated, two_way.get(name))
+            for name, (data, estimated) in arguments.readings.items()
         }
-        missing = [member.name for member in terms.members if member.name not in readings]
+        missing = [c.name for c in terms.connections() if c.name not in readings]
         return member_machine(terms, roster, readings, missing=missing, **common)
     common["records"] = records
     if me == OPERATOR:
@@ -138,6 +142,11 @@ def assign_roles(
         member: (np.asarray(values.net_kwh, np.float64).tobytes(), values.estimated_intervals)
         for member, values in readings.items()
     }
+    two_way = {
+        name: np.asarray(values.two_way_kwh, np.float64).tobytes()
+        for name, values in readings.items()
+        if values.two_way_kwh is not None
+    }
     substation_data = (
         None if substation_kwh is None else np.asarray(substation_kwh, np.float64).tobytes()
     )
@@ -147,7 +156,9 @@ def assign_roles(
             for party in parties
         },
         OPERATOR: RoleArguments(terms, roster, signing_keys[OPERATOR], substation=substation_data),
-        MEMBERS: RoleArguments(terms, roster, signing_keys[MEMBERS], readings=series),
+        MEMBERS: RoleArguments(
+            terms, roster, signing_keys[MEMBERS], readings=series, two_way=two_way
+        ),
     }
 
 

@@ -87,6 +87,12 @@ class Totals(msgspec.Struct, frozen=True, omit_defaults=True):
     fee_amount: int | None = None
     parts: "tuple[Totals, ...]" = ()
 
+    def values(self) -> list[int | None]:
+        """Return all energies and amounts, followed by those of the parts."""
+        own = [getattr(self, name) for name in BASIC_TOTALS]
+        own += [self.received_amount, self.supplied_amount, self.fee_amount]
+        return [*own, *(value for part in self.parts for value in part.values())]
+
     @classmethod
     def from_parts(
         cls, parts: Sequence[Sequence[int]], amounts: Sequence[str], estimated_intervals: int

@@ -3,24 +3,25 @@
 The *terms* are the public prices, fees and members of the billing period. The signed result
 (``proof``) exists if MPC parties computed the member's totals. Among the totals, ``drawn`` and
 ``fed_in`` are the metered import and export, and ``received`` and ``supplied`` are the parts that
-were shared within the energy community. The amount ``alone`` is the cost without the community.
+were shared within the energy community. The amount ``alone`` is the baseline of the saving.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 import msgspec
 import numpy as np
 
 from veilgrid.billing.protocol import open_proof
-from veilgrid.billing.rates import RateTable
+from veilgrid.billing.rates import MemberRates, RateTable
 from veilgrid.billing.statements import (
     ENERGY_ITEMS,
     Statement,
     energy_cost,
     make_statement,
 )
-from veilgrid.billing.terms import BillingTerms
-from veilgrid.billing.totals import MICRO, MeterSeries, to_micro
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms
+from veilgrid.billing.totals import BASIC_TOTALS, MICRO, MeterSeries, Totals
 from veilgrid.errors import InputError
 
 _TOLERANCE = 2
@@ -42,35 +43,57 @@ class Verification:
 
 
 def verify_statement(
-    statement: Statement, terms: BillingTerms, series: MeterSeries | None = None
+    statement: Statement,
+    terms: BillingTerms,
+    series: MeterSeries | Mapping[str, MeterSeries] | None = None,
 ) -> Verification:
-    """Check a statement. ``series`` holds the member's own readings, if they are at hand."""
+    """Check a statement.
+
+    ``series`` holds the member's own readings, if they are at hand. A member with several meters
+    gives them by the names of its connections.
+    """
     result, names = Verification(), [member.name for member in terms.members]
     if statement.terms != terms.digest() or statement.member not in names:
         result.problems.append("the statement was not issued under these terms")
         return result
-    row = names.index(statement.member)
-    result.record(_check_amounts(statement, terms, row), "the amounts follow from the totals")
+    table = RateTable(terms)
+    rates = table.of_member(names.index(statement.member))
+    if not _has_form(statement.totals, rates):
+        result.problems.append("the totals do not add up, or lack the form that the terms call for")
+        return result
+    result.record(_check_amounts(statement, terms, rates), "the amounts follow from the totals")
+    if rates.amounts:
+        success = "the prices of the shared energy lie within the range that the terms allow"
+        result.record(_check_prices(statement.totals, table, rates), success)
     if terms.party_keys:
         result.record(_check_proof(statement, terms), "the parties have signed these totals")
     else:
         result.unchecked.append(
-            "the shared energy: the bill was computed in plaintext, so it has no signed result"
+            f"the shared energy{' and its exact price' if rates.amounts else ''}: the bill was "
+            "computed in plaintext, so it has no signed result"
         )
     if series is None:
         result.unchecked.append("the energy drawn and fed in: pass your readings with --readings")
     else:
-        problems = _check_readings(statement, terms, series.net_kwh * terms.membership_mask()[row])
+        by_name = series if isinstance(series, Mapping) else {statement.member: series}
+        problems = _check_readings(statement, table, rates, by_name)
         result.record(problems, "the energy drawn and fed in matches your readings")
     if statement.corrects or statement.previous_cents:
         result.unchecked.append(f"the amount billed before: compare it with {statement.corrects}")
     return result
 
 
-def _check_amounts(statement: Statement, terms: BillingTerms, row: int) -> list[str]:
+def _has_form(totals: Totals, rates: MemberRates) -> bool:
+    """Return whether the totals have the member's amounts and VAT classes, and are their sum."""
+    names, parts = (*BASIC_TOTALS, *rates.amounts), totals.parts or (totals,)
+    values = [[getattr(part, name) or 0 for name in names] for part in parts]
+    rebuilt = Totals.from_parts(values, rates.amounts, totals.estimated_intervals)
+    return len(parts) == len(rates.vat_classes) and rebuilt == totals
+
+
+def _check_amounts(statement: Statement, terms: BillingTerms, rates: MemberRates) -> list[str]:
     totals, problems = statement.totals, []
     energy_cents = sum(map(statement.cents, (*ENERGY_ITEMS, "rounding")))
-    rates = RateTable(terms).of_member(row)
     if abs(energy_cents - energy_cost(terms, rates, totals)) > 1:
         problems.append("the cost of energy is more than a cent away from its exact value")
     identity = {"number": statement.number, "member": statement.member, "terms": statement.terms}
@@ -84,9 +107,38 @@ def _check_amounts(statement: Statement, terms: BillingTerms, row: int) -> list[
         )
         if stated != correct:
             problems.append(f"the amount {name} is {stated:.2f}, but should be {correct:.2f}")
-    for part, whole in ((totals.received, totals.drawn), (totals.supplied, totals.fed_in)):
-        if not -_TOLERANCE <= part <= whole + _TOLERANCE:
-            problems.append("the shared energy exceeds the metered energy, or is negative")
+    pairs = [(p.received, p.drawn) for p in totals.parts or (totals,)]
+    pairs += [(p.supplied, p.fed_in) for p in totals.parts or (totals,)]
+    if not all(-_TOLERANCE <= shared <= metered + _TOLERANCE for shared, metered in pairs):
+        problems.append("the shared energy exceeds the metered energy, or is negative")
+    return problems
+
+
+def _check_prices(totals: Totals, table: RateTable, rates: MemberRates) -> list[str]:
+    """Check the amounts at varying prices against the lowest and the highest possible price.
+
+    Both the price and its difference from the tariff are bounded. Under the dynamic price, the
+    latter shows that sharing was no worse than the tariff, even without a signed result.
+    """
+    highest = table.sell + table.spread_units() / 10**PRICE_DECIMALS
+    problems = []
+    for name in rates.amounts:
+        is_credit = name == "supplied_amount"
+        energy = totals.supplied if is_credit else totals.received
+        value = totals.supplied_value if is_credit else totals.received_value
+        columns = []
+        for own in rates.by_connection.values():
+            prices = own.of_amount(name)
+            ends = [np.where(np.isnan(prices), end, prices) for end in (table.sell, highest)]
+            columns.append(np.array([*ends, own.sell if is_credit else own.buy])[:, own.is_billed])
+        low, high, tariff = np.concatenate(columns, axis=1)
+        slack = 2 * _TOLERANCE * len(rates.vat_classes) * (1 + np.abs([low, high, tariff]).max())
+        amount = getattr(totals, name)
+        if not all(
+            energy * (low - base).min() - slack <= rest <= energy * (high - base).max() + slack
+            for rest, base in ((amount, 0.0), (amount - value, tariff))
+        ):
+            problems.append(f"no prices that the terms allow give the total {name}")
     return problems
 
 
@@ -104,21 +156,30 @@ def _check_proof(statement: Statement, terms: BillingTerms) -> list[str]:
     return [f"the parties have signed other totals: {', '.join(different)}"] if different else []
 
 
-def _check_readings(statement: Statement, terms: BillingTerms, net_kwh: np.ndarray) -> list[str]:
-    net_kwh = to_micro(net_kwh) / MICRO
-    drawn, fed_in = net_kwh.clip(min=0), (-net_kwh).clip(min=0)
-    totals, currency = statement.totals, terms.currency
-    comparisons = (
-        ("energy drawn", totals.drawn, drawn, "kWh"),
-        ("energy fed in", totals.fed_in, fed_in, "kWh"),
-        ("tariff value of the energy drawn", totals.drawn_value, drawn * terms.buy, currency),
-        ("tariff value of the energy fed in", totals.fed_in_value, fed_in * terms.sell, currency),
-    )
-    problems = [
-        f"the {label} is {stated / MICRO:.6f} {unit}, but your readings give {metered.sum():.6f}"
-        for label, stated, metered, unit in comparisons
-        if abs(stated - metered.sum() * MICRO) > _TOLERANCE
-    ]
+def _check_readings(
+    statement: Statement, table: RateTable, rates: MemberRates, series: Mapping[str, MeterSeries]
+) -> list[str]:
+    terms, totals, problems = table.terms, statement.totals, []
+    sums = np.zeros((len(rates.vat_classes), 4))
+    for row, own in rates.by_connection.items():
+        if (meter := series.get(table.connections[row].name)) is not None:
+            drawn, fed_in = meter.directions(is_separate=terms.separate_directions)
+            values = np.array([drawn, fed_in, drawn * own.buy, fed_in * own.sell])
+            sums += [(values * own.mask(vat_class)).sum(axis=1) for vat_class in rates.vat_classes]
+    labels = ["energy drawn", "energy fed in"]
+    labels += [f"tariff value of the {label}" for label in labels]
+    units = ("kWh", "kWh", terms.currency, terms.currency)
+    for vat_class, part, metered in zip(
+        rates.vat_classes, totals.parts or (totals,), sums, strict=True
+    ):
+        rate = f" at {vat_class.charges:g} % VAT" if totals.parts else ""
+        stated = (part.drawn, part.fed_in, part.drawn_value, part.fed_in_value)
+        problems += [
+            f"the {label}{rate} is {billed / MICRO:.6f} {unit}, "
+            f"but your readings give {own_sum / MICRO:.6f}"
+            for label, billed, own_sum, unit in zip(labels, stated, metered, units, strict=True)
+            if abs(billed - own_sum) > _TOLERANCE
+        ]
     if problems and totals.estimated_intervals:
         problems.append("the statement rests on estimates; ask the operator for a correction")
     return problems
