@@ -25,9 +25,12 @@ from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_revisions
 from veilgrid.deploy.daily import member
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.service.bill_tables import SubstationMeter, read_member_shares
+from veilgrid.deploy.service.billing.bill_tables import SubstationMeter, read_member_shares
+from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
+from veilgrid.deploy.service.billing.terms_check import (
+    site_rejection_reason,
+)
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.periods import make_bill_job, period_of, site_rejection_reason
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.tables.reader import Diagnostics
 from veilgrid.web.processes import ProcessMonitor
@@ -130,7 +133,7 @@ def totals_of(bill):
 
 def test_the_terms_have_the_shares_the_memberships_and_prices_for_the_missed_day(week):
     terms = week.bills[0].terms
-    assert [msgspec.structs.astuple(member) for member in terms.members] == [
+    assert [msgspec.structs.astuple(member)[:4] for member in terms.members] == [
         ("home-1", 0.4, 0, 97),
         ("home-2", 0.0, 0, 97),
         ("home-3", 0.3, 0, 97),
@@ -292,7 +295,7 @@ def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
 
 def test_prices_are_not_carried_over_more_than_a_week(anna):
     directory, later = Directory(anna), MONDAY + timedelta(9)
-    inputs, sites = recorded = directory.days[MONDAY]
+    inputs, sites, _ = recorded = directory.days[MONDAY]
     directory.days[later] = type(recorded)(replace(inputs, horizon=horizon_of(later)), sites)
     diagnostics = Diagnostics()
     assert make_bill_job(directory, period_of(anna.deployment, MONDAY), diagnostics).terms.period()

@@ -1,32 +1,43 @@
 """Billing in a deployment with a corrupt operator or member, with all services in memory."""
 
 import math
+import os
 import shutil
 from dataclasses import replace as replace_field
 from datetime import date, timedelta
 
+import msgspec
 import numpy as np
 import pytest
 from msgspec.structs import replace
 
 from tests.support.billing_service import BUSES, PARTIES, BillingService
 from veilgrid.billing.archive import load_revisions
-from veilgrid.billing.terms import Member
+from veilgrid.billing.terms import Assignment, Member
+from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record, save_record
-from veilgrid.deploy.service import bill_runs
-from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
-from veilgrid.deploy.service.bill_messages import Account, StatementDelivery
-from veilgrid.deploy.service.bills import Archive, PeriodRecord, PeriodRecords, check_delivery
+from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.service.billing import bill_runs, bill_site
+from veilgrid.deploy.service.billing.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
+from veilgrid.deploy.service.billing.bill_messages import Account, StatementDelivery
+from veilgrid.deploy.service.billing.bills import (
+    Archive,
+    PeriodRecord,
+    PeriodRecords,
+    check_delivery,
+)
+from veilgrid.deploy.service.billing.periods import (
+    make_bill_job,
+    period_of,
+)
+from veilgrid.deploy.service.billing.terms_check import (
+    party_rejection_reason,
+    site_rejection_reason,
+)
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import SiteStatus
 from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.periods import (
-    make_bill_job,
-    party_rejection_reason,
-    period_of,
-    site_rejection_reason,
-)
 from veilgrid.deploy.state import BILLING_RETENTION_DAYS
 from veilgrid.errors import SetupError
 from veilgrid.machine import Send
@@ -120,6 +131,7 @@ ANNA, PHANTOM = Account("anna-site", "home-1"), Account("site-1", "nowhere")
         (lambda job: with_axis(job, time_zone="Africa/Cairo"), "whole days"),
         (lambda job: with_axis(job, time_zone="Nowhere"), "time axis is invalid"),
         (lambda job: with_terms(job, power_max_kw=0.5), "bound on readings"),
+        (lambda job: with_terms(job, members=job.terms.members[::-1]), "another order"),
     ],
 )
 def test_sites_and_parties_reject_terms_that_single_out_readings(template, forge, reason):
@@ -147,6 +159,100 @@ def test_missed_daily_inputs_block_no_bill_and_the_other_checks_remain(template)
         del party.days[day]
         assert party_rejection_reason(party, job) == ""
         assert party_rejection_reason(party, with_member(job, PHANTOM, 5, 6))
+
+
+@pytest.mark.parametrize("account", [PHANTOM, Account("eve-site", "home-6")])
+@pytest.mark.parametrize("missed", [[DAY], [NEXT], [DAY, NEXT]])
+def test_withheld_days_admit_no_account_that_no_stored_day_lists(template, account, missed):
+    """With one such account for each interval, one bill would reveal all of anna's readings."""
+    site, party = weekly(template, "anna-site"), weekly(template, PARTIES[0])
+    for directory in (site, party):
+        directory.days[date(2026, 10, 18)] = directory.days[DAY]
+        directory.days = {day: d for day, d in directory.days.items() if day not in missed}
+    operator = weekly(template, "operator")
+    operator.days[date(2026, 10, 18)] = operator.days[DAY]  # It has missed the days between.
+    job = make_bill_job(operator, period_of(operator.settings.deployment, DAY))
+    assert site_rejection_reason(site, job, LATER_S) == party_rejection_reason(party, job) == ""
+    for first, end in ((0, 120), (0, 24), (72, 120)):
+        forged = with_member(job, account, first, end)
+        assert "probe was not a member" in site_rejection_reason(site, forged, LATER_S)
+        assert "probe was not a member" in party_rejection_reason(party, forged)
+
+
+def test_a_new_member_accepts_accounts_that_ended_before_its_own_began(template):
+    job, site = weekly_job(template), weekly(template, "anna-site")
+    del site.days[DAY]
+    anna, *others = job.terms.members
+    stranger = {"home-6": Account("eve-site", "home-6")}
+
+    def reason(anna_first, stranger_end):
+        members = (Member("home-6", 1.0, 0, stranger_end), *others, replace(anna, first=anna_first))
+        forged = replace(with_terms(job, members=members), accounts=job.accounts | stranger)
+        return site_rejection_reason(site, forged, LATER_S)
+
+    assert reason(24, 24) == ""
+    assert "home-6 was not a member on 2026-10-22" in reason(0, 24)
+    assert "home-6 was not a member on 2026-10-23" in reason(24, 48)
+
+
+def test_a_site_rejects_a_change_to_any_field_of_the_terms(template):
+    job, site = weekly_job(template), weekly(template, "anna-site")
+    spike = (9.0, *[0.0] * 47)
+    anna, *others = job.terms.members
+    single_hour = replace(anna, assignments=(Assignment("home-1", 5, 6, 1.0),))
+    changes = {
+        "members": (single_hour, *others),
+        "horizon": replace_field(job.terms.horizon, interval_count=24),
+        "key": "static",
+        "price_rule": "mean",
+        "share_total": 9.0,
+        "party_keys": job.terms.party_keys[::-1],
+        "producers": ("home-1",),
+    }
+    for name, value in msgspec.structs.asdict(job.terms).items():
+        if name not in changes:  # A field that is added later is tried as well.
+            by_type = {str: "other", tuple: spike, float: 2.0, bool: not value}
+            changes[name] = by_type[type(value)]
+        assert site_rejection_reason(site, with_terms(job, **{name: changes[name]}), LATER_S), name
+
+
+def test_readings_beyond_the_connection_are_not_billed(street, monkeypatch):
+    """Dora's process skips its own check, so the parties have to find the 16 kW on shares."""
+    for path in street.home.glob("*/deployment.toml"):
+        path.write_text(set_toml_keys(path.read_text(), {"member_power_max_kw": "15"}))
+    honest = bill_site.load_local_readings
+
+    def load(directory, *arguments):
+        is_dora = directory.settings.node == "dora-site"
+        return (
+            {"home-4": MeterSeries(np.full(24, -16.0))}
+            if is_dora
+            else honest(directory, *arguments)
+        )
+
+    monkeypatch.setattr(bill_site, "load_local_readings", load)
+    street.start(*street.nodes(), "dora-site")
+    street.run(5)
+    dora = revisions(street, "dso")[0].statements[3]
+    assert (dora.missing, dora.totals.fed_in) == ("out of range", 0)
+
+
+def test_a_bill_is_on_the_disk_before_the_record_that_says_so(street, monkeypatch):
+    flushed, at_record, save = set(), [], PeriodRecords.save
+    monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.add(os.fstat(descriptor).st_ino))
+
+    def save_and_check(records, label, record):
+        for host, is_closed in (("dso", record.billed_versions), ("anna", record.stored_revisions)):
+            bills = street.home / host / "plans" / "bills"
+            if is_closed and bills.exists():
+                at_record.extend(p.stat().st_ino in flushed for p in (bills, *bills.rglob("*")))
+        save(records, label, record)
+
+    monkeypatch.setattr(PeriodRecords, "save", save_and_check)
+    street.start(*street.nodes(), "dora-site")
+    street.run(5)
+    assert len(at_record) > 20
+    assert all(at_record)
 
 
 def test_a_party_that_missed_a_replan_accepts_its_prices(template):

@@ -22,8 +22,8 @@ from tests.support.community import veilgrid
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
 from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.service.bill_status import RunStatus, status_path
-from veilgrid.deploy.service.bills import Archive
+from veilgrid.deploy.service.billing.bill_status import RunStatus, status_path
+from veilgrid.deploy.service.billing.bills import Archive
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Message

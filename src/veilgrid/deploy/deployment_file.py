@@ -43,6 +43,8 @@ DAILY_INPUTS_PORT_OFFSET: Final = 250
 SERVICE_OFFSET: Final = 750
 """Default offset of a process's port for real-time control and billing from its planning port."""
 GROUP_SIZE_MIN: Final = 3
+POWER_LIMIT_KW: Final = 100_000
+"""The largest value of ``member_power_max_kw``."""
 FORMAT: Final = 1
 DEPLOYMENT_FILE: Final = "deployment.toml"
 INPUTS_FILE: Final = "inputs.toml"
@@ -126,7 +128,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     min_group_size
         No sum over fewer site processes is revealed.
     member_power_max_kw
-        The largest import or export for each bus that a member may put into a sum.
+        The largest import or export for each bus that a member may put into a sum or a bill.
+        It also bounds the range of power that a member declares for a plan.
     signal_period_s, signal_noise_kw
         The time between two live signals, and the standard deviation of the noise that is added to
         the community's demand before it is cleared.
@@ -141,6 +144,11 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
         The billing rules, written as the options of ``veilgrid bill``. The sharing key is the rule
         that allocates feed-in to consumers; its value ``repeated`` is water-filling.
+    shared_only, separate_directions
+        Whether bills leave the energy that is not shared to the members' suppliers, and whether
+        import and feed-in within one interval both count instead of being netted.
+    share_grid_energy
+        Whether a battery may feed in energy that it has charged from the grid.
     billing_period, billing_wait_hours
         What one bill covers, and how long after its end it waits for missing readings.
     changing_sources
@@ -181,6 +189,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     vat_percent: float = 0.0
     sharing_key: Literal["pro-rata", "static", "hybrid", "repeated"] = "pro-rata"
     currency: str = ""
+    shared_only: bool = False
+    separate_directions: bool = False
+    share_grid_energy: bool = True
     billing_period: Literal["month", "week", "day"] = "month"
     billing_wait_hours: float = 48.0
     hosted_members: tuple[str, ...] = ()
@@ -311,7 +322,7 @@ def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Ite
     if deployment.min_group_size < GROUP_SIZE_MIN:
         advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
         yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)
-    if not 1 <= deployment.member_power_max_kw <= 100_000:
+    if not 1 <= deployment.member_power_max_kw <= POWER_LIMIT_KW:
         problem = f"is {deployment.member_power_max_kw:g}"
         yield Finding(f"{where}, key member_power_max_kw", problem, "give 1 to 100000")
     for key, lowest, highest in (("signal_period_s", 1, 900), ("signal_noise_kw", 0, 100)):

@@ -16,8 +16,8 @@ from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
 from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.service.bill_status import RunState, RunStatus, status_path
-from veilgrid.deploy.service.periods import period_of
+from veilgrid.deploy.service.billing.bill_status import RunState, RunStatus, status_path
+from veilgrid.deploy.service.billing.periods import period_of
 from veilgrid.deploy.settings import Settings
 from veilgrid.plan.schemes import uses_mpc
 from veilgrid.report.statements import days_text, period_text

@@ -15,13 +15,16 @@ import json
 import os
 from collections import Counter
 from pathlib import Path
+from typing import Any, get_args
 
 import click
 from click.core import ParameterSource
 
+from veilgrid.billing.sharing import SharingKey
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.daily.sources import inputs_text
+from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
 from veilgrid.deploy.enrolment import (
     BUNDLE_SUFFIX,
     BUNDLES_FOLDER,
@@ -127,7 +130,45 @@ _MASKED_WARNING = (
     "--community-price",
     default="",
     metavar="PRICE",
-    help='Price of shared energy, such as "0.12 EUR/kWh"; turns on live control and billing.',
+    help="Price of shared energy: dynamic (recommended), mean, or a fixed price such as "
+    '"0.12 EUR/kWh". It turns on live control and billing.',
+)
+@click.option(
+    "--network-fee",
+    default="",
+    metavar="PRICE",
+    help='Fee on shared energy, which its receiver pays, such as "3 ct/kWh".',
+)
+@click.option(
+    "--key",
+    "sharing_key",
+    type=click.Choice(get_args(SharingKey)),
+    help="Rule that allocates the feed-in to the members. Default: pro-rata.",
+)
+@click.option(
+    "--shared-only",
+    is_flag=True,
+    help="Bill only shared energy and fees; each member's supplier bills the rest.",
+)
+@click.option(
+    "--no-grid-energy-sharing",
+    is_flag=True,
+    help="Keep batteries from feeding in energy that they have charged from the grid.",
+)
+@click.option(
+    "--max-power",
+    "member_power_max_kw",
+    type=click.FloatRange(1, POWER_LIMIT_KW),
+    metavar="KW",
+    help="Power of the largest member's connection in kW. It bounds each member's readings, live "
+    "offers and declared range. Default: 1000.",
+)
+@click.option(
+    "--hosted",
+    multiple=True,
+    metavar="BUS",
+    help="Bus of a member without a computer, which is billed from the grid operator's meter "
+    "files; may be repeated. Default: none with --request, and otherwise all customers.",
 )
 @click.option(
     "--next-day", is_flag=True, help="Load the day of --scenario into the existing deployment DIR."
@@ -160,6 +201,7 @@ def init(
     next_day: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
+    **rules: Any,
 ) -> int:
     """Create the folder DIR of a new deployment: participants, keys, certificates and policy.
 
@@ -205,6 +247,8 @@ def init(
     if (prices or community_price) and not has_daily_inputs:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
         raise InputError([Finding("--prices" if prices else "--community-price", problem)])
+    services = _services(context, loaded, community_price, rules, requested)
+    warnings += print_warnings(_price_warnings(loaded, services))
     spec = scaffold.DeploymentSpec(
         name=name or folder.absolute().name,
         scenario=_scenario_reference(scenario, folder),
@@ -221,7 +265,7 @@ def init(
         scenario_files_for=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
         inputs_text=inputs_text(prices) if has_daily_inputs else "",
-        services=_services(loaded, community_price, operator_runs_sites=not requests),
+        services=services,
         gate_closure_time=closes,
         zone=zone,
         ledger=ledger,
@@ -254,9 +298,9 @@ def _next_day(
     """Write another day into the folder; keys, processes and addresses stay."""
     allowed = ("folder", "scenario", "next_day", "prices", "seed", "as_json")
     findings = [
-        Finding(f"--{name.replace('_', '-')}", "is for a new deployment", "leave it out")
-        for name in context.params
-        if name not in allowed and context.get_parameter_source(name) == ParameterSource.COMMANDLINE
+        Finding(option, "is for a new deployment", "leave it out")
+        for name, option in _given_options(context).items()
+        if name not in allowed
     ]
     if context.get_parameter_source("scenario") != ParameterSource.COMMANDLINE:
         findings.append(Finding("--scenario", "is not given", "name the next day, or its folder"))
@@ -297,25 +341,62 @@ def _next_day(
     return 0
 
 
-def _services(scenario: Scenario, price: str, *, operator_runs_sites: bool) -> dict[str, object]:
+def _given_options(context: click.Context) -> dict[str, str]:
+    """Return the options on the command line, by the name of their parameter."""
+    return {
+        parameter.name: parameter.opts[0]
+        for parameter in context.command.params
+        if parameter.name
+        and context.get_parameter_source(parameter.name) == ParameterSource.COMMANDLINE
+    }
+
+
+def _services(
+    context: click.Context,
+    scenario: Scenario,
+    price: str,
+    rules: dict[str, Any],
+    requested: list[ProcessEntry],
+) -> dict[str, Any]:
     """Return the keys of ``deployment.toml`` that turn real-time control and billing on.
 
     These services listen ``service_offset`` above each process's port. ``hosted_members`` are the
     customers whose sites run on the operator's host.
     """
     if not price:
+        if given := [option for name, option in _given_options(context).items() if name in rules]:
+            raise InputError(Finding(option, "needs --community-price") for option in given)
         return {}
-    from veilgrid.billing.terms_input import parse_amount
-
-    parse_amount(price, "--community-price", scenario.currency, per_kwh=True)
+    taken = {bus for entry in requested for bus in entry.buses}
     customers = [str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"]
+    vacant = [bus for bus in customers if bus not in taken]
+    if unknown := [bus for bus in rules["hosted"] if bus not in vacant]:
+        advice = f"choose from {', '.join(vacant)}" if vacant else ""
+        problem = "is not a customer's bus without a process of its own"
+        raise InputError(Finding(f"--hosted {bus}", problem, advice) for bus in unknown)
+    optional = ("network_fee", "sharing_key", "shared_only", "member_power_max_kw")
     return {
         "service_offset": SERVICE_OFFSET,
         "community_price": price,
         "currency": scenario.currency,
         "billing_period": "month",
-        "hosted_members": customers if operator_runs_sites else [],
+        "hosted_members": list(dict.fromkeys(rules["hosted"])) or ([] if requested else customers),
+        **{key: rules[key] for key in optional if rules[key]},
+        **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),
     }
+
+
+def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Finding]:
+    """Check the price and the fee, and compare them with the scenario's tariff."""
+    if not services:
+        return []
+    from veilgrid.billing.rates import price_warnings
+    from veilgrid.billing.terms_input import parse_amount, parse_community_price
+
+    currency = scenario.currency
+    price, rule = parse_community_price(services["community_price"], currency)
+    fee = parse_amount(services.get("network_fee", ""), "--network-fee", currency, per_kwh=True)
+    return price_warnings(scenario.buy / 1e3, scenario.sell / 1e3, price, rule, fee, currency)
 
 
 def _default_scheme(*, needs_sealed: bool) -> str:
@@ -403,6 +484,11 @@ def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEn
         )
     if spec.services:
         click.echo(f"live control and billing use the port {SERVICE_OFFSET} above each listed port")
+        if "member_power_max_kw" not in spec.services:
+            click.echo(
+                "members' readings and offers are bounded only by 1000 kW; set "
+                "member_power_max_kw (--max-power) to the power of the largest connection"
+            )
     elif spec.inputs_text:
         click.echo("live control and billing are off; --community-price turns them on")
     if spec.ledger == "cometbft":

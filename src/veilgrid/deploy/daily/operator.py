@@ -141,8 +141,10 @@ class DailyInputsService:
         processes = announced_deployment(settings, inputs).process
         absent = [bus for entry in processes if entry.node in excluded for bus in entry.buses]
         reserve_kw = dict.fromkeys(absent, settings.deployment.absent_reserve_kw)
+        deployment = settings.deployment
+        power_max_kw = deployment.member_power_max_kw if deployment.service_offset else math.inf
         encoded_parameters = build_public_parameters(
-            typical, base_parameters, inputs, sites, reserve_kw
+            typical, base_parameters, inputs, sites, reserve_kw, power_max_kw
         ).encode()
         daily_inputs = DailyInputs(
             inputs=inputs, encoded_parameters=encoded_parameters, excluded=excluded

@@ -106,6 +106,7 @@ def build_public_parameters(
     inputs: OperatorInputs,
     sites: Sequence[DeclaredSite],
     reserve_kw: Mapping[str, float] | None = None,
+    power_max_kw: float = math.inf,
 ) -> PublicParametersFile:
     """Return the public parameters of a run; a bus without a declaration has no devices in them.
 
@@ -115,9 +116,20 @@ def build_public_parameters(
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
     in for the site's devices, which the operator does not know. The network limits keep room for
     an import or export of ``reserve_kw`` at the buses whose demand is unknown.
+
+    One large range would weaken the penalties of all sites. No site can vary its net demand by more
+    than twice its connection's power, so a range counts only that far. That power is the rating of
+    the branch that feeds the bus, and at most ``power_max_kw``.
     """
+    rating_mw = {str(branch.child): branch.rating_mva for branch in typical.network.branches}
     proxy_generators = tuple(
-        Generator(name=site.name, bus=BusId(site.name), p_max_mw=site.range_mw)
+        Generator(
+            name=site.name,
+            bus=BusId(site.name),
+            p_max_mw=min(
+                site.range_mw, 2 * rating_mw.get(site.name, math.inf), 2e-3 * power_max_kw
+            ),
+        )
         for site in sites
         if site.range_mw
     )

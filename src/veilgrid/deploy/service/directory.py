@@ -34,11 +34,11 @@ class RecordedDay(NamedTuple):
 def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) -> list[str]:
     """Return those buses of a site process that belong to members, leaving out vacant ones."""
     return [
-        bus for bus in buses if not _is_run_by_operator(node) or bus in deployment.hosted_members
+        bus for bus in buses if not is_run_by_operator(node) or bus in deployment.hosted_members
     ]
 
 
-def _is_run_by_operator(node: str) -> bool:
+def is_run_by_operator(node: str) -> bool:
     """Return whether the operator runs a site process and holds its keys."""
     return node.removeprefix("site-").isdecimal()
 
@@ -125,10 +125,10 @@ class Directory:
         do not hide a member with its own keys, and neither does a name that is no current site.
         """
         minimum = self.settings.deployment.min_group_size
-        if all(map(_is_run_by_operator, sites)):
+        if all(map(is_run_by_operator, sites)):
             return minimum
         current = self.current_sites()
-        return minimum + sum(_is_run_by_operator(site) or site not in current for site in sites)
+        return minimum + sum(is_run_by_operator(site) or site not in current for site in sites)
 
     def peers(self) -> list[Peer]:
         """Return this process's peers for the services; sites do not connect to each other."""

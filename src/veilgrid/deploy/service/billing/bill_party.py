@@ -1,17 +1,15 @@
 """Billing in an MPC party: check a run that the operator announces, and compute it on shares."""
 
-from typing import Any, Final
+from typing import Any
 
 from veilgrid.billing.machines import PartyMachine
 from veilgrid.deploy.node.sealed_roles import derive_decryption_key
-from veilgrid.deploy.service.bill_messages import BillJob
+from veilgrid.deploy.service.billing.bill_messages import BillJob
+from veilgrid.deploy.service.billing.terms_check import party_rejection_reason
 from veilgrid.deploy.service.jobs import JobHost
-from veilgrid.deploy.service.periods import party_rejection_reason
-from veilgrid.files import PRIVATE_FOLDER, write_file
+from veilgrid.deploy.state import LAST_BILLING_RUN, StateError
 from veilgrid.machine import Effect, Machine, NodeId
 from veilgrid.secret import SystemRandomness
-
-_LAST_BILL_FILE: Final = "last-billing-run"
 
 
 class PartyBilling:
@@ -34,14 +32,13 @@ class PartyBilling:
 
         After a restart, a replayed run would let the operator reuse the sites' submissions.
         """
-        path = self._host.settings.state_folder / _LAST_BILL_FILE
+        state = self._host.settings.state
         try:
-            if path.exists() and job.issued_s <= float(path.read_text(encoding="ascii")):
+            if job.issued_s <= (state.load(LAST_BILLING_RUN, float) or 0.0):
                 return "the operator has announced a run that is not newer than the last one"
-            path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-            write_file(path, repr(job.issued_s).encode(), durable=True)
-        except (OSError, ValueError) as error:
-            return f"{path} cannot be used ({error})"
+            state.save(LAST_BILLING_RUN, job.issued_s)
+        except StateError as error:
+            return str(error)
         return ""
 
     def _bill_machine(self, job: BillJob) -> Machine:

@@ -12,9 +12,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from veilgrid.billing.machines import member_machine
-from veilgrid.deploy.service.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
-from veilgrid.deploy.service.bill_messages import BillJob, StatementDelivery
-from veilgrid.deploy.service.bills import (
+from veilgrid.deploy.service.billing.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
+from veilgrid.deploy.service.billing.bill_messages import BillJob, StatementDelivery
+from veilgrid.deploy.service.billing.bills import (
     Archive,
     PeriodRecord,
     PeriodRecords,
@@ -23,9 +23,11 @@ from veilgrid.deploy.service.bills import (
     load_local_readings,
     readings_version,
 )
+from veilgrid.deploy.service.billing.periods import ended_periods, period_of_terms
+from veilgrid.deploy.service.billing.terms_check import site_rejection_reason
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus
-from veilgrid.deploy.service.periods import ended_periods, period_of_terms, site_rejection_reason
+from veilgrid.deploy.state import StateError
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect, NodeId
 from veilgrid.secret import SystemRandomness
@@ -134,7 +136,7 @@ class SiteBilling:
                 return False
             try:
                 count_round(self._records, label, self._host.clock())
-            except OSError as error:
+            except StateError as error:
                 self._host.status.set_failure("billing", f"the round cannot be recorded: {error}")
                 return False
             _log.info("submitting the readings of the period from %s", label)

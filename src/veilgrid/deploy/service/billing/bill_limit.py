@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from veilgrid.deploy.service.bills import PeriodRecord, PeriodRecords
+from veilgrid.deploy.service.billing.bills import PeriodRecord, PeriodRecords
 
 PROMPT_ROUNDS: Final = 8
 """A run may start at once while a period has had fewer rounds than this."""

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from veilgrid.billing.addresses import read_addresses
 from veilgrid.billing.readings import (
@@ -23,7 +24,7 @@ from veilgrid.billing.statements import Address, Bill
 from veilgrid.billing.terms_input import read_shares
 from veilgrid.billing.time_axis import infer_horizon
 from veilgrid.billing.totals import MICRO, Reconciliation
-from veilgrid.deploy.service.bill_messages import Account
+from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
@@ -38,6 +39,19 @@ _INTERVAL_MAX_MINUTES: Final = 720
 """With one row a day, a time at midnight could be the start or the end of its interval."""
 _Energies = dict[tuple[int, int], float]
 """kWh by the start and the end of an interval, in seconds since 1970."""
+
+
+def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -> BillJob:
+    """Return a job with the members' shares from this host's table.
+
+    Raises
+    ------
+    InputError
+        The table is invalid.
+    """
+    shares = read_member_shares(settings, job.accounts, diagnostics)
+    members = tuple(replace(member, share=shares[member.name]) for member in job.terms.members)
+    return replace(job, terms=replace(job.terms, members=members))
 
 
 def read_member_shares(
