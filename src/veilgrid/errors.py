@@ -46,6 +46,24 @@ class Finding:
         return f"{self.where}: {self.problem}" + (f" ({self.advice})" if self.advice else "")
 
 
+class Interpretation(Finding):
+    """A warning that only says how an input was read; nothing is left out or estimated."""
+
+    __slots__ = ()
+
+
+class NightWithoutRows(Interpretation):
+    """A warning that a table of generation has no rows for the night, which counts as zero."""
+
+    __slots__ = ()
+
+
+class RowsOutsideHorizon(Finding):
+    """A warning that some rows of a table are not needed."""
+
+    __slots__ = ()
+
+
 class VeilgridError(Exception):
     """The base class of all errors that a caller of veilgrid may want to catch."""
 
