@@ -2,6 +2,7 @@
 
 They are not part of the billing terms (prices, fees and members), which every member of the energy
 community receives. A statement holds only the details of its issuer and of its own member.
+The same table has the details that only invoices need, such as languages and direct debit mandates.
 """
 
 from dataclasses import replace
@@ -15,6 +16,7 @@ from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import (
     Diagnostics,
+    Table,
     TableSchema,
     check_unknown_columns,
     format_names,
@@ -31,6 +33,16 @@ _COLUMNS: Final = {
     "tax_number": ("tax id", "vat id", "vat number", "steuernummer"),
     "bank_account": ("iban",),
 }
+INVOICE_COLUMNS: Final = {
+    "language": ("sprache",),
+    "vat_note": ("tax note", "steuerhinweis"),
+    "bic": ("swift",),
+    "creditor_id": ("creditor identifier", "gläubiger id", "gläubiger identifikationsnummer"),
+    "mandate": ("mandate reference", "mandate id", "mandat", "mandatsreferenz"),
+    "mandate_date": ("mandatsdatum",),
+    "mandate_type": ("mandatsart",),
+}
+"""The columns that do not appear on statements, with their aliases."""
 
 
 def read_addresses(
@@ -43,14 +55,36 @@ def read_addresses(
     InputError
         With all errors in the table.
     """
-    schema = TableSchema(required=("member",), optional=tuple(_COLUMNS)[1:], aliases=_COLUMNS)
+    return addresses_of(read_address_table(file, diagnostics), members, diagnostics)
+
+
+def read_address_table(file: InputFile, diagnostics: Diagnostics) -> Table:
+    """Read the table of addresses and check its header.
+
+    Raises
+    ------
+    InputError
+        If the header is unusable.
+    """
+    aliases = _COLUMNS | INVOICE_COLUMNS
+    details = tuple(aliases)[1:]
+    schema = TableSchema(
+        required=("member",), optional=details, aliases=aliases, text_columns=details
+    )
     table = read_table(file.name, file.data, schema, diagnostics)
     if table is None:
         raise InputError(diagnostics.errors)
-    check_unknown_columns(table, tuple(_COLUMNS), diagnostics)
+    # A column that only resembles one of the invoices' is reported, but does not stop a bill.
+    known = (*_COLUMNS, *(column for column in INVOICE_COLUMNS if column in table.header))
+    check_unknown_columns(table, known, diagnostics)
+    return table
+
+
+def addresses_of(table: Table, members: list[str], diagnostics: Diagnostics) -> dict[str, Address]:
+    """Return the addresses in a table, as :func:`read_addresses` does."""
     if ISSUER in members:
         problem = f"cannot distinguish the member called {ISSUER} from the community"
-        diagnostics.add_error(file.name, problem, "rename that member")
+        diagnostics.add_error(table.file, problem, "rename that member")
     addresses: dict[str, Address] = {}
     for row in table.rows:
         member, where = row.cells["member"], table.cell_location(row.line, "member")
@@ -72,7 +106,7 @@ def read_addresses(
     raise_errors(diagnostics)
     if absent := [name for name in (ISSUER, *members) if name not in addresses]:
         diagnostics.add_warning(
-            file.name, f"has no row for {format_names(absent)}, whose address is left out"
+            table.file, f"has no row for {format_names(absent)}, whose address is left out"
         )
     return addresses
 

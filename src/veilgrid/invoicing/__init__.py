@@ -1,0 +1,1 @@
+"""Invoices, credit notes and SEPA payment files for closed billing periods."""

@@ -1,0 +1,114 @@
+"""The register of issued invoices, in the folder ``invoices`` of an archive of closed periods.
+
+Each *batch* is a numbered folder with the documents and payment files of one bill or correction.
+It is written in one step and never changes, so a failure cannot leave a gap in the numbers.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import date, datetime
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from veilgrid.billing.archive import encode_json
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder, sync_folder, write_file
+from veilgrid.invoicing.contacts import Contact
+from veilgrid.invoicing.documents import Invoice
+from veilgrid.invoicing.sepa import Payment
+
+REGISTER_FOLDER: Final = "invoices"
+BATCH_FILE: Final = "batch.json"
+BATCH_FORMAT: Final = "veilgrid invoices 1"
+_LOCK_TIMEOUT_S: Final = 300
+
+
+class Batch(msgspec.Struct, frozen=True, kw_only=True):
+    """The invoices and payments that were issued together.
+
+    Attributes
+    ----------
+    start, end
+        The span of the billing period.
+    revision, totals
+        The bill or correction that was invoiced, and its members' totals in cents.
+    contacts
+        The details of the issuer and the members at that time.
+    """
+
+    format: str = BATCH_FORMAT
+    index: int
+    period: str
+    start: datetime
+    end: datetime
+    revision: int
+    totals: dict[str, int]
+    issued: date
+    contacts: dict[str, Contact]
+    invoices: tuple[Invoice, ...]
+    payments: tuple[Payment, ...]
+
+    @property
+    def folder_name(self) -> str:
+        """The name of the batch's folder in the register."""
+        return f"{self.index:04}_{self.period}"
+
+
+@contextmanager
+def locked(register: Path) -> Iterator[None]:
+    """Create the register if necessary, and keep other processes from issuing invoices in it."""
+    from filelock import FileLock
+
+    try:
+        register.mkdir(PRIVATE_FOLDER, exist_ok=True)
+        with FileLock(register / ".lock", timeout=_LOCK_TIMEOUT_S):
+            yield
+    except OSError as error:
+        raise SetupError(f"cannot write invoices to {register}: {error}") from None
+
+
+def load_batches(register: Path) -> list[Batch]:
+    """Return all batches in the order of their issue.
+
+    Raises
+    ------
+    InputError
+        If one is damaged or missing, because its numbers could otherwise be used again.
+    """
+    advice = "restore it from a backup; issued invoices must stay in this folder"
+    batches = []
+    for folder in register.glob("[0-9]*_*/"):
+        if not re.match(r"\d{4,}_\d", folder.name):
+            continue
+        path = folder / BATCH_FILE
+        try:
+            batch = msgspec.json.decode(path.read_bytes(), type=Batch)
+        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+            problem = f"cannot be read: {getattr(error, 'strerror', error)}"
+            raise InputError([Finding(str(path), problem, advice)]) from None
+        if batch.format != BATCH_FORMAT:
+            problem = f"has the format {batch.format!r}, but {BATCH_FORMAT!r} is expected"
+            raise InputError([Finding(str(path), problem, "upgrade veilgrid")])
+        if folder.name != batch.folder_name:
+            problem = f"is a copy of {batch.folder_name}, or has been renamed"
+            raise InputError([Finding(str(folder), problem, "keep it under that name only")])
+        batches.append(batch)
+    batches.sort(key=lambda batch: batch.index)
+    for index, batch in enumerate(batches, 1):
+        if batch.index != index:
+            problem = f"does not have exactly one folder that begins with {index:04}"
+            raise InputError([Finding(str(register), problem, advice)])
+    return batches
+
+
+def store_batch(register: Path, batch: Batch, files: Mapping[str, bytes]) -> Path:
+    """Write a batch with its files, flushed to the disk, and return its folder."""
+    folder = register / batch.folder_name
+    with atomic_folder(folder, mode=PRIVATE_FOLDER) as staging_folder:
+        for name, content in {**files, BATCH_FILE: encode_json(batch)}.items():
+            write_file(staging_folder / name, content, durable=True)
+    sync_folder(register)
+    return folder
