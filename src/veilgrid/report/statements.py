@@ -5,6 +5,7 @@ allocates the members' feed-in to their consumption. A billing period is *closed
 been archived; after that it can only be corrected.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import date, timedelta
 from functools import cache
@@ -15,10 +16,18 @@ from typing import Any, Final
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from veilgrid.billing.archive import ClosedBill, close_period
-from veilgrid.billing.statements import ITEMS, TAXED_ITEMS, Bill, Statement
+from veilgrid.billing.statements import (
+    ITEMS,
+    Bill,
+    Statement,
+    line_vat_percent,
+    saving_baseline,
+    vat_by_rate,
+)
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO
 from veilgrid.grid.horizon import Horizon
+from veilgrid.invoicing.documents import has_mean_prices
 from veilgrid.tables.reader import csv_text
 
 LABELS: Final = {
@@ -114,8 +123,10 @@ def statement_html(statement: Statement, terms: BillingTerms) -> str:
         period=period_text(terms.horizon),
         membership=period_text(terms.horizon, member.first, member.end) if is_partial else "",
         lines=[line for line in statement.lines if line.cents or line.quantity >= 0.005],
-        taxed_cents=sum(map(statement.cents, TAXED_ITEMS)),
-        is_tariff_variable=len(set(terms.buy)) > 1 or len(set(terms.sell)) > 1,
+        vat_amounts=[vat for vat in vat_by_rate(statement.lines, terms) if vat.percent],
+        line_vat_percent=lambda line: line_vat_percent(line, terms),
+        baseline=saving_baseline(terms),
+        has_mean_prices=has_mean_prices(terms, member),
         labels=LABELS,
         key_description=KEY_DESCRIPTIONS[terms.key],
     )
@@ -124,6 +135,11 @@ def statement_html(statement: Statement, terms: BillingTerms) -> str:
 def accounts_html(bill: Bill) -> str:
     """Return the operator's table as one self-contained page."""
     sums = {item: sum(statement.cents(item) for statement in bill.statements) for item in ITEMS}
+    vat_sums: Counter[tuple[bool, float]] = Counter()
+    for statement in bill.statements:
+        for vat in vat_by_rate(statement.lines, bill.terms):
+            if vat.percent:
+                vat_sums[vat.is_credit, vat.percent] += vat.vat_cents
     template = _environment().get_template("accounts.html.j2")
     return template.render(
         bill=bill,
@@ -131,6 +147,8 @@ def accounts_html(bill: Bill) -> str:
         terms=bill.terms,
         period=period_text(bill.terms.horizon),
         sums=sums,
+        vat_sums=sorted(vat_sums.items()),
+        baseline=saving_baseline(bill.terms),
         key_description=KEY_DESCRIPTIONS[bill.terms.key],
         labels=LABELS,
     )
@@ -139,8 +157,9 @@ def accounts_html(bill: Bill) -> str:
 def statement_csv(statement: Statement, terms: BillingTerms) -> str:
     """Return a statement with one row for each metered energy, line and sum.
 
-    ``drawn`` is the energy imported at the member's meter, and ``total_alone`` is what the member
-    would pay without energy sharing.
+    ``drawn`` is the energy imported at the member's meter, and ``total_alone`` is the cost of the
+    baseline with which ``saving`` compares; both are left out if no tariff is known. There is a row
+    ``vat`` for each rate on charges, and a row ``credit_vat`` for each rate on credits.
     """
     totals = statement.totals
     rows: list[Sequence[object]] = [
@@ -154,9 +173,18 @@ def statement_csv(statement: Statement, terms: BillingTerms) -> str:
         details = ("", "", "") if line.item == "rounding" else details
         rows.append((line.item, *details, f"{line.cents / 100:.2f}"))
     amounts = statement.to_dict()
-    for name in ("net", "vat", "total", "previously_billed", "due", "total_alone", "saving"):
-        rate = (f"{terms.vat_percent:g}", "%") if name == "vat" else ("", "")
-        rows.append((name, *rate, "", f"{amounts[name]:.2f}"))
+    rows.append(("net", "", "", "", f"{amounts['net']:.2f}"))
+    taxes = [
+        ("credit_vat" if vat.is_credit else "vat", vat.percent, vat.vat_cents)
+        for vat in vat_by_rate(statement.lines, terms)
+        if vat.percent
+    ]
+    if all(name != "vat" for name, *_ in taxes):
+        taxes.insert(0, ("vat", terms.vat_percent, 0))
+    rows += [(name, f"{rate:g}", "%", "", f"{cents / 100:.2f}") for name, rate, cents in taxes]
+    comparison = ("total_alone", "saving") if terms.has_tariff else ()
+    for name in ("total", "previously_billed", "due", *comparison):
+        rows.append((name, "", "", "", f"{amounts[name]:.2f}"))
     header = ("number", "member", "period", "item", "quantity", "unit", "price", "amount")
     head = (statement.number, statement.member, terms.period())
     return csv_text((*header, "currency"), [(*head, *row, terms.currency) for row in rows])
@@ -170,5 +198,5 @@ def accounts_csv(bill: Bill) -> str:
         return f"{value:.{decimals}f}" if isinstance(value, float) else value
 
     common = {"period": bill.terms.period(), "currency": bill.terms.currency}
-    rows = [statement.to_dict() | common for statement in bill.statements]
+    rows = [row | common for row in bill.rows()]
     return csv_text(list(rows[0]), [[cell(*pair) for pair in row.items()] for row in rows])
