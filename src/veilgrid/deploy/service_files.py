@@ -141,6 +141,7 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     configured = [
         settings.file.software_root,
         *((mqtt.password_file, mqtt.authority) if mqtt else ()),
+        settings.file.http.token_file if settings.file.http else "",
     ]
     readable += [posixpath.normpath(posixpath.join("nodes", path)) for path in configured if path]
     readable += [f"sites/{node}", f"sites/{node}.offered", "shares.csv"]
