@@ -38,7 +38,7 @@ from veilgrid.tables.units import Unit, unit_of
 _AMOUNT: Final = re.compile(r"\s*([-+]?(?:\d+(?:[.,]\d*)?|[.,]\d+))\s*(.*?)\s*")
 _HARD_CURRENCY_PRICE_MAX: Final = 10.0
 """The highest plausible median price per kWh in a currency such as EUR, USD or GBP."""
-_PRICE_MAX: Final = 50_000.0
+PRICE_MAX: Final = 50_000.0
 _MEMBER_COLUMNS: Final = {
     "member": ("name", "site", "bus", "participant", "mitglied"),
     "share": ("shares", "weight", "key", "anteil"),
@@ -110,14 +110,15 @@ def parse_amount(text: str, option: str, currency: str, *, per_kwh: bool) -> flo
     if unit.currencies and currency not in unit.currencies:
         raise InputError([Finding(option, f"is {text!r}, but the bill is in {currency}")])
     amount = round(value * float(unit.size) / (1000 if per_kwh else 1), PRICE_DECIMALS)
-    if amount < 0 or (per_kwh and amount > _price_max(currency)):
+    if amount < 0 or (per_kwh and amount > price_max(currency)):
         problem = f"is {text!r}, which is {'negative' if amount < 0 else 'implausibly high'}"
         raise InputError([Finding(option, problem, f'for example "{example}"')])
     return amount
 
 
-def _price_max(currency: str) -> float:
-    return _HARD_CURRENCY_PRICE_MAX if currency in MAJOR_CURRENCIES else _PRICE_MAX
+def price_max(currency: str) -> float:
+    """Return the highest plausible price per kWh."""
+    return _HARD_CURRENCY_PRICE_MAX if currency in MAJOR_CURRENCIES else PRICE_MAX
 
 
 def read_prices(
@@ -156,7 +157,7 @@ def read_prices(
     if not np.array_equal(np.array(per_mwh), np.array(read_tariff(reader("MWh")))):
         diagnostics.add_warning(file.name, f"states no unit and is read in {currency}/kWh", advice)
     typical = float(np.median(np.abs(prices[0])))
-    if typical > _price_max(currency) or np.abs(prices).max() > _PRICE_MAX:
+    if typical > price_max(currency) or np.abs(prices).max() > PRICE_MAX:
         highest = np.abs(prices).max()
         diagnostics.add_error(file.name, f"has prices of up to {highest:g} {currency}/kWh", advice)
     return prices

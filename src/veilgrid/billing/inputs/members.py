@@ -1,0 +1,306 @@
+"""Read the table of members: their meters, days, shares and own conditions.
+
+A row assigns one meter to a member for a span of days. A member has several rows if it has several
+meters, or if its conditions change.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, date, datetime, timedelta
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.billing.inputs.rate_columns import RATE_NAMES, find_columns, read_rates
+from veilgrid.billing.readings import raise_errors
+from veilgrid.billing.sharing import SharingKey
+from veilgrid.billing.terms import Assignment, Member
+from veilgrid.errors import InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import (
+    Diagnostics,
+    Row,
+    Table,
+    TableSchema,
+    check_unknown_columns,
+    parse_number,
+    parse_quantity,
+    read_table,
+)
+from veilgrid.tables.units import stem_and_unit
+
+_BASIC_NAMES: Final = {
+    "member": ("name", "site", "bus", "participant", "mitglied"),
+    "share": ("shares", "weight", "key", "anteil"),
+    "start": ("joins", "joined", "from", "first day", "eintritt"),
+    "end": ("leaves", "left", "to", "until", "last day", "austritt"),
+}
+_CONTRACT_NAMES: Final = {
+    **RATE_NAMES,
+    "price": (*RATE_NAMES["price"], "price", "preis"),
+    "meter": ("meter", "meter id", "meter number", "metering point", "zähler", "zählpunkt"),
+    "role": ("role", "rolle"),
+}
+_IS_PRODUCER: Final = {
+    **dict.fromkeys(("producer", "plant", "erzeuger"), True),
+    **dict.fromkeys(("consumer", "prosumer", "verbraucher"), False),
+}
+
+
+@dataclass(frozen=True)
+class Contracts:
+    """What the table of members says about one period.
+
+    Attributes
+    ----------
+    members, share_total
+        The fields of `BillingTerms`. Whoever is not a member in the period is left out.
+    meters
+        The names of all meters in the table, including those of other periods.
+    is_producer
+        Whether a meter is a pure producer, by meter, where the table states its role.
+    """
+
+    members: tuple[Member, ...]
+    share_total: float | None = None
+    meters: tuple[str, ...] = ()
+    is_producer: Mapping[str, bool] = field(default_factory=dict)
+
+
+class _Entry(NamedTuple):
+    line: int
+    member: str
+    assignment: Assignment
+    membership_fee: float | None
+
+
+def read_contracts(
+    file: InputFile,
+    horizon: Horizon,
+    key: SharingKey,
+    diagnostics: Diagnostics,
+    currency: str = "EUR",
+) -> Contracts:
+    """Read the table of members for one period.
+
+    Raises
+    ------
+    InputError
+        With all errors in the table.
+    """
+    table = _member_table(file, ("member",), ("share", "start", "end"), diagnostics)
+    headers = find_columns(table, _CONTRACT_NAMES, diagnostics)
+    others = tuple(header for header in table.header if header not in headers.values())
+    check_unknown_columns(replace(table, header=others), tuple(_BASIC_NAMES), diagnostics)
+    rates = {
+        role: read_rates(table, role, header, currency, diagnostics)
+        for role, header in headers.items()
+        if role in RATE_NAMES
+    }
+    entries, roles = [], {}
+    for index, row in enumerate(table.rows):
+        name, share = _name_and_share(table, row, diagnostics)
+        meter = row.cells.get(headers.get("meter", ""), "") or name
+        own = {role: column[index] for role, column in rates.items()}
+        fee = own.pop("membership_fee", None)
+        if own.get("factor") == 1:
+            del own["factor"]
+        assignment = Assignment(meter, *_span(table, row, horizon, diagnostics), share, **own)
+        entries.append(_Entry(row.line, name, assignment, fee))
+        if role := row.cells.get(headers.get("role", ""), ""):
+            if fold_name(role) not in _IS_PRODUCER:
+                where = table.cell_location(row.line, headers["role"])
+                diagnostics.add_warning(where, f"is {role!r} and is ignored", "write producer")
+            else:
+                roles[meter] = _IS_PRODUCER[fold_name(role)]
+    billed = [entry for entry in entries if entry.assignment.first < entry.assignment.end]
+    _check_overlaps(billed, file.name, diagnostics)
+    raise_errors(diagnostics)
+    by_member: dict[str, list[_Entry]] = {entry.member: [] for entry in entries}
+    for entry in billed:
+        by_member[entry.member].append(entry)
+    for name in [name for name, own_entries in by_member.items() if not own_entries]:
+        diagnostics.add_warning(file.name, f"{name} is not a member in this period")
+    members = [_member(own, file.name, diagnostics) for own in by_member.values() if own]
+    total = _share_total(file, table, [e.assignment for e in billed], key, diagnostics)
+    raise_errors(diagnostics)
+    meters = tuple(dict.fromkeys(entry.assignment.meter for entry in entries))
+    return Contracts(tuple(members), total, meters, roles)
+
+
+def listed_names(file: InputFile) -> list[str]:
+    """Return the names of all members and meters in the table; none if it cannot be read."""
+    diagnostics = Diagnostics()
+    try:
+        table = _member_table(file, ("member",), ("share", "start", "end"), diagnostics)
+    except InputError:
+        return []
+    columns = ("member", find_columns(table, _CONTRACT_NAMES, diagnostics).get("meter", "member"))
+    return list(dict.fromkeys(row.cells[c] for row in table.rows for c in columns if row.cells[c]))
+
+
+def read_shares(file: InputFile, diagnostics: Diagnostics) -> dict[str, float]:
+    """Read a table that has only the columns ``member`` and ``share``.
+
+    Raises
+    ------
+    InputError
+        With all errors in the table.
+    """
+    table, shares = _member_table(file, ("member", "share"), (), diagnostics), dict[str, float]()
+    check_unknown_columns(table, ("member", "share"), diagnostics)
+    for row in table.rows:
+        name, share = _name_and_share(table, row, diagnostics)
+        if name in shares:
+            where = table.cell_location(row.line, "member")
+            diagnostics.add_error(where, f"repeats {name}", "give each member one row")
+        shares[name] = share
+    raise_errors(diagnostics)
+    return shares
+
+
+def _member_table(
+    file: InputFile, required: tuple[str, ...], optional: tuple[str, ...], diagnostics: Diagnostics
+) -> Table:
+    synonyms = {column: _BASIC_NAMES[column] for column in (*required, *optional)}
+    schema = TableSchema(
+        required=required, optional=optional, text_columns=("member",), aliases=synonyms
+    )
+    table = read_table(file.name, file.data, schema, diagnostics)
+    if table is None:
+        raise InputError(diagnostics.errors)
+    return table
+
+
+def _name_and_share(table: Table, row: Row, diagnostics: Diagnostics) -> tuple[str, float]:
+    name = row.cells["member"]
+    if not name:
+        diagnostics.add_error(table.cell_location(row.line, "member"), "is empty", "name a member")
+    share, problem = parse_number(row.cells.get("share", "1"))
+    if problem or not 0 <= share <= 1e9:
+        problem = problem or f"is {share:g}, but must be between 0 and 1e9"
+        diagnostics.add_error(
+            table.cell_location(row.line, "share"), problem, "write 0 for no share"
+        )
+    return name, share
+
+
+def _span(table: Table, row: Row, horizon: Horizon, diagnostics: Diagnostics) -> tuple[int, int]:
+    """Return the intervals ``first <= t < end`` of a row that lie within the period."""
+    count = horizon.interval_count
+    first = _boundary(table, row, "start", horizon, diagnostics, default=0)
+    end = _boundary(table, row, "end", horizon, diagnostics, default=max(count, first))
+    if end < first and row.cells.get("start"):
+        where = table.cell_location(row.line, "end")
+        diagnostics.add_error(where, "is before the start of the membership")
+    first, end = np.clip([first, end], 0, count).tolist()
+    return first, max(first, end)
+
+
+def _boundary(
+    table: Table, row: Row, column: str, horizon: Horizon, diagnostics: Diagnostics, *, default: int
+) -> int:
+    """Return the interval at which a membership starts or ends. A last day is included."""
+    text = row.cells.get(column, "")
+    if not text:
+        return default
+    candidates = set(parse_time(text, date.min)) - {None}
+    moment = candidates.pop() if len(candidates) == 1 else None
+    if moment is None or moment.year == date.min.year:
+        problem = f"is {text!r}, which is not one definite date"
+        diagnostics.add_error(
+            table.cell_location(row.line, column), problem, "write it as 2026-06-15"
+        )
+        return default
+    if column == "end" and f"{moment:%H%M}" == "0000" and "24:00" not in text and "T" not in text:
+        moment += timedelta(days=1)
+    moment = (moment if moment.tzinfo else moment.replace(tzinfo=horizon.zone)).astimezone(UTC)
+    elapsed = moment - datetime.fromisoformat(horizon.start)
+    return math.ceil(elapsed / timedelta(minutes=horizon.interval_minutes))
+
+
+def _check_overlaps(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> None:
+    """Reject a meter that two rows bill at the same time."""
+    ordered = sorted(entries, key=lambda e: (e.assignment.meter, e.assignment.first, e.line))
+    for earlier, later in pairwise(ordered):
+        meter = later.assignment.meter
+        if meter == earlier.assignment.meter and later.assignment.first < earlier.assignment.end:
+            diagnostics.add_error(
+                f"{file} row {later.line}",
+                f"repeats {meter} on days that row {earlier.line} covers",
+                "end the earlier row on the day before, or name another meter in the column meter",
+            )
+
+
+def _member(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> Member:
+    name = entries[0].member
+    assignments = tuple(sorted((e.assignment for e in entries), key=lambda a: (a.meter, a.first)))
+    fees = {entry.membership_fee for entry in entries} - {None}
+    if len(fees) > 1:
+        diagnostics.add_error(
+            f"{file} row {entries[-1].line}",
+            f"gives {name} a second membership fee in this period",
+            "state one fee for each member, or bill the days before the change with --to",
+        )
+    first, end = min(a.first for a in assignments), max(a.end for a in assignments)
+    share = assignments[0].share
+    is_plain = assignments == (Assignment(name, first, end, share),)
+    return Member(name, share, first, end, () if is_plain else assignments, next(iter(fees), None))
+
+
+def _share_total(
+    file: InputFile,
+    table: Table,
+    assignments: Sequence[Assignment],
+    key: SharingKey,
+    diagnostics: Diagnostics,
+) -> float | None:
+    """Return the share that stands for the whole feed-in, if a part of it is not given out.
+
+    Shares are fixed parts of the feed-in if they are percentages, fractions that add up to at most
+    one, or numbers that add up to 100. Any other numbers are relative weights.
+    """
+    if not assignments or "share" not in table.header:
+        return None
+    are_unequal = len({a.share for a in assignments}) > 1
+    if key == "pro-rata":
+        if are_unequal:
+            problem = "has shares, which the pro-rata key does not use"
+            diagnostics.add_warning(file.name, problem, "choose --key static, hybrid or repeated")
+        return None
+    times = sorted({a.first for a in assignments} | {a.end for a in assignments})
+    active = ([a.share for a in assignments if a.first <= t < a.end] for t in times)
+    sums = [round(math.fsum(shares), 6) for shares in active if shares]
+    highest = max(sums)
+    if highest == 0:
+        problem, advice = "gives no member a share", "this key needs a share above zero"
+        diagnostics.add_error(file.name, problem, advice)
+        return None
+    are_ones = {a.share for a in assignments} <= {0, 1}
+    is_percent = _has_percent_sign(file, table.header.index("share"))
+    whole = 1.0 if is_percent or (highest <= 1 and not are_ones) else None
+    whole = 100.0 if whole is None and highest == 100 and not are_ones else whole
+    if highest > (whole or 0) and (are_unequal or is_percent) and highest not in (1, 100):
+        total = f"{100 * highest:g} %" if is_percent else f"{highest:g}"
+        problem = f"has shares that sum to {total}; they are scaled to sum to 100 %"
+        diagnostics.add_warning(file.name, problem)
+    if whole is None or min(sums) >= whole or key == "repeated":
+        return None
+    given = f"{100 * min(sums) / whole:g} % of the feed-in{' at times' * (len(set(sums)) > 1)}"
+    fate = "goes to the grid" if key == "static" else "is shared pro rata"
+    advice = "to share all of it, give weights such as 1, 2 and 3"
+    diagnostics.add_warning(file.name, f"gives out only {given}; the rest {fate}", advice)
+    return whole
+
+
+def _has_percent_sign(file: InputFile, position: int) -> bool:
+    """Return whether a column's header or cells are in percent, which parsing them hides."""
+    table = _member_table(file, ("member",), (), Diagnostics())
+    header = table.header[position]
+    units = [stem_and_unit(header)[1], *(parse_quantity(r.cells[header])[1] for r in table.rows)]
+    return any(unit is not None and unit.kind == "share" and unit.size < 1 for unit in units)

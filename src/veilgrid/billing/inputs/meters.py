@@ -1,0 +1,174 @@
+"""Assign the meters of the meter reader to members, and complete their series for billing."""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.billing.readings import fill_gaps, raise_errors
+from veilgrid.billing.terms import BillingTerms, Connection
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.model import Meter, MeterData
+from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
+
+SUBSTATION: Final = "substation"
+MISSING_OPTION: Final = "--confirm-missing"
+"""The option that a warning names (as ``where``) if a producer has no readings."""
+
+
+def find_substation(data: MeterData, name: str, diagnostics: Diagnostics) -> Meter | None:
+    """Return the meter with this name, or else the one named ``substation``, if there is one."""
+    meter = data.find(name or SUBSTATION)
+    if meter is None and name:
+        diagnostics.add_error(data.source, f"has no column {name}", suggest_name(name, data.meters))
+    return meter
+
+
+def substation_series(meter: Meter, terms: BillingTerms, diagnostics: Diagnostics) -> Floats | None:
+    """Return the substation's net import, unless it has gaps."""
+    net_kwh = meter.net_kwh
+    if np.isnan(net_kwh).any():
+        where = meter.location(int(np.isnan(net_kwh).argmax()))
+        problem = "is empty, so the bill is not reconciled with the substation"
+        diagnostics.add_warning(where, problem)
+        return None
+    if np.abs(net_kwh).max() > terms.power_max_kw * terms.horizon.hours * len(terms.connections()):
+        problem = "has substation readings above the limit of all members together"
+        diagnostics.add_error(meter.location(), problem)
+    return net_kwh
+
+
+def match_meters(data: MeterData, terms: BillingTerms) -> dict[str, Meter]:
+    """Return the meter of each connection that has one, by the connection's name.
+
+    If the meter's name is not in the data, that of the connection serves instead.
+    """
+    pairs = ((c.name, data.find(c.meter) or data.find(c.name)) for c in terms.connections())
+    return {name: meter for name, meter in pairs if meter is not None}
+
+
+def check_assignment(
+    data: MeterData,
+    terms: BillingTerms,
+    meters: Mapping[str, Meter],
+    listed: Collection[str],
+    members_file: str,
+    diagnostics: Diagnostics,
+) -> None:
+    """Reject meters that belong to nobody or are billed twice, and report unbilled readings.
+
+    ``listed`` holds the names in the table of members, including those of other periods.
+    """
+    uses: dict[str, NDArray[np.int64]] = {}
+    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+        if connection.name in meters:
+            name = meters[connection.name].name
+            uses[name] = uses.get(name, np.zeros(len(is_billed), np.int64)) + is_billed
+    known = {meter.name for name in listed if (meter := data.find(name))}
+    unmatched = {c.meter for c in terms.connections() if c.name not in meters}
+    for name, meter in data.meters.items():
+        if name not in uses and name not in known:
+            advice = f"add it to {members_file}, as a member or in the column meter"
+            advice = suggest_name(name, unmatched) or advice
+            diagnostics.add_error(meter.location(), "is not a member", advice)
+        elif np.max(uses.get(name, 0)) > 1:
+            advice = f"give it one name in {members_file}, and dates that do not overlap"
+            diagnostics.add_error(meter.location(), "would be billed twice", advice)
+        elif (np.nan_to_num(meter.import_kwh + meter.export_kwh) * (uses.get(name, 0) == 0)).any():
+            problem = "has readings outside the membership, which are not billed"
+            diagnostics.add_warning(meter.location(), problem)
+    raise_errors(diagnostics)
+
+
+def complete_series(terms: BillingTerms, meters: Mapping[str, Meter]) -> dict[str, MeterSeries]:
+    """Return the series of the connections that have readings, with their gaps estimated."""
+    series = {}
+    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+        meter = meters.get(connection.name)
+        if meter is not None and (filled := meter_series(meter, is_billed, terms.horizon)):
+            series[connection.name] = filled
+    return series
+
+
+def meter_series(
+    meter: Meter, is_billed: NDArray[np.bool_], horizon: Horizon
+) -> MeterSeries | None:
+    """Return a meter's series for the billed intervals; ``None`` if it has no reading in them."""
+    net = fill_gaps(meter.net_kwh, is_billed, horizon)
+    two_way = np.minimum(meter.import_kwh, meter.export_kwh)
+    if net is None or not np.nan_to_num(two_way[is_billed]).any():
+        return net
+    both = fill_gaps(two_way, is_billed, horizon)
+    return MeterSeries(net.net_kwh, net.estimated_intervals, both.net_kwh if both else None)
+
+
+def missing_producers(
+    terms: BillingTerms,
+    meters: Mapping[str, Meter],
+    series: Mapping[str, MeterSeries],
+    roles: Mapping[str, bool],
+    earlier_producers: Collection[str],
+) -> dict[str, str]:
+    """Return the connections without readings that are or may be producers, each with the reason.
+
+    ``roles`` says by meter whether it is a producer, where the table of members states it.
+    ``earlier_producers`` are the members that fed in more than they drew in an earlier period.
+    """
+    has_feed_in = _has_feed_in(series)
+
+    def reason(connection: Connection) -> str:
+        meter, assignments = meters.get(connection.name), connection.assignments
+        if connection.meter in roles:
+            return "its role is producer" if roles[connection.meter] else ""
+        if meter is not None and meter.directions in (("import",), ("export",)):
+            return "its meter measures feed-in" if meter.directions == ("export",) else ""
+        signs = {
+            "its share is zero": not any(a.share for a in assignments),
+            "it has a price or VAT rate for credits": any(
+                (a.credit_price, a.credit_vat_percent) != (None, None) for a in assignments
+            ),
+            "it fed in more than it drew in an earlier period": (
+                terms.members[connection.member].name in earlier_producers
+            ),
+            "no other meter has any feed-in": not has_feed_in,
+        }
+        return next((text for text, applies in signs.items() if applies), "")
+
+    reasons = {c.name: reason(c) for c in terms.connections() if c.name not in series}
+    return {name: text for name, text in reasons.items() if text}
+
+
+def _has_feed_in(series: Mapping[str, MeterSeries]) -> bool:
+    return any((s.net_kwh < 0).any() or s.two_way_kwh is not None for s in series.values())
+
+
+def warn_of_missing_energy(
+    terms: BillingTerms,
+    series: Mapping[str, MeterSeries],
+    producers: Mapping[str, str],
+    diagnostics: Diagnostics,
+    *,
+    is_confirmed: bool,
+) -> None:
+    """Report meters without readings, and a period in which nothing is fed in."""
+    for name, reason in producers.items():
+        problem = f"has no readings and counts as a producer that feeds in nothing, as {reason}"
+        if is_confirmed:
+            diagnostics.add_warning(f"meter {name}", problem)
+        else:
+            advice = (
+                "add its readings, confirm the bill without them, or give it the role consumer in "
+                "the table of members"
+            )
+            diagnostics.add_warning(MISSING_OPTION, f"is not given, and {name} {problem}", advice)
+    absent = [c.name for c in terms.connections() if c.name not in {*series, *producers}]
+    if absent:
+        problem = f"lack {format_names(absent)}, whose draw is estimated as that of a consumer"
+        advice = "if it is a plant, give it the role producer in the table of members"
+        diagnostics.add_warning("readings", problem, advice)
+    if not producers and not _has_feed_in(series):
+        advice = "feed-in must be negative, or in a column named export; see also --direction"
+        diagnostics.add_warning("readings", "have no feed-in, so no energy is shared", advice)

@@ -1,0 +1,99 @@
+"""The columns of prices, fees and percentages that the tariff and the table of members share."""
+
+import math
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from veilgrid.billing.terms import PRICE_DECIMALS
+from veilgrid.billing.terms_input import price_max
+from veilgrid.scenario.downloads.price_formula import warn_of_high_price
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import Diagnostics, Table, parse_quantity
+from veilgrid.tables.units import Unit, stem_and_unit
+
+RATE_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
+    "buy": ("buy", "buy price", "import", "import price", "bezug", "bezugspreis", "arbeitspreis"),
+    "sell": ("sell", "sell price", "export", "export price", "feed-in", "einspeisung"),
+    "price": ("community", "community price", "shared price", "gemeinschaftspreis"),
+    "credit_price": ("credit price", "producer price", "vergütung"),
+    "network_fee": ("network fee",),
+    "vat_percent": ("vat", "vat rate", "vat percent", "ust", "mwst"),
+    "credit_vat_percent": ("credit vat", "credit vat rate", "producer vat"),
+    "factor": ("participation factor", "participation", "factor", "teilnahmefaktor"),
+    "membership_fee": ("membership fee", "mitgliedsbeitrag"),
+}
+"""The headers of each column, by the name of its field in `Assignment` or `Member`."""
+_PERCENTAGES: Final = ("vat_percent", "credit_vat_percent", "factor")
+
+
+def find_columns(
+    table: Table, names: Mapping[str, Collection[str]], diagnostics: Diagnostics
+) -> dict[str, str]:
+    """Return the table's header for each of the named columns that it has, whatever its unit."""
+    roles = {fold_name(alias): role for role, aliases in names.items() for alias in aliases}
+    found: dict[str, str] = {}
+    for header in table.header:
+        role = roles.get(fold_name(header)) or roles.get(fold_name(stem_and_unit(header)[0]))
+        if role in found:
+            where = table.cell_location(table.header_line, header)
+            diagnostics.add_error(where, f"means the same as {found[role]}", "keep one of them")
+        elif role:
+            found[role] = header
+    return found
+
+
+def read_rates(
+    table: Table, role: str, header: str, currency: str, diagnostics: Diagnostics
+) -> list[float | None]:
+    """Return a column of `RATE_NAMES` in the unit of its field; ``None`` for an empty cell."""
+    header_unit = stem_and_unit(header)[1]
+    cells = [(row, *parse_quantity(row.cells[header])) for row in table.rows]
+    # Without a percent sign, participation factors are percentages if any of them exceeds one.
+    is_percent = role != "factor" or any(value > 1 and not unit for _, value, unit in cells)
+    if role == "factor" and is_percent and header_unit is None:
+        diagnostics.add_warning(f"{table.file} column {header}", "is read in percent")
+    rates: list[float | None] = []
+    for row, value, own_unit in cells:
+        where, unit = table.cell_location(row.line, header), own_unit or header_unit
+        if not row.cells[header]:
+            rates.append(None)
+            continue
+        if role in _PERCENTAGES:
+            rate, advice = _percentage(role, value, unit, is_percent=is_percent)
+        else:
+            rate, advice = _money(role, value, unit, currency)
+            per = "" if role == "membership_fee" else "/kWh"
+            if unit is None and not advice:
+                problem = f"states no unit and is read in {currency}{per}"
+                diagnostics.add_warning(f"{table.file} column {header}", problem)
+            if per and not advice:
+                warn_of_high_price(where, rate, currency, diagnostics)
+        if advice:
+            diagnostics.add_error(where, f"is {row.cells[header]!r}", advice)
+        rates.append(rate)
+    return rates
+
+
+def _percentage(
+    role: str, value: float, unit: Unit | None, *, is_percent: bool
+) -> tuple[float, str]:
+    """Return a VAT rate in percent or a factor as a fraction, and the advice if it is invalid."""
+    percent = value * (1 if is_percent else 100)
+    if unit is not None:
+        percent = value * float(unit.size * 100) if unit.kind == "share" else math.nan
+    if role == "factor":
+        return round(percent / 100, 8), "" if 0 <= percent <= 100 else "give 0 to 100 %"
+    is_valid = percent == 0 or 1 <= percent <= 100
+    return round(percent, 6), "" if is_valid else "give a percentage from 1 to 100, or 0"
+
+
+def _money(role: str, value: float, unit: Unit | None, currency: str) -> tuple[float, str]:
+    """Return a price per kWh or a monthly fee, and the advice if it is invalid."""
+    is_fee = role == "membership_fee"
+    kind, example = ("money", f"2 {currency}") if is_fee else ("price", f"0.12 {currency}/kWh")
+    is_valid = unit is None or (unit.kind == kind and currency in (unit.currencies or {currency}))
+    size = 1.0 if unit is None else float(unit.size) / (1 if is_fee else 1000)
+    amount, highest = value * size, math.inf if is_fee else price_max(currency)
+    is_valid &= (-highest if role in ("buy", "sell") else 0) <= amount <= highest
+    advice = "" if is_valid else f'give a plausible amount in {currency}, such as "{example}"'
+    return round(amount, PRICE_DECIMALS), advice
