@@ -1,33 +1,50 @@
-"""Network limits at a stated risk: planning margins and operating envelopes.
+"""Network limits in live control: the limits at the substation, and operating envelopes.
 
-*Margins.* The sites' samples of forecast error are combined into errors of each voltage and branch
-flow, sample by sample, so that correlated errors add up. A limit is narrowed by a Student-t
-quantile of their root mean square. The day-ahead plan keeps a margin for all errors, whether or not
-a controller can absorb them.
+*Substation.* Its rating and a published limit bound the sum of all sites, so the live clearing
+holds them (:func:`exchange_limits`). They are no part of any envelope.
 
-*Envelopes.* Each site (the load and devices of one bus) describes two piecewise linear paths of net
-demand through its plan, one of growing import and one of growing export. A position on a path is a
-fractional index of its knots. All sites advance along their paths by the same amount, as far as the
-network allows. Voltages and flows are monotone in each site's net demand, so the network is safe
-for every combination within the envelopes. The envelopes keep a reserve for the errors that no
-controller can absorb: those of the loads and of generation that cannot be curtailed.
+*Envelopes* protect the ratings of the other branches and the voltage limits. Each site describes
+two piecewise linear paths of net demand through its plan, one of growing import and one of growing
+export. A position on a path is a fractional index of its knots. All sites advance along their paths
+by the same amount, as far as the network allows. Voltages and flows are monotone in each site's net
+demand, so the network is safe for every combination within the envelopes.
 
-The *risk* is the accepted fraction of intervals with a violated limit. A *store* is a battery, a
-car or a thermal store, and a *group* is one quantity of a device, such as its charging power.
+*Margins.* The envelopes keep a reserve for the errors that no controller can absorb: those of the
+loads and of generation that cannot be curtailed. The sites' error samples are combined into errors
+of each voltage and branch flow, sample by sample, so that correlated errors add up. A limit is
+narrowed by a Student-t quantile of their root mean square. The *risk* is the accepted fraction of
+intervals with a violated limit.
 """
 
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from veilgrid.control.model import SiteModel
 from veilgrid.control.sums import Aggregator, Contributions
 from veilgrid.grid.lindistflow import INNER_RADIUS, Limits, LimitTightening
-from veilgrid.grid.network import Floats, Tree
+from veilgrid.grid.network import Floats, Integers, Tree
 
 IMPORT, EXPORT = 0, 1
 """Indices of the two directions."""
+
+DEFAULT_RISK: Final = 0.05
+"""The risk that sets the margins unless another is stated."""
+
+KNOT_COUNT: Final = 5
+"""The number of knots in each of the :func:`site_paths`."""
+
+AMPLE_FRACTION: Final = 0.5
+"""The last knot exceeds a site's plausible extreme by this fraction of its largest one in a day."""
+
+REACTIVE_FRACTIONS: Final = (0.31, 0.2)
+"""The reactive power that is assumed at the substation's limit for import and for export, as a
+fraction of that limit. The first is a power factor of 0.95."""
+
+EXCHANGE_MARGIN: Final = 0.02
+"""The fraction of the substation's limit that is kept free for late and noisy readings."""
 
 MARGIN_FRACTION_MAX: Final = 0.1
 """The fraction of a limit's headroom that a plan gives up at most for controllable errors."""
@@ -56,12 +73,60 @@ class Envelope(NamedTuple):
     upper: Floats
 
 
+class ExchangeLimits(NamedTuple):
+    """Bounds on the sum of the sites' net demands, (interval,), per-unit; inf without a limit."""
+
+    import_max: Floats
+    export_max: Floats
+
+
 @dataclass(frozen=True)
 class Margins:
     """Safety margins, (bus, interval): for voltages in squared per-unit, for ratings per-unit."""
 
     voltage: Floats = field(repr=False)
     rating: Floats = field(repr=False)
+
+
+def substation_branch(tree: Tree) -> int | None:
+    """Return the branch through which the whole network is supplied, if there is only one."""
+    feeders = np.flatnonzero(tree.parent == tree.root)
+    return int(feeders[0]) if len(feeders) == 1 else None
+
+
+def rated_lines(limits: Limits) -> Integers:
+    """Return the rated branches other than the :func:`substation_branch`."""
+    return np.asarray(limits.rated[limits.rated != substation_branch(limits.tree)])
+
+
+def needs_envelopes(limits: Limits) -> bool:
+    """Return whether the network has a limit that the live clearing cannot hold."""
+    has_voltage_limit = limits.squared_min is not None or limits.squared_max is not None
+    return has_voltage_limit or bool(len(rated_lines(limits)))
+
+
+def exchange_limits(limits: Limits, interval_count: int) -> ExchangeLimits:
+    """Convert the apparent power that the substation may carry into limits on the metered sum.
+
+    Only public data is used, so that all sites and parties get the same result. The losses are
+    those of a demand that is spread evenly over the buses.
+    """
+    tree, branch = limits.tree, substation_branch(limits.tree)
+    if branch is None or branch not in limits.rated:
+        return ExchangeLimits(*np.full((2, interval_count), np.inf))
+    apparent = np.full(interval_count, tree.rating_pu[branch])
+    if limits.correction is not None:
+        apparent = np.maximum(apparent - limits.correction.rating[branch], 0.0)
+    shares = (tree.subtree @ np.ones(len(tree))) / (len(tree) - 1)
+    loss_p, loss_q = (
+        float(np.delete(impedance * shares**2, tree.root).sum()) * apparent
+        for impedance in (tree.resistance_pu, tree.reactance_pu)
+    )
+    # The losses of an unrated branch that only carries a published limit can come out at any size.
+    loss_p, loss_q = np.minimum(loss_p, DROP_WITHOUT_LIMIT), np.minimum(loss_q, DROP_WITHOUT_LIMIT)
+    importing, exporting = (np.sqrt(1.0 - (part + loss_q) ** 2) for part in REACTIVE_FRACTIONS)
+    usable = (1.0 - EXCHANGE_MARGIN) * apparent
+    return ExchangeLimits(usable * (importing - loss_p), usable * exporting)
 
 
 def safety_factor(risk: float, day_count: int) -> float:
@@ -98,7 +163,7 @@ def combine_errors(
 def error_weights(limits: Limits) -> Floats:
     """Return the effect of each bus's errors on the voltages and rated flows, (row, bus, 2)."""
     voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
-    downstream = limits.tree.subtree[limits.rated].toarray()[..., np.newaxis]
+    downstream = limits.tree.subtree[rated_lines(limits)].toarray()[..., np.newaxis]
     return np.concatenate([voltage, downstream * [1, 0], downstream * [0, 1]])
 
 
@@ -108,7 +173,7 @@ def error_margins(
     """Convert the spread of each row of :func:`error_weights`, (row, block), into margins."""
     count, margin = len(limits.tree), np.repeat(spread, block_length, axis=1)[:, :interval_count]
     rating = np.zeros((count, interval_count))
-    rating[limits.rated] = np.hypot(*np.split(margin[count:], 2))
+    rating[rated_lines(limits)] = np.hypot(*np.split(margin[count:], 2))
     return Margins(margin[:count], rating)
 
 
@@ -162,8 +227,8 @@ def site_paths(model: SiteModel, plan: Floats, errors: Floats, factor: float) ->
     """Return a site's two paths, (direction, active or reactive, knot, interval), per-unit.
 
     The knots are: no flow in this direction; the plan; the plan plus the forecast error that the
-    site's devices could pass on; everything that the site can plausibly do. ``errors`` (sample,
-    interval) are those of its net demand.
+    site's devices could pass on; everything that the site can plausibly do; amply more than that.
+    ``errors`` (sample, interval) are those of its net demand.
     """
     planned, reactive = model.net_demand(plan)
     spread = factor * np.sqrt(np.mean(errors**2, axis=0))
@@ -194,6 +259,8 @@ def site_paths(model: SiteModel, plan: Floats, errors: Floats, factor: float) ->
         planned - export_need,
         planned - spread - decrease_max,
     ]
+    importing.append(importing[-1] + AMPLE_FRACTION * np.abs(importing[-1]).max())
+    exporting.append(exporting[-1] - AMPLE_FRACTION * np.abs(exporting[-1]).max())
     active = np.array([importing, exporting])
     available = model.upper[model.renewable]
     reactive_of_generation = -(model.demand_q[model.renewable] * available).sum(axis=0)
@@ -227,6 +294,85 @@ def path_positions(
         else:
             positions.append(position)
     return positions[IMPORT], positions[EXPORT]
+
+
+def find_positions(
+    limits: Limits,
+    interval_count: int,
+    block_length: int,
+    spread: Callable[[Floats, Integers], Generator[Any, Any, Floats]],
+    furthest: Callable[[int, Integers, Integers, Floats, Floats], Generator[Any, Any, Floats]],
+) -> Generator[Any, Any, Floats]:
+    """Find how far the :func:`site_paths` may be used, (direction, interval).
+
+    A position below zero means that no safe envelope exists. The two callbacks are the only access
+    to the sites' inputs, in the clear or on shares, and their results are public:
+
+    * ``spread(weights, blocks)`` is the root mean square of the weighted errors, (row, block).
+    * ``furthest(direction, knots, intervals, weights, bounds)`` is the furthest position along the
+      given knots in the given intervals.
+
+    The first test reveals only whether the ends of all paths fit. Errors are revealed for the other
+    hours alone, so a network whose limits are out of reach reveals nothing about any site.
+    """
+    end, intervals = KNOT_COUNT - 1, np.arange(interval_count)
+    positions, is_near = (
+        np.full((2, interval_count), float(end)),
+        np.zeros((2, interval_count), bool),
+    )
+    for direction in (IMPORT, EXPORT):
+        weights, bounds = directed_rows(limits, direction, interval_count)
+        if len(bounds):
+            fitting = yield from furthest(direction, np.full(2, end), intervals, weights, bounds)
+            is_near[direction] = fitting < 0.0
+    if not is_near.any():
+        return positions
+    blocks, weights = (
+        np.unique(intervals[is_near.any(axis=0)] // block_length),
+        error_weights(limits),
+    )
+    spreads = np.zeros((len(weights), -(-interval_count // block_length)))
+    spreads[:, blocks] = yield from spread(weights, blocks)
+    limits = apply_margins(limits, error_margins(limits, spreads, block_length, interval_count))
+    for direction in (IMPORT, EXPORT):
+        if len(near := intervals[is_near[direction]]):
+            weights, bounds = directed_rows(limits, direction, interval_count)
+            positions[direction, near] = yield from furthest(
+                direction, np.arange(KNOT_COUNT), near, weights, bounds[:, near]
+            )
+    return positions
+
+
+def aggregate_positions(
+    limits: Limits,
+    errors: Contributions,
+    paths: Contributions,
+    aggregator: Aggregator,
+    block_length: int,
+) -> Floats | None:
+    """Run :func:`find_positions` with an aggregator; None if too few sites contribute."""
+
+    def public(result: Floats | None) -> Generator[None, None, Floats]:
+        if result is None:
+            yield  # The search is abandoned here.
+        return np.asarray(result)
+
+    def spread(weights: Floats, blocks: Integers) -> Generator[None, None, Floats]:
+        inputs = {bus: pooled[:, blocks] for bus, pooled in errors.items()}
+        return public(aggregator.weighted_rms(inputs, weights))
+
+    def furthest(
+        direction: int, knots: Integers, intervals: Integers, weights: Floats, bounds: Floats
+    ) -> Generator[None, None, Floats]:
+        inputs = {bus: path[direction][:, knots][..., intervals] for bus, path in paths.items()}
+        return public(aggregator.furthest_position(inputs, weights, bounds))
+
+    interval_count = next(iter(paths.values())).shape[-1]
+    try:
+        next(find_positions(limits, interval_count, block_length, spread, furthest))
+    except StopIteration as finished:
+        return np.asarray(finished.value)
+    return None
 
 
 def site_envelope(paths: Floats, positions: tuple[Floats, Floats]) -> Envelope:
@@ -271,13 +417,13 @@ def directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[
     lowest = (1.0 - DROP_WITHOUT_LIMIT) * slack
     if limits.squared_min is not None:
         lowest = min(float(np.sqrt(limits.squared_min)), slack)
-    row_numbers, allowances = [], []
+    row_numbers, allowances, lines = [], [], rated_lines(limits)
     if (limits.squared_min, limits.squared_max)[direction] is not None:
         row_numbers += [direction * count + bus for bus in range(count) if bus != tree.root]
         allowances += np.delete(_voltage_allowance(tree, slack - lowest), tree.root).tolist()
     for side in np.flatnonzero(sign * np.cos(limits.angles) > _SIDE_COSINE_MIN):
-        row_numbers += ((2 + side) * count + limits.rated).tolist()
-        allowances += (tree.rating_pu[limits.rated] * (1.0 - lowest / slack)).tolist()
+        row_numbers += ((2 + side) * count + lines).tolist()
+        allowances += (tree.rating_pu[lines] * (1.0 - lowest / slack)).tolist()
     weights, bounds = (
         np.zeros((len(row_numbers), count, 2)),
         np.zeros((len(row_numbers), interval_count)),

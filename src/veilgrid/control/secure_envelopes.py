@@ -2,26 +2,18 @@
 
 Each site (the load and devices of one bus) submits, as secret shares, samples of its forecast error
 and two piecewise linear paths of growing import and growing export
-(:mod:`veilgrid.control.envelope`). The parties reveal the safety margin for the errors that no site
-can control, and then the furthest position along the paths that the network allows. Unlike in a
-backtest, no margins are computed for the day-ahead plan. A client is a process that submits the
-inputs of one or more sites, and a party's mailbox holds the shares that it has received.
+(:mod:`veilgrid.control.envelope`). The parties run
+:func:`~veilgrid.control.envelope.find_positions` on these shares. A client is a process that
+submits the inputs of one or more sites.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
 
-from veilgrid.control.envelope import (
-    EXPORT,
-    IMPORT,
-    apply_margins,
-    directed_rows,
-    error_margins,
-    error_weights,
-)
+from veilgrid.control.envelope import KNOT_COUNT, find_positions
 from veilgrid.control.secure_sums import (
     accept_inputs,
     encode_bounds,
@@ -31,11 +23,8 @@ from veilgrid.control.secure_sums import (
 )
 from veilgrid.control.sums import PATH_RESOLUTION
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.network import Floats
+from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program
-
-KNOT_COUNT: Final = 4
-"""The number of knots in each of the :func:`~veilgrid.control.envelope.site_paths`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,29 +89,34 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
             for name in names
             for start in range(0, len(vectors[name]), query.bus_length)
         ]
-        weights, scale = encode_weights(error_weights(query.limits)[:, buses] / query.base_mva)
-        pooled, errors = query.block_length * query.sample_count, slice(query.error_length)
-        squares = yield from open_sums_of_squares(
-            mpc, [part[errors] for part in inputs], weights, pooled
-        )
-        spread = np.sqrt(np.array(squares, float).reshape(len(weights), -1) / pooled) / scale
-        limits = apply_margins(
-            query.limits, error_margins(query.limits, spread, query.block_length, count)
-        )
-        positions: list[float] = []
-        for direction in (IMPORT, EXPORT):
-            rows, bounds = directed_rows(limits, direction, count)
-            if not len(bounds):
-                positions += [KNOT_COUNT - 1.0] * count
-                continue
-            start = query.error_length + direction * 2 * KNOT_COUNT * count
-            paths = [part[start : start + 2 * KNOT_COUNT * count] for part in inputs]
+        pooled = query.block_length * query.sample_count
+        error_index = np.arange(query.error_length).reshape(2, -1, pooled)
+        path_index = np.arange(query.error_length, query.bus_length).reshape(2, 2, -1, count)
+
+        def spread(rows: Floats, blocks: Integers) -> MpcCoroutine[Floats]:
             weights, scale = encode_weights(rows[:, buses] / query.base_mva)
-            encoded_bounds = encode_bounds(bounds, scale, len(buses))
+            errors = [part[error_index[:, blocks].ravel()] for part in inputs]
+            squares = yield from open_sums_of_squares(mpc, errors, weights, pooled)
+            mean_squares = np.array(squares, float).reshape(len(weights), -1) / pooled
+            return np.asarray(np.sqrt(mean_squares) / scale)
+
+        def furthest(
+            direction: int, knots: Integers, intervals: Integers, rows: Floats, bounds: Floats
+        ) -> MpcCoroutine[Floats]:
+            weights, scale = encode_weights(rows[:, buses] / query.base_mva)
+            index = path_index[direction][:, knots][..., intervals].ravel()
             grid_positions = yield from open_furthest_position(
-                mpc, paths, weights, KNOT_COUNT, encoded_bounds
+                mpc,
+                [part[index] for part in inputs],
+                weights,
+                len(knots),
+                encode_bounds(bounds, scale, len(buses)),
             )
-            positions += [grid_position / PATH_RESOLUTION for grid_position in grid_positions]
-        return result | {"values": positions}
+            return np.array(grid_positions) / PATH_RESOLUTION
+
+        positions = yield from find_positions(
+            query.limits, count, query.block_length, spread, furthest
+        )
+        return result | {"values": positions.ravel().tolist()}
 
     return program

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
+from veilgrid.control.bid import with_sharing_rules
 from veilgrid.deploy.daily.calendar import (
     horizon_on,
     scenario_on,
@@ -26,6 +27,7 @@ from veilgrid.deploy.daily.calendar import (
     states_price_unit,
 )
 from veilgrid.deploy.daily.messages import OperatorInputs
+from veilgrid.deploy.daily.rules import announced_rules
 from veilgrid.deploy.gate_closure import PlanningRun, day_before
 from veilgrid.deploy.member_data import (
     HISTORY_FOLDER,
@@ -56,6 +58,8 @@ from veilgrid.tables.reader import Diagnostics
 
 ENERGY_FILE: Final = "energy.csv"
 _PLANS_FOLDER, _SNAPSHOTS_FOLDER, _MEASURED_FILE = "plans", "data", "measured.json"
+NO_PLAN_FILE: Final = ".no-joint-plan"
+"""Marks the snapshot of a run in which no joint plan met all limits."""
 _INPUTS_DIGEST_FILE: Final = ".inputs"
 _FORECAST_ERRORS_FILE: Final = ".forecast-errors"
 _WARNINGS_FILE: Final = ".warnings"
@@ -204,6 +208,19 @@ def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
     return {path.stem[:10]: (path, state_folder / _SNAPSHOTS_FOLDER / path.stem) for path in plans}
 
 
+def mark_infeasible(settings: Settings) -> None:
+    """Record that a run has found no joint plan, so that live control does not wait for one."""
+    if settings.snapshot_folder is not None and settings.me.role == "site":
+        write_file(settings.snapshot_folder / NO_PLAN_FILE, b"", mode=PRIVATE_FILE)
+
+
+def controlled_days(settings: Settings) -> dict[str, tuple[Path, Path]]:
+    """Return the :func:`plan_files`, and the mark in place of the plan for infeasible days."""
+    marks = sorted((settings.state_folder / _SNAPSHOTS_FOLDER).glob(f"*/{NO_PLAN_FILE}"))
+    days = {mark.parent.name[:10]: (mark, mark.parent) for mark in marks} | plan_files(settings)
+    return dict(sorted(days.items()))
+
+
 def last_plan(settings: Settings, day: str, before: PlanningRun) -> list[dict[str, Any]]:
     """Return a day's latest plan that was made before a run; empty if there is none."""
     paths = sorted(
@@ -278,6 +295,8 @@ def _prepare_site_data(
     scenario = apply_reports(
         scenario, replace(reports, states={} if planning_run.replan_from else initial_states)
     )
+    if inputs is not None:
+        scenario = with_sharing_rules(scenario, announced_rules(inputs), settings.me.buses)
     return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
 
 

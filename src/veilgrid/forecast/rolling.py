@@ -19,10 +19,10 @@ from veilgrid.grid.network import Integers
 from veilgrid.scenario.scenario import Scenario
 
 LOOK_AHEAD_HOURS: Final = 12
-"""A plan extends this many hours beyond the end of its day."""
+"""Stored energy is valued for this many hours beyond the end of a day."""
 
 SESSION_SEPARATOR: Final = "\x1f"
-"""Separates the name of a device from the number of its session."""
+"""Separates the name of a device from the date on which its session begins."""
 
 _Record = TypeVar("_Record")
 
@@ -71,9 +71,26 @@ def expand_sessions(scenario: Scenario, start: int, stop: int) -> Scenario:
             begin = horizon.days_later(original.window_start, day)
             end = horizon.days_later(original.window_end, day)
             if start <= begin < end <= stop:
-                name = f"{device.name}{SESSION_SEPARATOR}{day}"
-                devices.append(replace(original, name=name, window_start=begin, window_end=end))
+                devices.append(_session(original, horizon, begin, end))
     return replace(scenario, devices=tuple(devices))
+
+
+def whole_sessions(device: Any, horizon: Horizon) -> list[Any]:
+    """Return the sessions of a device that overlap a horizon; their windows may reach beyond it."""
+    return [
+        _session(
+            replace(device, window_daily=False),
+            horizon,
+            window.start - window.length_before,
+            window.end + window.length_after,
+        )
+        for window in device.windows(horizon)
+    ]
+
+
+def _session(device: Any, horizon: Horizon, begin: int, end: int) -> Any:
+    name = f"{device_name(device.name)}{SESSION_SEPARATOR}{horizon.local_time(begin):%Y-%m-%d}"
+    return replace(device, name=name, window_start=begin, window_end=end)
 
 
 def horizon_end(sessions: Scenario, day_end: int, look_ahead_hours: float) -> int:
@@ -89,6 +106,8 @@ def slice_scenario(
     stop: int,
     energy_mwh: Mapping[str, float] | None = None,
     peak_mw: Mapping[str, float] | None = None,
+    *,
+    splits_sessions: bool = False,
 ) -> Scenario:
     """Return the intervals ``start`` to ``stop - 1`` as a scenario of their own.
 
@@ -102,6 +121,9 @@ def slice_scenario(
         By device, the energy stored at ``start``; for a session, the energy delivered so far.
     peak_mw
         By bus, the highest import of the billing period so far.
+    splits_sessions
+        Keep every session that overlaps the intervals, with its whole window. A plan then splits
+        its demand where the horizon cuts it, as it does for a daily window.
     """
     count, energy_mwh, peak_mw = scenario.horizon.interval_count, energy_mwh or {}, peak_mw or {}
     begin = scenario.horizon.local_time(start).isoformat()
@@ -110,9 +132,13 @@ def slice_scenario(
     for original in scenario.devices:
         device: Any = original
         if has_window(device):
-            if not start < device.window_end <= stop:
+            is_included = (
+                device.window_start < stop if splits_sessions else device.window_end <= stop
+            )
+            if device.window_end <= start or not is_included:
                 continue
-            first = max(device.window_start - start, 0)
+            first = device.window_start - start
+            first = first if splits_sessions else max(first, 0)
             device = replace(device, window_start=first, window_end=device.window_end - start)
         device = _index_time_axis(device, count, slice(start, stop))
         if device.name in energy_mwh:
@@ -139,10 +165,23 @@ def extend_scenario(scenario: Scenario, count: int) -> Scenario:
     current_count = scenario.horizon.interval_count
     if count <= current_count:
         return scenario
-    index = np.minimum(np.arange(count), current_count - 1)
+    return take_intervals(scenario, np.minimum(np.arange(count), current_count - 1))
+
+
+def repeating_intervals(horizon: Horizon, count: int) -> Integers:
+    """Return for each of ``count`` intervals the last one of a horizon at its time of day."""
+    index = list(range(count))
+    for interval in range(horizon.interval_count, count):
+        index[interval] = index[min(max(horizon.days_later(interval, -1), 0), interval - 1)]
+    return np.array(index)
+
+
+def take_intervals(scenario: Scenario, index: Integers) -> Scenario:
+    """Return the scenario whose series consist of the given intervals; windows are not moved."""
+    current_count = scenario.horizon.interval_count
     return replace(
         _index_time_axis(scenario, current_count, index),
-        horizon=replace(scenario.horizon, interval_count=count),
+        horizon=replace(scenario.horizon, interval_count=len(index)),
         devices=tuple(
             _index_time_axis(device, current_count, index) for device in scenario.devices
         ),

@@ -93,6 +93,7 @@ def forecast_scenario(
     horizon_scenario: Scenario | None = None,
     external: Mapping[SeriesKey, Floats] | None = None,
     prices_until: int | None = None,
+    readings_until: Mapping[SeriesKey, int] | None = None,
 ) -> ScenarioForecast:
     """Forecast the intervals ``start`` to ``stop - 1`` from the readings before ``start``.
 
@@ -110,13 +111,22 @@ def forecast_scenario(
         Forecasts from other sources along the whole time axis, NaN where there is none.
     prices_until
         The first interval whose prices are not published yet; later prices are estimated.
+    readings_until
+        By series, the first interval whose reading has not arrived yet. It is ignored for a series
+        that would be left with less than a day of readings.
     """
     per_day = MINUTES_PER_DAY // recorded.horizon.interval_minutes
     first = max(start - HISTORY_DAYS * per_day, 0)
     calendar, external = Calendar.of(recorded.horizon, first, stop), external or {}
+
+    def known(key: SeriesKey, values: Floats) -> Floats:
+        has_arrived = np.arange(first, start) < (readings_until or {}).get(key, start)
+        arrived = np.where(has_arrived, values[first:start], np.nan)
+        return arrived if np.isfinite(arrived).sum() >= per_day else values[first:start]
+
     series = {
         key: forecast_series(
-            values[first:start],
+            known(key, values),
             calendar,
             follows_clock=key[0] != "available_mw",
             external=external[key][first:stop] if key in external else None,

@@ -58,9 +58,10 @@ def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tup
     A daily window recurs at the same wall-clock times, also across a change of the clocks and also
     on the day before the horizon, from which it may reach into the first intervals.
     """
-    if not is_daily:
-        return (Window(start, end),)
     count, windows = horizon.interval_count, []
+    if not is_daily:
+        first, last = max(start, 0), min(end, count)
+        return (Window(first, last, first - start, end - last),) if first < last else ()
     first_day = -2 - start * horizon.interval_minutes // MINUTES_PER_DAY
     for day in range(first_day, first_day + horizon.minutes // MINUTES_PER_DAY + 5):
         full_start, full_end = horizon.days_later(start, day), horizon.days_later(end, day)

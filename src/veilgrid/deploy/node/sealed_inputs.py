@@ -8,6 +8,7 @@ scenario and keeps only the part that its role needs.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from veilgrid.control.bid import convex_bid
 from veilgrid.coordination.baselines import fix_standalone_decisions
 from veilgrid.coordination.public.public_day import PublicDay, standalone_cost, standalone_plans
 from veilgrid.deploy.daily.calendar import source_intervals
@@ -129,8 +130,10 @@ def _select_inputs(
         return SealedInputs(parameter_file, {}, {}, {})
     buses = [bus for bus, name in enumerate(parameter_file.buses) if name in settings.me.buses]
     sites = list(day.sites)
+    # Live control uses the plan as a guide, so a bounded time counts for more than its last cent.
+    decide = convex_bid if settings.deployment.service_offset else fix_standalone_decisions
     for bus in buses:
-        sites[bus] = fix_standalone_decisions(day, sites[bus])
+        sites[bus] = decide(day, sites[bus])
     decided_day = replace(day, sites=tuple(sites))
     plans = standalone_plans(decided_day)
     return SealedInputs(

@@ -1,4 +1,4 @@
-"""Operating envelopes in a deployment: the MPC parties' query, and a site's input and result.
+"""Network limits in a deployment: the MPC parties' queries, and a site's input and envelope.
 
 Each site has a private *path* for import and one for export: a sequence of ever wider limits on its
 net demand. The parties reveal only how far along their paths all sites may go (the *positions*)
@@ -6,32 +6,45 @@ without violating a network limit; see :mod:`veilgrid.control.envelope`.
 """
 
 import json
+import math
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.control.envelope import (
-    Envelope,
-    error_contribution,
-    safety_factor,
-    site_envelope,
-    site_paths,
-    uncontrollable_errors,
-)
+from veilgrid.control.day_ahead import error_block_length
+from veilgrid.control.envelope import Envelope, needs_envelopes
 from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input
+from veilgrid.deploy.daily.limits import exchange_limits_mw
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.devices.site_signals import envelope_path
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.planned_day import PlannedDay, PlannedSite
+from veilgrid.deploy.service.planned_day import PlannedDay
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
-_HISTORY_DAYS_MIN: Final = 3
+_RECENT_RUN_COUNT: Final = 8
+
+
+def exchange_limits_at(settings: Settings, time_s: float) -> tuple[float, float]:
+    """Return the community's import and export limits at a time in MW; inf where there is none.
+
+    They are those of the day's latest planning run, rounded to watts so that all parties agree.
+    """
+    for run_id in sorted(settings.state.keys(DAILY_INPUTS), reverse=True)[:_RECENT_RUN_COUNT]:
+        if (daily_inputs := load_record(settings, run_id, DailyInputs)) is None:
+            continue
+        horizon = daily_inputs.inputs.horizon
+        t = math.floor((time_s - horizon.local_time(0).timestamp()) / (3600 * horizon.hours))
+        if 0 <= t < horizon.interval_count:
+            import_max, export_max = exchange_limits_mw(daily_inputs)
+            return round(float(import_max[t]), 6), round(float(export_max[t]), 6)
+    return math.inf, math.inf
 
 
 def envelope_query(
@@ -43,16 +56,18 @@ def envelope_query(
     """
     sites, deployment = directory.planned_sites(run_id), directory.settings.deployment
     members = directory.planned_members(run_id)
-    if not deployment.risk or sites.keys() != input_bounds.keys():
+    if sites.keys() != input_bounds.keys():
         return None
     daily_inputs = load_record(directory.settings, run_id, DailyInputs)
-    if daily_inputs is None or len(members) < deployment.min_group_size:
+    if daily_inputs is None or not daily_inputs.encoded_parameters:
         return None
     parameter_file, horizon = (
         PublicParametersFile.decode(daily_inputs.encoded_parameters, run_id),
         daily_inputs.inputs.horizon,
     )
     limits = parameter_file.public.public_parameters.limits
+    if len(members) < deployment.min_group_size or not needs_envelopes(limits):
+        return None
     return EnvelopeQuery(
         limits=limits,
         buses={
@@ -61,36 +76,21 @@ def envelope_query(
         input_bounds=input_bounds,
         base_mva=parameter_file.base_mva,
         interval_count=horizon.interval_count,
-        block_length=_block_length(horizon.hours),
+        block_length=error_block_length(horizon.hours),
         sample_count=HISTORY_DAYS,
     )
 
 
-def envelope_summand(day: PlannedDay, risk: float) -> Floats:
-    """Return the input of a process's sites in MW, in the order of their names.
-
-    ``risk`` is the accepted fraction of intervals in which a network limit is violated.
-    """
-    inputs = []
-    for _, site in sorted(day.sites.items()):
-        uncontrollable = uncontrollable_errors(
-            site.model, site.load_errors, site.load_errors - site.errors
-        )
-        errors = error_contribution(
-            uncontrollable, site.reactive_errors, _block_length(day.interval_hours)
-        )
-        inputs.append(
-            envelope_input(_site_safety_factor(site, risk) * errors, _envelope_paths(site, risk))
-        )
+def envelope_summand(day: PlannedDay, _risk: float = 0.0) -> Floats:
+    """Return the input of a process's sites in MW, in the order of their names."""
+    sites = [site for _, site in sorted(day.sites.items())]
+    inputs = [envelope_input(site.pooled_errors(), site.paths) for site in sites]
     return day.base_kw / 1e3 * np.concatenate(inputs)
 
 
-def derive_envelopes(day: PlannedDay, risk: float, positions: Floats) -> dict[str, Envelope]:
+def derive_envelopes(day: PlannedDay, *arguments: Any) -> dict[str, Envelope]:
     """Return each site's envelope, per-unit, from the public positions (2, interval)."""
-    return {
-        bus: site_envelope(_envelope_paths(site, risk), (positions[0], positions[1]))
-        for bus, site in day.sites.items()
-    }
+    return {bus: site.envelope(arguments[-1]) for bus, site in day.sites.items()}
 
 
 def save_envelopes(settings: Settings, day: PlannedDay) -> None:
@@ -101,18 +101,3 @@ def save_envelopes(settings: Settings, day: PlannedDay) -> None:
     }
     path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
     write_file(path, json.dumps(limits_kw), mode=PRIVATE_FILE)
-
-
-def _block_length(hours: float) -> int:
-    """Return the number of intervals in an hour, over which errors are pooled."""
-    return max(int(1.0 / hours + 1e-9), 1)
-
-
-def _site_safety_factor(site: PlannedSite, risk: float) -> float:
-    """Return a site's safety factor; samples may repeat, so only distinct days are counted."""
-    day_count = np.median([len(np.unique(samples)) for samples in site.errors.T])
-    return safety_factor(risk, max(int(day_count), _HISTORY_DAYS_MIN))
-
-
-def _envelope_paths(site: PlannedSite, risk: float) -> Floats:
-    return site_paths(site.model, site.plan, site.errors, _site_safety_factor(site, risk))

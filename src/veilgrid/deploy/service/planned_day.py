@@ -1,27 +1,24 @@
-"""One day's plan of a site process, and the control policies that follow from it."""
+"""One day's plan of a site process, read from its files for :mod:`veilgrid.control.day_ahead`."""
 
 import json
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.control.envelope import Envelope
-from veilgrid.control.model import SiteModel, build_site_model
-from veilgrid.control.policy import (
-    EnergyCost,
-    Policy,
-    day_ahead_contribution,
-    make_policy,
-)
-from veilgrid.control.terms import SiteTerms, site_terms
+from veilgrid.control import day_ahead
+from veilgrid.control.bid import standalone_plan
+from veilgrid.control.day_ahead import SiteErrors, SiteSchedule, schedule_site
+from veilgrid.control.envelope import Envelope, ExchangeLimits, needs_envelopes
+from veilgrid.control.policy import Policy
+from veilgrid.control.terms import SharingRules
+from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.day_files import read_forecast_errors
+from veilgrid.deploy.day_files import NO_PLAN_FILE, read_forecast_errors
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.devices.site_signals import read_envelopes
+from veilgrid.deploy.service.billing.periods import sharing_rules
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings
@@ -29,41 +26,17 @@ from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.folders import open_scenario
 
-_PRICE_TOLERANCE: Final = 0.02
-"""A nodal price beyond the tariff by this fraction of the highest price indicates congestion."""
 
+@dataclass(frozen=True, kw_only=True)
+class PlannedSite(day_ahead.PlannedSite):
+    """A planned site, and whether its plan rests on a forecast from its meter history."""
 
-@dataclass(kw_only=True)
-class PlannedSite:
-    """The model, planned set-points, error samples and terms of one site on one day.
-
-    Attributes
-    ----------
-    plan
-        The planned set-points of the devices.
-    errors, load_errors, reactive_errors : (sample, interval), per-unit
-        The forecast errors of the net demand, the active load and the reactive load.
-    terms
-        The prices, and the limits of the connection.
-    fallback_limits
-        The limits that apply without an operating envelope.
-    """
-
-    model: SiteModel
-    plan: Floats
-    errors: Floats
-    load_errors: Floats
-    reactive_errors: Floats
-    terms: SiteTerms
-    fallback_limits: Envelope
-    has_forecast: bool
+    has_forecast: bool = False
 
 
 @dataclass(kw_only=True)
 class PlannedDay:
-    """One plan of the process's sites, and the community's day-ahead sums once they are known.
-
-    The day-ahead sums add up all members' planned demand and forecast errors under MPC.
+    """One plan of the process's sites, and the community's results once they are known.
 
     Attributes
     ----------
@@ -73,8 +46,12 @@ class PlannedDay:
         The bus of each site, by its label in MQTT topics.
     members
         The buses of community members. Other buses are planned too, but count in no sum.
-    envelopes
-        The operating envelope of each bus, per-unit, once it is known.
+    has_joint_plan
+        False if no joint plan met all limits, so that each site has planned alone.
+    needs_envelopes
+        Whether the network has line ratings or voltage limits.
+    sums, envelopes
+        The day-ahead sums and the operating envelope of each bus, per-unit, once they are known.
     """
 
     run_id: str
@@ -84,95 +61,96 @@ class PlannedDay:
     base_kw: float
     buses: dict[str, str]
     members: list[str]
+    rules: SharingRules
+    has_joint_plan: bool = True
+    needs_envelopes: bool = False
+    exchange_limits: ExchangeLimits | None = None
     sites: dict[str, PlannedSite] = field(default_factory=dict)
     sums: Floats | None = None
     has_contributed_to_sums: bool = False
     envelopes: dict[str, Envelope] = field(default_factory=dict)
     has_contributed_to_envelopes: bool = False
-    _policies: dict[tuple[str, bool, bool, str], Policy] = field(default_factory=dict)
+    _schedules: dict[tuple[str, bool, bool, bool], SiteSchedule] = field(default_factory=dict)
 
     def contribution(self, bus: str) -> Floats:
         """Return a site's summand of the day-ahead sums, per-unit."""
-        site = self.sites[bus]
-        return day_ahead_contribution(site.model, site.plan, site.errors, self.interval_hours)
+        return self.sites[bus].contribution()
+
+    def schedule(self, bus: str, next_day: "PlannedDay | None") -> SiteSchedule:
+        """Return a site's schedule. It changes when sums, envelopes or later prices arrive."""
+        following = None if next_day is None else next_day.sites.get(bus)
+        sums, envelope = self.sums, self.envelopes.get(bus)
+        key = bus, sums is None, envelope is None, following is None
+        if key not in self._schedules:
+            self._schedules[key] = schedule_site(
+                self.sites[bus],
+                self.rules,
+                sums=sums,
+                envelope=envelope,
+                exchange=self.exchange_limits,
+                next_day=None if following is None else following.forecast,
+            )
+        return self._schedules[key]
 
     def policy(self, bus: str, next_day: "PlannedDay | None") -> Policy:
-        """Return a site's policy, in which stored energy keeps its value beyond midnight.
-
-        That value comes from the following day once its sums are known. Until then, the following
-        day is taken to repeat this one.
-        """
-        if next_day is None or next_day.sums is None or bus not in next_day.sites:
-            next_day = self
-        costs = next_day._policy(bus, "", {}).initial_energy_costs
-        return self._policy(bus, next_day.run_id, costs)
-
-    def _policy(self, bus: str, next_run_id: str, final_costs: Mapping[str, EnergyCost]) -> Policy:
-        site, sums, envelope = self.sites[bus], self.sums, self.envelopes.get(bus)
-        key = bus, sums is None, envelope is None, next_run_id
-        if key not in self._policies:
-            total = self.contribution(bus) if sums is None else sums
-            terms = site.terms.with_limits(*(envelope or site.fallback_limits))
-            self._policies[key] = make_policy(
-                site.model, site.plan, site.errors, total, terms, self.interval_hours, final_costs
-            )
-        return self._policies[key]
+        """Return the policy of a site's :meth:`schedule`."""
+        return self.schedule(bus, next_day).policy
 
 
 def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> PlannedDay:
-    """Read a stored plan and the folder with the data from which it was made."""
-    scenario, entries = open_scenario(data_folder), json.loads(plan_path.read_bytes())
-    horizon, base_mva, model_day = scenario.horizon, scenario.network.base_mva, scenario.day()
-    names = [str(site.name) for site in model_day.sites]
+    """Read one of the :func:`~veilgrid.deploy.day_files.controlled_days`."""
+    bid, run_id, deployment = open_scenario(data_folder), data_folder.name, settings.deployment
+    horizon, base_mva, problem = bid.horizon, bid.network.base_mva, bid.day()
+    names = [str(site.name) for site in problem.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
+    has_joint_plan = plan_path.name != NO_PLAN_FILE
+    entries = (
+        json.loads(plan_path.read_bytes())
+        if has_joint_plan
+        else [{"site": name} for name in names if name in settings.me.buses]
+    )
     buses = [entry["site"] for entry in entries]
     day = PlannedDay(
-        run_id=plan_path.stem,
+        run_id=run_id,
         start_s=horizon.local_time(0).timestamp(),
         end_s=horizon.local_time(horizon.interval_count).timestamp(),
         interval_hours=horizon.hours,
         base_kw=1e3 * base_mva,
         buses={labels[bus]: bus for bus in buses},
-        members=member_buses(settings.deployment, settings.me.node, buses),
+        members=member_buses(deployment, settings.me.node, buses),
+        rules=sharing_rules(deployment),
+        has_joint_plan=has_joint_plan,
     )
-    errors, terms = read_forecast_errors(data_folder), site_terms(scenario, model_day)
-    zero_errors = np.zeros((HISTORY_DAYS, horizon.interval_count))
-    daily_inputs = load_record(settings, plan_path.stem, DailyInputs)
-    limit_mw = np.inf if daily_inputs is None else np.array(daily_inputs.inputs.limit_mw)
+    forecast = bid
+    if (daily_inputs := load_record(settings, run_id, DailyInputs)) is not None:
+        # The bid has the planning price, which is lower by the fee on shared energy.
+        forecast = replace(bid, buy=np.array(daily_inputs.inputs.buy))
+        limits = network_limits(daily_inputs)
+        day.needs_envelopes = limits is not None and needs_envelopes(limits)
+        day.exchange_limits = ExchangeLimits(*np.array(exchange_limits_mw(daily_inputs)) / base_mva)
+    errors = read_forecast_errors(data_folder)
+    zeros = np.zeros((HISTORY_DAYS, horizon.interval_count))
     for bus, entry in zip(buses, entries, strict=True):
-        index = names.index(bus)
-        model = build_site_model(model_day.sites[index], scenario.devices, base_mva)
+        index, net = names.index(bus), errors.get(bus, zeros)
         # The key "kept" of a stored plan holds the site's solution vector and load.
-        setpoints = model.by_group(np.array(entry["kept"]["x"]))
-        price = np.array(entry.get("price", scenario.buy)) * horizon.hours * base_mva
-        day.sites[bus] = PlannedSite(
-            model=model,
-            plan=setpoints,
-            errors=errors.get(bus, zero_errors),
-            load_errors=errors.get(error_key(bus, LOAD), errors.get(bus, zero_errors)),
-            reactive_errors=errors.get(error_key(bus, REACTIVE), zero_errors),
-            terms=terms[index],
-            fallback_limits=_limit_to_plan(
-                terms[index], model.net_demand(setpoints)[0], price, limit_mw
-            ),
-            has_forecast=bus in errors,
+        setpoints = (
+            np.array(entry["kept"]["x"])
+            if has_joint_plan
+            else standalone_plan(problem, problem.sites[index])
         )
-    if (limits_kw := read_envelopes(settings.state_folder, day.run_id)) is not None:
+        site = PlannedSite.of(
+            *(forecast, problem, index, setpoints),
+            price=np.array(entry["price"]) * horizon.hours * base_mva if "price" in entry else None,
+            errors=SiteErrors(
+                net,
+                errors.get(error_key(bus, LOAD), net),
+                errors.get(error_key(bus, REACTIVE), zeros),
+            ),
+            risk=deployment.risk,
+        )
+        power_max = deployment.member_power_max_kw / day.base_kw
+        day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
+    if (limits_kw := read_envelopes(settings.state_folder, run_id)) is not None:
         day.has_contributed_to_envelopes = True
         day.envelopes = {bus: Envelope(*(pair / day.base_kw)) for bus, pair in limits_kw.items()}
     return day
-
-
-def _limit_to_plan(terms: SiteTerms, planned: Floats, price: Floats, limit_mw: Any) -> Envelope:
-    """Limit a site's net demand in the intervals in which the network may be at a limit.
-
-    While the operator publishes a limit, the site stays between zero and its plan. Where its price
-    shows congestion, it may not move beyond its plan in the congested direction.
-    """
-    is_limited = np.isfinite(limit_mw)
-    lower = np.where(is_limited, np.minimum(planned, 0.0), -np.inf)
-    upper = np.where(is_limited, np.maximum(planned, 0.0), np.inf)
-    margin = _PRICE_TOLERANCE * np.abs([terms.buy, terms.sell]).max()
-    upper = np.where(price > terms.buy + margin, planned, upper)
-    lower = np.where(price < np.minimum(terms.sell, terms.buy) - margin, planned, lower)
-    return Envelope(lower, upper)
