@@ -10,7 +10,7 @@ and the operating envelopes.
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import numpy as np
 
@@ -74,9 +74,6 @@ from veilgrid.plan.replanning import REPLAN_COUNT_MAX
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.size_limits import check_size
-
-if TYPE_CHECKING:
-    from veilgrid.backtesting.baselines import Period
 
 DEFAULT_SCHEME: Final = "exchange"
 
@@ -234,6 +231,22 @@ def plan_community(
     )
 
 
+class Days(Protocol):
+    """The part of a :class:`~veilgrid.backtesting.baselines.Period` that planning needs."""
+
+    @property
+    def sessions(self) -> Scenario:
+        """The recorded scenario, with one device for each session."""
+
+    @property
+    def day_boundaries(self) -> tuple[int, ...]:
+        """The first interval of each day, and the end of the last day."""
+
+    @property
+    def members(self) -> tuple[int, ...]:
+        """The indices of the members' buses."""
+
+
 class Planner:
     """Plans the days of a backtest in their order, with no more knowledge than a deployment has.
 
@@ -256,7 +269,7 @@ class Planner:
     def __init__(
         self,
         history: History,
-        period: "Period",
+        period: Days,
         aggregator: Aggregator,
         *,
         scheme: str = DEFAULT_SCHEME,
@@ -322,7 +335,7 @@ def _without_final_energy(scenario: Scenario) -> Scenario:
     return replace(scenario, devices=tuple(devices))
 
 
-def _as_metered(recorded: Scenario, passive: Collection[int], period: "Period") -> Scenario:
+def _as_metered(recorded: Scenario, passive: Collection[int], period: Days) -> Scenario:
     """Replace the load and the devices of passive members by what their meters record."""
     horizon, base = recorded.horizon, recorded.network.base_mva
     first = max(horizon.days_later(period.day_boundaries[0], -HISTORY_DAYS), 0)

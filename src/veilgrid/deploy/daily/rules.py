@@ -1,8 +1,13 @@
 """The rules of the bill that the bids of a planning run have to know."""
 
+import msgspec
+import numpy as np
+
 from veilgrid.config import load
+from veilgrid.control.bid import planning_buy_price
 from veilgrid.control.terms import SharingRules
 from veilgrid.deploy.daily.messages import OperatorInputs
+from veilgrid.deploy.service.billing.rules import sharing_rules
 from veilgrid.deploy.settings import DEPLOYMENT_FILE, DeploymentFile
 
 
@@ -14,7 +19,11 @@ def announced_rules(inputs: OperatorInputs) -> SharingRules:
     InputError
         The file or one of its amounts is invalid.
     """
-    from veilgrid.deploy.service.billing.periods import sharing_rules
-
     deployment = load(inputs.membership_text, DeploymentFile, f"the operator's {DEPLOYMENT_FILE}")
     return sharing_rules(deployment) if deployment.service_offset else SharingRules()
+
+
+def with_planning_prices(inputs: OperatorInputs) -> OperatorInputs:
+    """Return the inputs with the substation's price of the sites' bids, which knows the fee."""
+    buy = planning_buy_price(np.array(inputs.buy), np.array(inputs.sell), announced_rules(inputs))
+    return msgspec.structs.replace(inputs, buy=tuple(buy.tolist()))

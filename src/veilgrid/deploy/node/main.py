@@ -32,6 +32,7 @@ from veilgrid.deploy.daily.store import (
 from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.day_files import (
     data_warnings,
+    mark_infeasible,
     snapshot_at_gate_closure,
     store_plan,
     tariff_warnings,
@@ -197,6 +198,8 @@ class DayRunner:
         # Devices follow the stored plan, and the next day starts from its end.
         if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
             store_plan(self.settings, [site for site in sites if "kept" in site])
+        else:
+            mark_infeasible(self.settings)
         self._written, folder = document, self.options.out
         if folder is None:
             return

@@ -18,7 +18,7 @@ from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.day_files import NO_PLAN_FILE, read_forecast_errors
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.devices.site_signals import read_envelopes
-from veilgrid.deploy.service.billing.periods import sharing_rules
+from veilgrid.deploy.service.billing.rules import sharing_rules
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings
