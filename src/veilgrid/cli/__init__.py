@@ -31,6 +31,7 @@ _COMMANDS = {
     "capacity": "veilgrid.cli.analytics.capacity:capacity",
     "market": "veilgrid.cli.analytics.market:market",
     "bill": "veilgrid.cli.billing.bill:bill",
+    "invoice": "veilgrid.cli.billing.invoice:invoice",
     "bench": "veilgrid.cli.bench:bench",
     "simulate": "veilgrid.cli.simulate:simulate",
     "up": "veilgrid.cli.deploy.up:up",
@@ -62,6 +63,7 @@ _SUMMARIES = {
     "capacity": "Compute the firm capacity of a fleet of devices.",
     "market": "Clear a double auction on secret-shared bids.",
     "bill": "Bill a community's members from meter readings.",
+    "invoice": "Issue invoices and SEPA files for a billed period.",
     "bench": "Run benchmarks against reference implementations.",
     "simulate": "Simulate a day with injected network and process faults.",
     "up": "Run a multi-process deployment on this machine.",
@@ -76,7 +78,9 @@ _SUMMARIES = {
 }
 """One-line summary of each command, so that ``--help`` need not import it."""
 
-_PORTABLE_COMMANDS = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
+_PORTABLE_COMMANDS = frozenset(
+    {"backtest", "bill", "forecast", "import", "invoice", "new", "report", "run"}
+)
 """Commands that also run on Windows, because by default they start no other process."""
 
 
