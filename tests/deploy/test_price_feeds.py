@@ -5,7 +5,9 @@ Set VEILGRID_OPENADR_SPEC to the specification's openadr3.yaml to check both sid
 
 import json
 import os
+import time
 from collections.abc import Iterator
+from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -14,7 +16,9 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.sources import InputsFile, Source, read_source, vat_warnings
+from veilgrid.deploy.daily.collect import InputCollector
+from veilgrid.deploy.daily.sources import InputsFile, Source, net_of_vat, read_source, vat_warnings
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario
 
@@ -37,6 +41,15 @@ class Server:
         url = urlsplit(request.path)
         form = request.rfile.read(int(request.headers.get("Content-Length", 0))).decode()
         query, page = dict(parse_qsl(form or url.query)), self.pages.get(url.path)
+        if callable(page):
+            page = page(json.loads(form) if form else query)
+        if isinstance(page, tuple):  # An error's status, Retry-After header and body.
+            self.exchanges.append((request.command.lower(), url.path, query, "", page))
+            request.send_response(page[0])
+            request.send_header("Retry-After", page[1])
+            request.end_headers()
+            request.wfile.write(page[2].encode())
+            return
         if "skip" in query:
             page = page[int(query["skip"]) :][: int(query["limit"])]
         token = request.headers.get("Authorization", "")
@@ -149,6 +162,13 @@ def test_a_table_is_a_source_and_old_prices_are_gaps(tmp_path: Path) -> None:
         ({"attributes": {"raw_today": rates(1)}}, "unit '' is unknown"),
         ({"other": 1}, "not in the format"),
         ("<A><Reason><text>No matching data</text></Reason></A>", "No matching data"),
+        (f"<A>{entsoe_series(2, 0)}</A>", r"another auction \(sequence 2\)"),
+        ({"attributes": {"unit_of_measurement": "EUR/kWh"}}, "set nordpool_entry"),
+        ({"service_response": {"SE3": [], "SE4": []}}, "set area to one of .* SE3, SE4"),
+        ((400, "", "<A><Reason><text>Too many days</text></Reason></A>"), "400 .*: Too many days"),
+        ((401, "", '{"detail": "key secret has\\nexpired"}'), r"key \.\.\. has expired"),
+        ((403, "soon", "No access to /bad?key=%73ecret today"), r"to \.\.\. today"),
+        ((502, "", "<html>secret</html>"), "502 Bad Gateway$"),
     ],
 )
 def test_a_bad_response_is_explained_without_the_url(
@@ -257,3 +277,102 @@ def test_a_factor_that_repeats_the_vat_of_the_bill_is_reported() -> None:
     gross = InputsFile(buy=Source(factor=1.19))
     assert "looks like VAT" in vat_warnings(gross, 19.0)[0]
     assert vat_warnings(gross, 0.0) == vat_warnings(InputsFile(), 19.0) == []
+
+
+def test_another_auction_fills_no_gap_but_can_be_chosen(server: Server, tmp_path: Path) -> None:
+    morning = entsoe_series(1, 0).replace("2026-03-29T22:00Z", "2026-03-29T09:00Z")
+    server.pages["/prices"] = f"<A>{morning}{entsoe_series(2, -9)}</A>"
+    first, second = (
+        read_source(
+            Source(source=f"{server.url}/prices", auction=n), "buy", tmp_path, TYPICAL, HORIZON
+        )
+        for n in (1, 2)
+    )
+    assert first == pytest.approx([*PRICES[:10], *[np.nan] * 13], nan_ok=True)
+    assert second == pytest.approx(np.array(PRICES) - 9)
+
+
+def test_nord_pool_is_asked_for_each_delivery_day(server: Server, tmp_path: Path) -> None:
+    """A Finnish day begins in the last hour of the previous delivery day."""
+    eve = {"start": "2026-03-28T22:00:00+00:00", "end": "2026-03-28T23:00:00+00:00", "price": 7.0}
+    day = [{"start": r["start"], "end": r["end"], "price": r["value"]} for r in rates(1)]
+
+    def action(call: dict[str, str]) -> Any:
+        prices = {"2026-03-28": [eve], "2026-03-29": day}[call.pop("date")]
+        is_valid = call == {"config_entry": "01ABC", "currency": CURRENCY, "areas": "FI"}
+        return {"changed_states": [], "service_response": {"FI": prices}} if is_valid else None
+
+    server.pages["/api/services/nordpool/get_prices_for_date"] = action
+    (tmp_path / "token").write_text("secret\n")
+    source = Source(source=server.url, token_file="token", nordpool_entry="01ABC", area="FI")  # noqa: S106
+    helsinki = horizon_on(TYPICAL.horizon, "2026-03-29", "Europe/Helsinki")
+    prices = read_source(source, "buy", tmp_path, TYPICAL, helsinki)
+    assert prices == pytest.approx([7.0, *PRICES[:22]])
+    assert server.exchanges[-1][3] == "Bearer secret"
+
+
+@pytest.mark.parametrize(
+    ("sensor", "factor", "billed_vat", "divisor"),
+    [
+        ("se3_sek_3_10_025", 1.0, 25.0, 1.25),
+        ("fi_eur_3_095_0255", 1.0, 25.5, 1.255),
+        ("se3_sek_3_10_0", 1.0, 25.0, 1.0),
+        ("se3_sek_3_10_025", 0.8, 25.0, 1.25),
+        ("se3_sek_3_10_025", 1.0, 0.0, 1.0),
+    ],
+)
+def test_the_vat_of_a_nord_pool_sensor_counts_once(
+    server: Server, tmp_path: Path, sensor: str, factor: float, billed_vat: float, divisor: float
+) -> None:
+    path = f"/api/states/sensor.nordpool_kwh_{sensor}"
+    server.pages[path] = FORMS["nordpool"]
+    gross = InputsFile(buy=Source(source=server.url + path, factor=factor))
+    config, warnings = net_of_vat(gross, billed_vat)
+    prices = read_source(config.buy, "buy", tmp_path, TYPICAL, HORIZON)
+    assert prices == pytest.approx(np.array(PRICES) / divisor)
+    assert len(warnings) == (config != gross)
+
+
+def test_a_limit_in_kva_of_openadr_3_0_survives_an_unrelated_event(
+    server: Server, tmp_path: Path
+) -> None:
+    kind = "IMPORT_CAPACITY_LIMIT"
+    details = {
+        "targets": [{"type": "GROUP", "values": ["feeder-7"]}],
+        "payloadDescriptors": [{"payloadType": kind, "units": "KVA"}],
+    }
+    limit = event("limit", kind, 17, [30], **details)
+    timeless = event("alert", "SIMPLE", 0, [1]) | {"intervalPeriod": None}
+    server.pages["/programs"] = [stored("PROGRAM", "p1", programName="street")]
+    server.pages["/events"] = lambda query: (
+        [limit]
+        if (query.get("targetType"), query.get("targetValues")) == ("GROUP", "feeder-7")
+        else [timeless]
+    )
+    source = Source(source=server.url, openadr=True, targets=("feeder-7",), target_type="GROUP")
+    limits = read_source(source, "limit", tmp_path, TYPICAL, HORIZON)
+    assert limits == pytest.approx([0.03 if k == 17 else np.inf for k in range(23)])
+
+
+@pytest.mark.parametrize("is_date", [False, True])
+def test_a_source_is_not_asked_before_its_retry_after(
+    server: Server, tmp_path: Path, is_date: bool
+) -> None:
+    wait = formatdate(time.time() + 900, usegmt=True) if is_date else "900"
+    server.pages["/prices"] = (429, wait, "Slow down")
+    server.exchanges.clear()
+    config = InputsFile(buy=Source(source=f"{server.url}/prices"))
+    busy: dict[str, tuple[float, str]] = {}
+
+    def collect() -> InputCollector:
+        collector = InputCollector(config, tmp_path, TYPICAL, [], busy)
+        inputs = collector.collect(PlanningRun(0.0, "2026-03-29"), "Europe/Berlin", "")
+        assert any("Slow down" in text for text in inputs.warnings) == collector.is_incomplete
+        return collector
+
+    assert collect().is_incomplete
+    server.pages["/prices"] = FORMS["evcc"]
+    assert collect().is_incomplete
+    assert len(server.exchanges) == 1
+    busy.update({url: (end_s - 901, text) for url, (end_s, text) in busy.items()})
+    assert not collect().is_incomplete

@@ -1,16 +1,32 @@
 """HTTP requests that return a complete body or say why there is none."""
 
 import http.client
+import json
+import re
 import ssl
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Final
+from urllib.parse import parse_qsl, quote_plus, urlsplit
 
 from veilgrid.errors import SetupError, TransportError
 
 LENGTH_MAX: Final = 1 << 24
+_ERROR_BODY_MAX: Final = 1 << 14
+_MESSAGE_KEYS: Final = ("detail", "message", "error_description", "error", "title")
+
+
+class ErrorResponse(TransportError):
+    """A server answers with an error, and may ask for ``retry_after_s`` seconds of rest."""
+
+    def __init__(self, message: str, retry_after_s: float) -> None:
+        super().__init__(message)
+        self.retry_after_s = retry_after_s
 
 
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
@@ -43,6 +59,7 @@ def fetch(
     ------
     TransportError
         The message continues a sentence about the server. It omits the URL, which may hold a token.
+        For an error status, it is an `ErrorResponse` that quotes the server's explanation.
     """
     try:
         request = urllib.request.Request(url, data=body)  # noqa: S310 - configured by the user
@@ -52,8 +69,10 @@ def fetch(
             content: bytes = response.read(LENGTH_MAX + 1)
             missing = getattr(response, "length", None)
     except urllib.error.HTTPError as error:
-        error.close()
-        raise TransportError(f"answers {error.code} {error.reason}") from None
+        with error:
+            explanation = _without_secrets(_explanation(error), url, headers or {}, body)[:200]
+        message = f"answers {error.code} {error.reason}" + (explanation and f": {explanation}")
+        raise ErrorResponse(message, _retry_after_s(error.headers.get("Retry-After", ""))) from None
     except http.client.IncompleteRead:
         raise TransportError("sent a truncated response") from None
     except (ValueError, http.client.InvalidURL):
@@ -65,6 +84,45 @@ def fetch(
     if missing:
         raise TransportError("sent a truncated response")
     return content
+
+
+def _explanation(error: urllib.error.HTTPError) -> str:
+    """Return the message in an error's body: JSON, ENTSO-E's XML or text, but not a web page."""
+    try:
+        text = error.read(_ERROR_BODY_MAX).decode("utf-8", "replace").strip("\ufeff \t\r\n")
+    except (OSError, http.client.HTTPException):
+        return ""
+    if text.startswith("<"):
+        reason = re.search(r"<text>([^<]*)</text>", text)
+        return reason[1] if reason else ""
+    try:
+        document = json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+    messages = [document.get(key) for key in _MESSAGE_KEYS] if isinstance(document, dict) else []
+    return next((message for message in messages if isinstance(message, str)), "")
+
+
+def _without_secrets(text: str, url: str, headers: Mapping[str, str], body: bytes | None) -> str:
+    """Return one printable line without the parts of the request that a server may echo."""
+    parts = urlsplit(url)
+    fields = parse_qsl(parts.query) + parse_qsl((body or b"").decode("utf-8", "replace"))
+    values = [value for name, value in fields if len(value) > 4 or "secret" in name]
+    values += [value.rpartition(" ")[2] for value in headers.values()]
+    values += [segment for segment in parts.path.split("/") if len(segment) > 11]
+    text = re.sub(r"\S*(?:://|\?\S*=)\S*", "...", text)
+    for value in sorted(filter(None, {*values, *map(quote_plus, values)}), key=len, reverse=True):
+        text = text.replace(value, "...")
+    return " ".join("".join(c if c.isprintable() else " " for c in text).split())
+
+
+def _retry_after_s(header: str) -> float:
+    """Return the wait of a ``Retry-After`` header, which has seconds or a date, or else 0."""
+    if re.fullmatch(r"[0-9]{1,9}", header.strip()):
+        return float(header)
+    with suppress(ValueError, OverflowError):
+        return max(parsedate_to_datetime(header).timestamp() - time.time(), 0.0)
+    return 0.0
 
 
 def connection_problem(error: object) -> str:

@@ -1,5 +1,6 @@
 """Collect the inputs of a planning run, and estimate the prices that are missing."""
 
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -8,7 +9,7 @@ import numpy as np
 
 from veilgrid.deploy.daily.calendar import horizon_on, move_to_horizon, source_intervals
 from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.daily.sources import InputsFile, Quantity, Source, read_source
+from veilgrid.deploy.daily.sources import InputsFile, Quantity, Source, SourceBusy, read_source
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -30,6 +31,9 @@ class InputCollector:
         tariff.
     history
         Inputs of earlier runs, oldest first.
+    busy
+        The sources that have asked for a pause, with its end on the monotonic clock and their
+        message. The collector adds to it, so pass the same dictionary at each attempt.
 
     Attributes
     ----------
@@ -38,9 +42,15 @@ class InputCollector:
     """
 
     def __init__(
-        self, config: InputsFile, folder: Path, typical: Scenario, history: Sequence[OperatorInputs]
+        self,
+        config: InputsFile,
+        folder: Path,
+        typical: Scenario,
+        history: Sequence[OperatorInputs],
+        busy: dict[str, tuple[float, str]] | None = None,
     ) -> None:
         self._config, self._folder, self._typical, self._history = config, folder, typical, history
+        self._busy = {} if busy is None else busy
         self._warnings: list[str] = []
         self.is_incomplete = False
 
@@ -62,6 +72,19 @@ class InputCollector:
             warnings=tuple(self._warnings),
         )
 
+    def _read(self, source: Source, name: Quantity, horizon: Horizon) -> Floats:
+        """Read a source, unless the pause that it has asked for is still running."""
+        end_s, message = self._busy.get(source.source, (0.0, ""))
+        if message and time.monotonic() < end_s:
+            raise ValueError(message)
+        try:
+            return read_source(
+                source, name, self._folder, self._typical, horizon, self._warnings.append
+            )
+        except SourceBusy as error:
+            self._busy[source.source] = time.monotonic() + error.wait_s, str(error)
+            raise
+
     def _price(self, name: Quantity, horizon: Horizon) -> tuple[Floats, tuple[int, ...]]:
         source: Source = getattr(self._config, name)
         typical: Floats = getattr(move_to_horizon(self._typical, horizon), name)
@@ -70,7 +93,7 @@ class InputCollector:
         values, reason = np.full(horizon.interval_count, np.nan), "inputs.toml names no source"
         if source.source:
             try:
-                values = read_source(source, name, self._folder, self._typical, horizon)
+                values = self._read(source, name, horizon)
                 reason = "the source does not cover them"
             except ValueError as error:
                 reason = str(error)
@@ -118,9 +141,7 @@ class InputCollector:
             self._warnings.append(problem)
             return unlimited
         try:
-            return read_source(
-                source, "limit", self._folder, self._typical, horizon, self._warnings.append
-            )
+            return self._read(source, "limit", horizon)
         except ValueError as error:
             self.is_incomplete = True
             last = self._history[-1] if self._history else None

@@ -16,10 +16,16 @@ _REPEATS_MAX: Final = 10_000
 
 
 class Ven:
-    """A client of the server (VTN) at ``url``; it raises TransportError if a request fails."""
+    """A client of the server (VTN) at ``url``; it raises TransportError if a request fails.
 
-    def __init__(self, url: str, context: ssl.SSLContext, token: str = "") -> None:
+    With a ``target_type`` such as ``GROUP``, targets are requested as OpenADR 3.0 defines it.
+    """
+
+    def __init__(
+        self, url: str, context: ssl.SSLContext, token: str = "", target_type: str = ""
+    ) -> None:
         self._url, self._context, self._token = url.rstrip("/"), context, token
+        self._target_type = target_type
 
     def authenticate(self, client_id: str, secret: str, token_url: str = "") -> None:
         """Obtain a token with the OAuth 2 client credentials flow."""
@@ -57,7 +63,13 @@ class Ven:
         """Return all pages of the untargeted objects, and of those that name a target."""
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         objects: dict[str, Any] = {}
-        for selection in [{}, *({"targets": target} for target in targets)]:
+        selections = [
+            {"targetType": self._target_type, "targetValues": target}
+            if self._target_type
+            else {"targets": target}
+            for target in targets
+        ]
+        for selection in [{}, *selections]:
             for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
@@ -75,6 +87,12 @@ def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rat
 
     An event with a ``duration`` ends then, and repeats its intervals if they are shorter.
     """
+    if not any(
+        payload["type"] == payload_type
+        for interval in event.get("intervals") or ()
+        for payload in interval.get("payloads") or ()
+    ):
+        return [], ""  # The times of an unrelated event need not be valid.
     rates, first_s, last_s = [], math.inf, -math.inf
     for start_s, length_s, payloads in _intervals(event):
         first_s, last_s = min(first_s, start_s), max(last_s, start_s + length_s)

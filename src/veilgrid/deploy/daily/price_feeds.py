@@ -18,7 +18,7 @@ from veilgrid.grid.network import Floats
 _HOME_ASSISTANT_ATTRIBUTES: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
 _POINTS_MAX: Final = 100_000
 _PER_MWH: Final = {"wh": 1e6, "kwh": 1e3, "mwh": 1.0}
-_MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0}
+_MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0, "va": 1e-6, "kva": 1e-3, "mva": 1.0}
 _SYMBOLS: Final = {"€": ("EUR",), "£": ("GBP",), "$": ("USD", "CAD", "AUD", "NZD")}
 _CENTS: Final = ("c", "ct", "cent", "cents", "p", "öre", "øre")
 
@@ -39,8 +39,10 @@ class Feed:
     unit: str = ""
 
 
-def parse_feed(body: bytes) -> Feed:
+def parse_feed(body: bytes, auction: int = 1) -> Feed:
     """Parse a response, whose format is recognised from its structure.
+
+    ``auction`` is the sequence number of the day-ahead auction to take from ENTSO-E.
 
     Raises
     ------
@@ -49,12 +51,14 @@ def parse_feed(body: bytes) -> Feed:
     """
     try:
         if body.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<"):
-            return _parse_entsoe(body)
+            return _parse_entsoe(body, auction)
         document = json.loads(body)
         if isinstance(document, dict) and "unix_seconds" in document:
             return _parse_energy_charts(document)
         if isinstance(document, dict) and "attributes" in document:
             return _parse_home_assistant(document["attributes"])
+        if isinstance(document, dict) and "service_response" in document:
+            return _parse_nord_pool(document["service_response"])
         return _parse_evcc(document)
     except (KeyError, TypeError, AttributeError, RecursionError, ET.ParseError) as error:
         formats = "evcc, Home Assistant, ENTSO-E or Energy-Charts"
@@ -86,7 +90,7 @@ def price_factor(unit: str, currency: str) -> float:
 
 
 def power_unit_factor(unit: str) -> float:
-    """Return the factor that converts a limit in W, kW or MW to MW."""
+    """Return the factor that converts a limit of active or apparent power to MW or MVA."""
     if unit.lower() not in _MW:
         raise ValueError(f'the power unit {unit!r} is unknown; set unit = "kW"')
     return _MW[unit.lower()]
@@ -135,7 +139,8 @@ def _parse_rate(entry: Any) -> Rate:
 def _parse_home_assistant(attributes: Any) -> Feed:
     if not any(key in attributes for key in _HOME_ASSISTANT_ATTRIBUTES):
         raise ValueError(
-            f"the state has none of the attributes {', '.join(_HOME_ASSISTANT_ATTRIBUTES)}"
+            f"the state has none of the attributes {', '.join(_HOME_ASSISTANT_ATTRIBUTES)}; "
+            "for the built-in Nord Pool integration, set nordpool_entry"
         )
     raw = [
         _parse_rate(entry)
@@ -148,6 +153,13 @@ def _parse_home_assistant(attributes: Any) -> Feed:
     times, prices = [parse_timestamp(p["time"]) for p in points], [p["price"] for p in points]
     unit = attributes.get("unit_of_measurement", "")
     return Feed([*raw, *_rates_from_start_times(times, prices)], unit)
+
+
+def _parse_nord_pool(areas: Any) -> Feed:
+    """Parse the result of Home Assistant's action ``nordpool.get_prices_for_date``."""
+    if len(areas) != 1:
+        raise ValueError(f"set area to one of the price areas: {', '.join(areas)}")
+    return Feed([_parse_rate(entry) for entries in areas.values() for entry in entries], "/MWh")
 
 
 def _parse_energy_charts(document: Any) -> Feed:
@@ -168,25 +180,33 @@ def _rates_from_start_times(times: Sequence[float], values: Sequence[Any]) -> li
     ]
 
 
-def _parse_entsoe(body: bytes) -> Feed:
-    """Parse a publication document; the first auction and the finest resolution take precedence."""
+def _parse_entsoe(body: bytes, auction: int) -> Feed:
+    """Parse one auction of a publication document; the finest resolution takes precedence."""
     if b"<!DOCTYPE" in body or b"\0" in body:
         raise ValueError("the response is a web page or has a DTD; expected ENTSO-E XML in UTF-8")
     root = ET.fromstring(body)  # noqa: S314 - without a DTD there are no entities
-    ranked, units = [], set()
+    ranked, units, other_auctions = [], set(), set()
     for series in root.iterfind("{*}TimeSeries"):
         if series.findtext("{*}contract_MarketAgreement.type", "A01") != "A01":
             continue  # An intraday auction.
+        sequence = int(
+            series.findtext("{*}classificationSequence_AttributeInstanceComponent.position", "1")
+        )
+        if sequence != auction:
+            other_auctions.add(sequence)
+            continue
         currency_unit, energy_unit = (
             series.findtext(f"{{*}}{name}_Unit.name") for name in ("currency", "price_Measure")
         )
         units.add(f"{currency_unit or ''}/{energy_unit or 'MWh'}")
-        auction = int(
-            series.findtext("{*}classificationSequence_AttributeInstanceComponent.position", "1")
-        )
         for period in series.iterfind("{*}Period"):
             rates = _parse_entsoe_period(period, repeats=series.findtext("{*}curveType") == "A03")
-            ranked += [(auction, rate.end_s - rate.start_s, rate) for rate in rates]
+            ranked += [(rate.end_s - rate.start_s, rate) for rate in rates]
+    if other_auctions and not units:
+        raise ValueError(
+            f"ENTSO-E has only the prices of another auction (sequence {min(other_auctions)}); "
+            f"those of sequence {auction} are not published yet"
+        )
     if len(units) != 1:
         reason = root.findtext("{*}Reason/{*}text") or "no day-ahead prices in one currency"
         raise ValueError(f"ENTSO-E reports: {reason[:200]}")

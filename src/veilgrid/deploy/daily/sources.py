@@ -1,10 +1,13 @@
 """The file ``inputs.toml``, which names the sources of each day's prices and network limit."""
 
 import json
+import re
+import ssl
 from collections.abc import Callable, Iterator
-from datetime import UTC
+from datetime import UTC, timedelta
 from pathlib import Path
 from typing import Final, Literal
+from zoneinfo import ZoneInfo
 
 import msgspec
 import numpy as np
@@ -13,6 +16,7 @@ from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
 from veilgrid.deploy.daily.openadr import Ven, event_rates
 from veilgrid.deploy.daily.price_feeds import (
+    Feed,
     Rate,
     interval_values,
     parse_feed,
@@ -20,7 +24,7 @@ from veilgrid.deploy.daily.price_feeds import (
     price_factor,
 )
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
-from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.deploy.http_client import ErrorResponse, fetch, tls_context
 from veilgrid.errors import ConfigError, Finding, VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -34,6 +38,17 @@ _OPENADR_PAYLOAD_TYPES: Final = {
     "sell": ("EXPORT_PRICE",),
     "limit": ("IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"),
 }
+_NORD_POOL_ACTION: Final = "/api/services/nordpool/get_prices_for_date?return_response"
+_NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0(\d+)")
+"""The custom Nord Pool integration ends a sensor's name with its VAT, such as 025 for 0.25."""
+
+
+class SourceBusy(ValueError):
+    """A source has asked not to be requested again for ``wait_s`` seconds."""
+
+    def __init__(self, message: str, wait_s: float) -> None:
+        super().__init__(message)
+        self.wait_s = wait_s
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -53,8 +68,13 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         The files with an access token and with the server's CA certificate.
     client_id, client_secret_file, token_url
         The OAuth 2 client credentials for OpenADR.
-    program, targets
-        The OpenADR program, and the targets that address this community.
+    program, targets, target_type
+        The OpenADR program, the targets that address this community, and their type in 3.0.
+    nordpool_entry, area
+        The configuration entry of Home Assistant's Nord Pool integration, and the price area.
+        ``source`` is then the base URL of Home Assistant.
+    auction
+        The sequence number of ENTSO-E's day-ahead auction.
     """
 
     source: str = ""
@@ -70,6 +90,10 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     token_url: str = ""
     program: str = ""
     targets: tuple[str, ...] = ()
+    target_type: str = ""
+    nordpool_entry: str = ""
+    area: str = ""
+    auction: int = 1
 
 
 class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,6 +147,26 @@ def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
     ]
 
 
+def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list[str]]:
+    """Remove the VAT that a source is known to include, if bills add VAT, and report that.
+
+    A source with a ``factor`` is left as it is, because the factor may remove the VAT already.
+    """
+    warnings = []
+    for name in ("buy", "sell"):
+        source: Source = getattr(config, name)
+        sensor = _NORD_POOL_SENSOR.search(source.source)
+        if sensor and vat_percent > 0.0 and source.factor == 1.0:
+            rate = float(f"0.{sensor[1]}")
+            net = msgspec.structs.replace(source, factor=1.0 / (1.0 + rate))
+            config = msgspec.structs.replace(config, **{name: net})
+            warnings.append(
+                f"the Nord Pool sensor of the {name} prices includes {100 * rate:g} % VAT, which "
+                f"is removed; confirm this with factor = {net.factor:.6f} in inputs.toml"
+            )
+    return config, warnings
+
+
 def read_source(
     source: Source,
     quantity: Quantity,
@@ -142,10 +186,13 @@ def read_source(
     ------
     ValueError
         The source cannot be read. The message holds no URL, because every member may see it.
+        It is a `SourceBusy` if the server has said when to try again.
     """
     try:
         parts = list(_read(source, quantity, folder, typical, horizon))
     except VeilgridError as error:
+        if isinstance(error, ErrorResponse) and error.retry_after_s:
+            raise SourceBusy(f"the source {error}", error.retry_after_s) from None
         raise ValueError(f"the source {error}") from None
     except OSError as error:
         raise ValueError(f"the file cannot be read ({error.strerror})") from None
@@ -183,7 +230,7 @@ def _read(
     address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
-        ven = Ven(address, context, token)
+        ven = Ven(address, context, token, source.target_type)
         if source.client_id:
             secret = read_secret_file(folder / source.client_secret_file)
             ven.authenticate(source.client_id, secret, source.token_url)
@@ -192,6 +239,10 @@ def _read(
         for kind in _OPENADR_PAYLOAD_TYPES[quantity]:
             parts = [convert(*event_rates(event, kind, end_s)) for event in events]
             yield by_interval([rate for part in parts for rate in part])
+        return
+    if source.nordpool_entry:
+        feeds = _request_nord_pool(source, address, token, context, horizon, typical.currency)
+        yield by_interval([rate for feed in feeds for rate in convert(list(feed.rates), feed.unit)])
         return
     if address.startswith(_URL_SCHEMES):
         is_bearer = token and "{token}" not in source.source
@@ -212,8 +263,27 @@ def _read(
             advice = f'write the header as "buy [{unit}]", or set unit = "{unit}" in inputs.toml'
             raise ValueError(f"the table states no unit; {advice}")
     else:
-        feed = parse_feed(body)
+        feed = parse_feed(body, source.auction)
         yield by_interval(convert(list(feed.rates), feed.unit))
+
+
+def _request_nord_pool(
+    source: Source, url: str, token: str, context: ssl.SSLContext, horizon: Horizon, currency: str
+) -> Iterator[Feed]:
+    """Ask Home Assistant for the horizon's delivery days, which follow Central European Time."""
+    if not url.startswith(_URL_SCHEMES):
+        raise ValueError("with nordpool_entry, source must be the URL of Home Assistant")
+    zone = ZoneInfo("Europe/Oslo")
+    last = horizon.local_time(horizon.interval_count).astimezone(UTC) - timedelta(seconds=1)
+    days = {time.astimezone(zone).date() for time in (*horizon.local_times(), last)}
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    call = {"config_entry": source.nordpool_entry, "currency": currency}
+    call |= {"areas": source.area} if source.area else {}
+    for day in sorted(days):
+        body = json.dumps(call | {"date": str(day)}).encode()
+        yield parse_feed(
+            fetch(url.rstrip("/") + _NORD_POOL_ACTION, context, headers=headers, body=body)
+        )
 
 
 def _fill_placeholders(address: str, horizon: Horizon, token: str) -> str:
