@@ -23,6 +23,7 @@ from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.main import _lacks_journals
 from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.pki import Authority
@@ -148,6 +149,21 @@ def test_service_files_quote_paths_and_mount_only_own_keys(tmp_path: Path) -> No
         assert set(re.findall(r'"\./(?:keys|sites|state)/([^.:]+)', text)) == {node, "software"}
         assert ("./authority" in text) == (node == "operator")
         assert "restart: unless-stopped" in text
+        assert "max-size: 10m" in text
+        assert "VEILGRID_USER" in text
+
+
+def test_the_unit_warns_of_a_program_that_its_user_cannot_reach(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "home" / "veilgrid"
+    program.parent.mkdir(0o700)
+    program.touch(0o755)
+    monkeypatch.setenv("PATH", str(program.parent))
+    write_services(tmp_path, [], tmp_path)
+    assert (
+        (tmp_path / "veilgrid.service").read_text().startswith("# The user veilgrid cannot enter")
+    )
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")

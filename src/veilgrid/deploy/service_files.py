@@ -4,6 +4,7 @@ import json
 import posixpath
 import shlex
 import shutil
+import stat
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -71,7 +72,14 @@ def _unit_text(final_folder: Path) -> str:
         map(_quote_word, [program] if program else [sys.executable, "-m", "veilgrid"])
     )
     quoted_folder = shlex.quote(str(final_folder)).replace("\n", " ")
-    return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}
+    paths = [Path(program or sys.executable), Path(sys.executable).resolve()]
+    notice = "".join(
+        f"# The user veilgrid cannot enter {str(closed)!r}, where the program is installed.\n"
+        "# Install veilgrid with a Python that all users can run, for example in /opt/veilgrid, "
+        "and change ExecStart.\n"
+        for closed in list(filter(None, map(_closed_folder, paths)))[:1]
+    )
+    return f"""{notice}# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}
 # sudo cp {quoted_folder}/{UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
 Description=veilgrid, all processes of one deployment on this host
@@ -99,6 +107,12 @@ WantedBy=multi-user.target
 """
 
 
+def _closed_folder(path: Path) -> Path | None:
+    """Return the outermost folder above a path that other users cannot enter, if there is one."""
+    parents = reversed(path.absolute().parents)
+    return next((folder for folder in parents if not folder.stat().st_mode & stat.S_IXOTH), None)
+
+
 def _quote_word(word: str) -> str:
     """Quote one word of a unit file, in which % introduces a specifier."""
     return json.dumps(word, ensure_ascii=False).replace("%", "%%")
@@ -106,7 +120,11 @@ def _quote_word(word: str) -> str:
 
 def _compose_text(folder: Path, nodes: Sequence[str]) -> str:
     """Return one service for each process; the image is any in which veilgrid is installed."""
-    lines = ["# VEILGRID_IMAGE names an image in which veilgrid is installed.", "services:"]
+    lines = [
+        "# VEILGRID_IMAGE names an image in which veilgrid is installed.",
+        "# VEILGRID_USER, such as 1000:1000, runs the processes as the owner of this folder.",
+        "services:",
+    ]
     for node in nodes:
         config = f"/grid/nodes/{node}.toml"
         mounts = _mounts(folder, read_settings(folder / "nodes" / f"{node}.toml"))
@@ -117,6 +135,9 @@ def _compose_text(folder: Path, nodes: Sequence[str]) -> str:
             "    volumes:",
             *(f"      - {json.dumps(mount).replace('$', '$$')}" for mount in mounts),
             "    init: true",
+            "    logging: {driver: json-file, options: {max-size: 10m, max-file: '5'}}",
+            '    user: "${VEILGRID_USER:-}"',
+            "    environment: {NUMBA_CACHE_DIR: /tmp/veilgrid, XDG_CACHE_HOME: /tmp/veilgrid}",
             "    network_mode: host",
             "    restart: unless-stopped",
             "    security_opt: ['no-new-privileges:true']",
