@@ -58,6 +58,6 @@ def test_under_a_fixed_price_a_site_trades_only_at_what_its_bill_has() -> None:
     buy, sell = np.array([0.4]), np.array([0.08])
     terms = SiteTerms.of(buy, sell, None, 1.0, 1e-3, SharingRules(price=0.12, network_fee=0.06))
     steps = slice(BUY_STEP, SELL_STEP + 1)
-    assert terms.export_prices[0, steps].max() == pytest.approx(0.12, abs=1e-5)
+    assert terms.export_prices[0, steps].max() == pytest.approx(0.12 - 0.06 * 0.4, abs=1e-5)
     assert terms.import_prices[0, steps].min() == pytest.approx(0.18, abs=1e-5)
     assert np.ravel(terms.own_prices) == pytest.approx([0.4, 0.08], abs=1e-5)

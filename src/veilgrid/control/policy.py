@@ -37,6 +37,20 @@ CAPACITY_HOURS_MAX: Final = 2.0
 HEAT_RESERVE_FACTOR: Final = 1.25
 """A store keeps enough energy for a demand that is this multiple of the forecast."""
 
+ERROR_WEIGHT: Final = 0.6
+"""The fraction of the sampled errors that counts, except against the limits at the substation.
+
+Fourteen whole days overstate what is unknown at the time of a decision, and one week of rain among
+them would make a battery buy energy for the next two weeks.
+"""
+
+ABSORBED_FRACTIONS: Final = (0.7, 0.2)
+"""How much of the community's storage a site expects to take up surplus at the same time.
+
+The first value is for a site without surplus of its own, the second for one that can fill its own
+stores. The former depends on buying cheaply from its neighbours, and is therefore more cautious.
+"""
+
 LIMIT_PENALTY: Final = 10.0
 """Cost of exceeding a limit of the site, as a multiple of the highest price."""
 
@@ -94,11 +108,11 @@ class Policy:
 def day_ahead_contribution(model: SiteModel, plan: Floats, errors: Floats, hours: float) -> Floats:
     """Return the site's summand of the day-ahead sums, (DAY_AHEAD_ROWS, interval), per-unit.
 
-    The rows are the expected net demand before curtailment, the generation that the site's load
-    leaves over, and the capacity of its stores.
+    The rows are the expected net demand without curtailment and with idle batteries, the generation
+    that the site's load leaves over, and the capacity of its stores.
     """
     capacity = sum((_capacity(model, store, hours) for store in model.stores), 0.0 * model.load_p)
-    net_demand = _net_samples(model, plan, errors).mean(axis=0)
+    net_demand = _net_samples(model, _with_idle_batteries(model, plan), errors).mean(axis=0)
     return np.vstack([net_demand, np.maximum(-model.baseline, 0.0), capacity])
 
 
@@ -133,25 +147,26 @@ def make_policy(
         at the end has no value.
     """
     own = day_ahead_contribution(model, plan, errors, hours)
-    net_demand, surplus, total_capacity = own if sums is None else sums
-    exported = np.divide(-net_demand, surplus, out=np.zeros_like(surplus), where=surplus > 0.0)
-    terms = replace(terms, demand_ratio=1.0 - np.clip(exported, 0.0, 1.0))
-    net_samples = _net_samples(model, plan, errors)
-    # The site's own errors stand in for the community's, as if each site's were independent.
-    sites = np.divide(total_capacity, own[2], out=np.ones_like(surplus), where=own[2] > 0.0)
-    exchange = net_demand + (net_samples - own[0]) * np.sqrt(np.maximum(sites, 1.0))
+    sums = own if sums is None else sums
+    terms = replace(terms, demand_ratio=_demand_ratio(own, sums, hours))
+    base_plan, deviations = _with_idle_batteries(model, plan), errors - errors.mean(axis=0)
+    # The site's own errors stand in for the community's, since its neighbours share its weather.
+    sites = np.divide(sums[2], own[2], out=np.ones_like(own[2]), where=own[2] > 0.0)
+    outlook = _Outlook(own[0], deviations, sums[0], deviations * np.maximum(sites, 1.0))
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
-    values, initial_energy_costs = [], {}
+    values, initial_energy_costs, persistence = [], {}, _persistence(deviations)
     for store in model.stores:
         capacity = _capacity(model, store, hours)
-        share = capacity / np.maximum(np.maximum(total_capacity, capacity), 1e-300)
+        share = capacity / np.maximum(np.maximum(sums[2], capacity), 1e-300)
         power_min, power_max = _power_range(model, store, plan)
         levels = _viable_levels(store, power_min, power_max)
-        costs = _stage_costs(model, store, terms, plan, net_samples, exchange, share, peak)
-        costs = _with_power_range(costs, model, store, plan, net_samples, power_min, power_max)
+        planned = _planned_power(store, base_plan)
+        costs = _stage_costs(model, store, terms, planned, outlook, share, peak)
+        site_zero = planned - outlook.site - ERROR_WEIGHT * deviations
+        costs = _with_power_range(costs, model, store, site_zero.T, power_min, power_max)
         final = None if store.has_window else (final_costs or {}).get(store.device)
-        value, initial_energy_cost = _compute_store_value(store, costs, levels, final)
+        value, initial_energy_cost = _compute_store_value(store, costs, levels, final, persistence)
         values.append(value)
         if not store.has_window:
             initial_energy_costs[store.device] = initial_energy_cost
@@ -163,6 +178,40 @@ def make_policy(
         planned_peak=peak,
         is_damped=hours < 0.25,
     )
+
+
+class _Outlook(NamedTuple):
+    """The expected net demands of the site and of the community, and samples of their errors."""
+
+    site: Floats
+    site_errors: Floats
+    community: Floats
+    community_errors: Floats
+
+
+def _with_idle_batteries(model: SiteModel, plan: Floats) -> Floats:
+    """Return the plan without its stationary batteries, which will act on what really happens."""
+    plan = plan.copy()
+    for store in model.stores:
+        if store.discharge is not None and not store.has_window:
+            plan[store.groups] = 0.0
+    return plan
+
+
+def _demand_ratio(own: Floats, sums: Floats, hours: float) -> Floats:
+    """Estimate the ratio of the members' demand to their feed-in while stores are charging."""
+    day, exported = slice(round(24 / hours)), np.maximum(-sums[0], 0.0)
+    own_fill = hours * own[1, day].sum() / max(own[2].max(), 1e-300)
+    absorbed = np.interp(own_fill, (0.0, 1.0), ABSORBED_FRACTIONS) * sums[2].max()
+    exported *= 1.0 - min(absorbed / max(hours * exported[day].sum(), 1e-300), 1.0)
+    return np.asarray(1.0 - exported / np.maximum(np.maximum(sums[1], exported), 1e-300))
+
+
+def _persistence(deviations: Floats) -> Floats:
+    """Return the correlation of the samples between each interval and the next, at least zero."""
+    norms = np.sqrt((deviations**2).sum(axis=0))
+    products = (deviations[:, 1:] * deviations[:, :-1]).sum(axis=0)
+    return np.append(np.clip(products / np.maximum(norms[1:] * norms[:-1], 1e-24), 0.0, 1.0), 0.0)
 
 
 def _net_samples(model: SiteModel, plan: Floats, errors: Floats) -> Floats:
@@ -188,19 +237,27 @@ def _stage_costs(
     model: SiteModel,
     store: Store,
     terms: SiteTerms,
-    plan: Floats,
-    net_samples: Floats,
-    exchange: Floats,
+    planned: Floats,
+    outlook: _Outlook,
     share: Floats,
     peak: float,
 ) -> StageCosts:
     """Return the cost of a store's power, as yet without its range.
 
-    ``net_samples`` and ``exchange`` (sample, interval) are the net demands of the site and of the
-    community under the plan. The store balances the fraction ``share`` of the latter.
+    The outlook holds for the store's power ``planned``. The store balances the fraction ``share``
+    of the community's net demand.
     """
-    planned, zeros = _planned_power(store, plan), np.zeros(len(share))
-    site_zero, community_zero = planned - net_samples, planned - share * exchange
+    zeros = np.zeros(len(share))
+
+    def balancing_powers(weight: float) -> tuple[Floats, Floats]:
+        """Return the powers, (sample, interval), that bring the site and the community to zero."""
+        return (
+            planned - outlook.site - weight * outlook.site_errors,
+            planned - share * (outlook.community + weight * outlook.community_errors),
+        )
+
+    site_zero, community_zero = balancing_powers(ERROR_WEIGHT)
+    community_origin = balancing_powers(1.0)[1]
     import_short, import_long = terms.import_prices[:, [BUY_STEP, SURPLUS_STEP]].T
     export_short, export_long = terms.export_prices[:, [BUY_STEP, SELL_STEP]].T
     # Surplus generation is curtailed rather than sold at a loss.
@@ -220,13 +277,14 @@ def _stage_costs(
             import_short - import_long - export_short + export_long,
         ),
         (site_zero + np.minimum(terms.upper, peak), penalty),
-        (community_zero + _share_of(terms.exchange_import_max, share), penalty),
+        (community_origin + _share_of(terms.exchange_import_max, share), penalty),
     ]
-    export_limit = community_zero - _share_of(terms.exchange_export_max, share)
+    export_max = _share_of(terms.exchange_export_max, share)
+    curtailing = np.maximum(site_zero + terms.lower, community_zero - export_max)
     mirrored = [
-        (np.maximum(site_zero + terms.lower, export_limit), np.maximum(export_long, 0.0)),
+        (curtailing, np.maximum(export_long, 0.0)),
         (site_zero + terms.lower - curtailable, penalty),
-        (export_limit - curtailable, penalty * (curtailable == 0.0)),
+        (community_origin - export_max, penalty * (curtailable == 0.0)),
     ]
     # A hinge beyond the store's powers changes nothing, but an infinite one would drown the rest.
     reach = (model.upper[store.groups].sum(axis=0) + 1e-9)[np.newaxis]
@@ -253,13 +311,11 @@ def _with_power_range(
     costs: StageCosts,
     model: SiteModel,
     store: Store,
-    plan: Floats,
-    net_samples: Floats,
+    site_zero: Floats,
     power_min: Floats,
     power_max: Floats,
 ) -> StageCosts:
     """Add the range of the store's power, which a rule such as PV-only charging narrows."""
-    site_zero = (_planned_power(store, plan) - net_samples).T
     lowest, highest = (limit[:, np.newaxis] + 0.0 * site_zero for limit in (power_min, power_max))
     for row in model.conditional_rows:
         if row.group == store.charge:
@@ -310,13 +366,17 @@ def _viable_levels(store: Store, power_min: Floats, power_max: Floats) -> Floats
 
 
 def _compute_store_value(
-    store: Store, costs: StageCosts, levels: Floats, final_cost: EnergyCost | None
+    store: Store,
+    costs: StageCosts,
+    levels: Floats,
+    final_cost: EnergyCost | None,
+    persistence: Floats,
 ) -> tuple[StoreValue, EnergyCost]:
     """Run the backward recursion; also return the cost of the energy before the first interval."""
     starts = np.vstack([levels[:1], levels])
     final = 0.0 * levels[-1] if final_cost is None else np.interp(levels[-1], *final_cost)
     dynamics = np.transpose(
-        [store.retention, store.source, store.charge_gain, store.discharge_gain]
+        [store.retention, store.source, store.charge_gain, store.discharge_gain, persistence]
     )
     cost_to_go = expected_costs(costs, dynamics, starts, final)
     width = np.diff(levels)

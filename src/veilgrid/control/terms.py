@@ -24,6 +24,12 @@ from veilgrid.scenario.scenario import Scenario
 TIE_BREAK: Final = 1e-6
 """Relative price difference that breaks ties."""
 
+TRADING_MARGIN: Final = 0.06
+"""A site discounts what its neighbours pay by this fraction of ``buy``.
+
+Its owner bears the risk of needing the energy later, and takes it only for a clear gain.
+"""
+
 _SCARCITY_PRICES: Final = np.array([1e6, 3.0, 1.5])
 """The steps at which an import limit binds, as multiples of the site's price level."""
 
@@ -202,9 +208,10 @@ class SiteTerms:
             paid = np.repeat(high, common.shape[1], axis=1)
             ratio = np.reshape(self.demand_ratio, (-1, 1))
             paid[:, SURPLUS_STEP - BUY_STEP :] = sell + ratio * (high - sell)
-            earned = high
+            earned = np.maximum(high - TRADING_MARGIN * np.abs(buy), sell)
         else:
-            paid = earned = np.clip(self.community_price[:, np.newaxis], sell, high)
+            paid = np.clip(self.community_price[:, np.newaxis], sell, high)
+            earned = np.maximum(paid - TRADING_MARGIN * np.abs(buy), sell)
         scale = self.price_scale[:, np.newaxis]
         # Where an owner is indifferent, its devices follow the community.
         tie_break = TIE_BREAK * scale * np.append(1.0 - 2.0 * _FRACTIONS, -1.0)

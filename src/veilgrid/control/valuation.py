@@ -7,6 +7,10 @@ The cost of a store's power ``p`` in one interval and one error sample is a sum 
 Stage cost and value are piecewise linear but for the last term, so the best power either reaches
 one of the next energy levels or lies at a kink. The search tries all of them, and therefore needs
 no convexity, which a feed-in price above the buying price would break.
+
+The samples form a Markov chain: from one interval to the next, a sample either persists, or is
+replaced by one that is chosen at random. A cloudy morning is thus followed by a cloudy afternoon,
+but the night does not know the next day's weather.
 """
 
 from typing import NamedTuple
@@ -45,8 +49,9 @@ def expected_costs(costs: StageCosts, dynamics: Floats, levels: Floats, final: F
     ----------
     costs
         The stage costs.
-    dynamics : (interval, 4)
-        The store's retention, source, charge gain and discharge gain.
+    dynamics : (interval, 5)
+        The store's retention, source, charge gain and discharge gain, and the probability that a
+        sample persists into the next interval.
     levels : (interval + 1, level)
         Equally spaced energies before each interval, and after the last one.
     final : (level,)
@@ -62,7 +67,7 @@ def expected_costs(costs: StageCosts, dynamics: Floats, levels: Floats, final: F
     return _KERNEL(*arrays)
 
 
-def _recurse(
+def _recurse(  # noqa: PLR0912 - calls would keep numba from optimising the innermost loops
     slope: Floats,
     kinks: Floats,
     weights: Floats,
@@ -78,17 +83,25 @@ def _recurse(
     values = np.zeros(levels.shape)
     values[count] = final
     powers = np.empty(top + 1 + hinges)
+    by_sample = np.zeros((samples, top + 1))
+    later_by_sample = np.empty((samples, top + 1))
     for t in range(count - 1, -1, -1):
         retention, source = dynamics[t, 0], dynamics[t, 1]
         charge_gain, discharge_gain = dynamics[t, 2], dynamics[t, 3]
-        floor, later = levels[t + 1, 0], values[t + 1]
+        floor, persistence = levels[t + 1, 0], dynamics[t, 4] if t + 1 < count else 0.0
+        for sample in range(samples):
+            for level in range(top + 1):
+                mean = values[t + 1, level]
+                later_by_sample[sample, level] = mean + persistence * (
+                    by_sample[sample, level] - mean
+                )
         width = max((levels[t + 1, top] - floor) / top, 1e-300)
         for level in range(top + 1):
             idle = retention * levels[t, level] + source
             total = 0.0
             for sample in range(samples):
                 lowest, highest = power_min[t, sample], power_max[t, sample]
-                used = 0
+                later, used = later_by_sample[sample], 0
                 for target in range(top + 1):
                     change = levels[t + 1, target] - idle
                     power = change / (charge_gain if change > 0.0 else discharge_gain)
@@ -115,6 +128,7 @@ def _recurse(
                     below = min(int(place), top - 1)
                     cost += later[below] + (place - below) * (later[below + 1] - later[below])
                     best = min(best, cost)
+                by_sample[sample, level] = best
                 total += best
             values[t, level] = total / samples
         first = values[t, 0]
