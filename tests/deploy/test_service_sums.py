@@ -1,151 +1,313 @@
-"""Live and day-ahead sums of a deployment against a curious operator and faulty parties."""
+"""The live signal and the sums of a plan, against faulty parties, members and operators."""
 
-from collections.abc import Callable
-from datetime import date, timedelta
-from pathlib import Path
+from datetime import timedelta
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
-from tests.support.billing_service import BillingService
-from tests.support.community import veilgrid
-from veilgrid.deploy.service.controller import Summand
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import SiteStatus, SumJob, job_id
+from tests.support.live_sum import measure
+from tests.support.recorded_days import community_tables, write_community
+from tests.support.sum_services import DAY, SumServices, offer_mw
+from veilgrid.control import secure_signal
+from veilgrid.control.clearing import BUY_POSITION
+from veilgrid.control.secure_envelopes import KNOT_COUNT
+from veilgrid.control.signal import FADE_S, SIGNAL_RESOLUTION, LiveSignal, SignalRules
+from veilgrid.deploy.node.health import StatusRegistry
+from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
+from veilgrid.deploy.service.sums import attempts
+from veilgrid.deploy.service.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
 from veilgrid.machine import Send
-from veilgrid.mpc.session.coordinator import CommitteeReport
+from veilgrid.mpc.noise import discrete_gaussian
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
-DAY = date(2026, 10, 1)
-SITES = ("anna-site", "ben-site", "cara-site")
-
-
-class FixedOffers:
-    """A controller that always offers the same values and records the sums that it gets."""
-
-    def __init__(self, *, is_live: bool, plans: dict[str, int]) -> None:
-        self.is_live, self.plans, self.sums = is_live, plans, []
-
-    def _summand(self) -> Summand:
-        return Summand(np.full(8, 0.001), lambda total, _: self.sums.append(total), (8,))
-
-    def live_summand(self) -> Summand | None:
-        return self._summand() if self.is_live else None
-
-    def take_day_summand(self, plan: str) -> Summand | None:
-        return self._summand() if self.plans.pop(plan, None) else None
-
-    def plans_without_sums(self) -> dict[str, int]:
-        return dict(self.plans)
-
-    def plans_without_envelopes(self) -> tuple[str, ...]:
-        return ()
+NAMES = ["anna", "ben", "cara", "dora", "emil"]
+TOTAL_KW = 31
+QUICK = {"signal_period_s": 8.0, "signal_noise_kw": 0.0}
+"""The first slot begins 2 s after the start, and each run of 8 s completes one."""
 
 
-class LossyService(BillingService):
-    """The services on a network that drops the messages for which ``is_lost`` holds."""
-
-    is_lost: Callable[[str, Send], bool] = staticmethod(lambda _sender, _send: False)
-
-    def _carry_out(self, node: str, effect: object) -> None:
-        if not (isinstance(effect, Send) and self.is_lost(node, effect)):
-            super()._carry_out(node, effect)
-
-    def offer(self, *, is_live: bool = False, plan: str = "") -> list[FixedOffers]:
-        controllers = [FixedOffers(is_live=is_live, plans={plan: 8} if plan else {}) for _ in SITES]
-        for site, controller in zip(SITES, controllers, strict=True):
-            self.machines[site]._controller = controller
-        return controllers
+def live_services(names=NAMES, party_count=4, **rules) -> SumServices:
+    services = SumServices(names, party_count, **QUICK | rules)
+    services.go_live()
+    services.run(1.9)
+    return services
 
 
-@pytest.fixture
-def service(tmp_path: Path) -> LossyService:
-    service = LossyService(tmp_path, ["anna", "ben", "cara"], patience_s=60)
-    service.publish(DAY)
-    service.set_clock(DAY, 12)
-    service.start(*service.nodes())
-    service.now_s += 1
-    return service
+def load_plans(services: SumServices, names=NAMES) -> None:
+    for name in names:
+        services.inputs[name].load_plan()
 
 
-def test_the_operator_cannot_pad_a_group_with_names_whose_inputs_it_knows(
-    service: LossyService,
-) -> None:
-    """It would submit zeros under those names and read the member's offer from the sum."""
-    parties = service.machines["operator"].directory.parties
-
-    def accepted_by(*sites: str) -> list[bool]:
-        job = SumJob(issued_s=service.now_s, plan="", length=8, parties=parties, sites=sites)
-        return [service.machines[node].accepts("operator", job) for node in (*parties, SITES[0])]
-
-    assert all(accepted_by(*SITES))
-    assert all(accepted_by(*SITES, "site-1"))
-    for padding in (("operator", "party-1"), ("ben-site", "site-1"), ("ben-site", "invented")):
-        assert not any(accepted_by(SITES[0], *padding))
+def silence(services: SumServices, node: str) -> None:
+    """Keep a process connected, but lose all that it sends."""
+    services.tamper = lambda sender, send: None if sender == node else send
 
 
-def test_a_listed_member_that_sends_nothing_does_not_hide_the_others(service: LossyService) -> None:
-    """The operator's own site process must not complete a group of two members."""
-    service.start("site-1")
-    service.machines["site-1"]._controller = own = FixedOffers(is_live=True, plans={})
-    service.offer(is_live=True)
-    service.run(2)
-    assert own.sums[-1] == pytest.approx(0.004, abs=1e-6)
-    service.is_lost = lambda sender, send: sender == "cara-site" and send.to != "operator"
-    own.sums.clear()
-    service.run(5)
-    assert own.sums == []
+def record_openings(services: SumServices, tamper=lambda _sender, send: send) -> set:
+    """Collect the slots and attempts in which a party has sent a share of a result."""
+    openings = set()
+
+    def watch(sender, send):
+        message = send.message
+        if isinstance(message, AttemptMessage) and (slot := slots(sender).get(message.slot)):
+            party = slot._attempts and slot._attempts._parties.get(message.attempt)
+            record = party and party.state.rounds.get(getattr(message.message, "round", None))
+            if record and record.label == "output":
+                openings.add((message.slot, message.attempt))
+        return tamper(sender, send)
+
+    def slots(party):
+        return services.machines[party].sums._slots
+
+    services.tamper = watch
+    return openings
 
 
-def test_the_operator_names_an_offline_member_and_the_others_learn_the_cause(
-    service: LossyService,
-) -> None:
-    (anna, *_), operator = service.offer(is_live=True), service.machines["operator"]
-    online = {*service.nodes(), "site-1"} - {"cara-site"}
-    operator.connected = lambda: online
-    service.run(2)
-    assert operator.status.warnings == {}
-    assert "from 3 site processes, but the operator counts 2" in anna.fallback_cause
-    service.now_s += 31
-    service.run(2)
-    assert operator.status.warnings["connections"] == "cara-site is offline"
-    assert anna.fallback_cause in operator.status.warnings["live_sums"]
-    online.add("cara-site")
-    service.run(3)
-    assert operator.status.warnings == {}
-    service.machines["anna-site"].connected = lambda: online - {"operator"}
-    service.machines["anna-site"].on_tick()
-    assert anna.fallback_cause == "the operator is offline"
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_the_parties_follow_the_cleartext_rule_without_an_operator(party_count: int) -> None:
+    """Members fall silent, a party restarts, a limit binds and the substation reports."""
+    services = live_services(party_count=party_count, substation_meter="anna")
+    services.publish(limit_mw=0.012)
+    limits = exchange_limits_at(services.settings["party-1"], services.now_s)
+    assert max(limits) <= 0.012
+    rule = LiveSignal(NAMES, SignalRules(noise=0.0, interval_s=3600, period_s=8))
+    random, anna = np.random.default_rng(party_count), services.inputs["anna"]
+    for slot, silent in enumerate(["", "dora", "dora", "dora emil", "emil", "emil"]):
+        level_kw = [0, 8, -2, 0, -16, 1][slot]
+        offers = {name: offer_mw(level_kw + random.normal()) for name in NAMES}
+        offers = {name: offer for name, offer in offers.items() if name not in silent}
+        for name, inputs in services.inputs.items():
+            inputs.offer = offers.get(name)
+        anna.signals.clear()
+        anna.substation = 0.004 if slot == 5 else None
+        if slot == 2:
+            services.start("party-2")
+        services.run(8)
+        position = rule.step(offers, *limits, substation=anna.substation)
+        expected = [] if position is None else [pytest.approx(position, abs=1 / SIGNAL_RESOLUTION)]
+        assert anna.signals == expected
+        assert (position is None) == (slot == 3)
+    assert services.machines["party-2"].sums._group.weights == rule.weights
+    assert rule.weights["emil"] == FADE_S - 2 * 8
 
 
-def test_a_former_member_is_no_current_site(service: LossyService) -> None:
-    veilgrid("member", "remove", service.dso, "cara-site")
-    for later, is_current in ((1, True), (2, False)):
-        service.publish(DAY + timedelta(later))
-        directory = Directory(service.settings("party-1"))
-        assert ("cara-site" in directory.current_sites()) == is_current
+def test_the_signal_has_noise_and_sites_get_nothing_but_the_position() -> None:
+    services = live_services(NAMES[:3], 3, signal_noise_kw=2.0)
+    values = set()
+
+    def watch(_sender, send):
+        if isinstance(send.message, SlotResult):
+            values.add((send.to in NAMES, len(send.message.values)))
+        return send
+
+    services.tamper = watch
+    services.start("operator")
+    services.run(6 * 8)
+    assert values == {(True, 1), (False, 0)}
+    kw_per_position = 3 * 40 / 13
+    noise_kw = kw_per_position * np.array(services.inputs["ben"].signals)
+    assert 0.5 < noise_kw.std() < 4.0
+    assert services.machines["operator"].status.sums == {"finished": 6}
 
 
-def test_one_broken_link_does_not_lose_the_day_ahead_sums(service: LossyService) -> None:
-    """Two parties have all inputs at once, and the third waits until its input timeout."""
-    service.is_lost = lambda sender, send: (sender, send.to) == ("cara-site", "party-3")
-    controllers = service.offer(plan=str(DAY))
-    service.run(130, lambda: controllers[0].sums and controllers[1].sums)
-    assert controllers[0].sums == [pytest.approx(0.003, abs=1e-6)]
+def test_one_silent_party_stops_neither_the_signal_nor_the_day_ahead_sums() -> None:
+    services = live_services(timeout_s=5.0)
+    silence(services, "party-2")
+    load_plans(services)
+    services.run(4 * 8)
+    for inputs in services.inputs.values():
+        assert (len(inputs.signals), inputs.sums) == (4, [TOTAL_KW])
 
 
-def test_a_sum_that_sites_do_not_get_makes_the_operator_ask_other_parties(
-    service: LossyService,
-) -> None:
-    """A corrupt party can report success to the operator and withhold the result from sites."""
-    operator = service.machines["operator"]
-    service.is_lost = lambda _, send: type(send.message).__name__ == "SumResult"
-    service.offer(is_live=True)
-    service.run(2.5)
-    assert operator._rotation >= 1
+def test_a_members_claims_change_neither_the_parties_nor_the_group() -> None:
+    """Anna is ready long before the others, poses as a party, and submits in Ben's name."""
+    services = SumServices(NAMES, timeout_s=10.0)
+    slot, sent = Slot("day", 0, str(DAY)), []
+    services.tamper = lambda _sender, send: sent.append(send) or send
+    load_plans(services, ["anna"])
+    services.run(25)
+    own = next(send.message for send in sent if isinstance(send.message, SlotInput))
+    for node in (*services.parties, "ben"):
+        services.send("anna", Send(node, SlotResult(slot, 5, 4, (0.0,) * 72)))
+        services.send("anna", Send(node, SlotInput(slot, replace(own.submission, client="ben"))))
+    for name in NAMES[1:]:  # Hosts finish loading the plan a little after each other.
+        load_plans(services, [name])
+        services.run(0.7)
+    services.run(15)
+    assert [inputs.sums for inputs in services.inputs.values()] == [[TOTAL_KW]] * 5
 
-    # Several reports about one sum, or a report about a sum that failed anyway, count once.
-    (announcement, *_), before = operator._start_sum("", 8, list(SITES)), operator._rotation
-    operator.on_outcome(announcement.message, CommitteeReport([], "a party is silent"))
-    for site in SITES:
-        operator.on_message(site, SiteStatus(missed_sum=job_id(announcement.message)))
-    assert operator._rotation == before + 1
+
+def test_a_late_member_gets_no_second_sum_even_after_all_parties_restart() -> None:
+    services = SumServices(NAMES, timeout_s=4.0)
+    inputs = []
+
+    def keep(sender, send):
+        if isinstance(send.message, SlotInput):
+            inputs.append((sender, send))
+        return send
+
+    openings = record_openings(services, keep)
+    load_plans(services, NAMES[:4])
+    services.run(6)
+    assert services.inputs["anna"].sums == [15]
+    services.start(*services.parties)
+    load_plans(services, ["emil"])
+    for sender, send in inputs:
+        services.send(sender, send)
+    services.run(12)
+    assert (services.inputs["emil"].sums, len(openings)) == ([], 1)
+
+
+@pytest.mark.parametrize(("corrupt", "samples"), [(["party-2"], 1), (["party-2", "party-3"], 2)])
+def test_one_corrupt_party_gets_no_second_sample_of_a_slot(monkeypatch, corrupt, samples) -> None:
+    """It ignores its lock, and all parties restart. Two such parties do get a second sample."""
+    services, acquire, offers, draws = live_services(), attempts.acquire_lock, [], []
+    disks, draw = [services.settings[party].disk for party in corrupt], discrete_gaussian
+    monkeypatch.setattr(
+        attempts, "acquire_lock", lambda state, *rest: state._disk in disks or acquire(state, *rest)
+    )
+    monkeypatch.setattr(secure_signal, "discrete_gaussian", lambda *a: draws.append(1) or draw(*a))
+
+    def keep(sender, send):
+        if isinstance(send.message, SlotInput):
+            offers.append((sender, send))
+        return send
+
+    services.tamper = keep
+    services.run(2.1)
+    for _ in range(4):  # Each triple has its turn.
+        services.run(0.7)
+        services.start(*services.parties)
+        for sender, send in offers:
+            services.send(sender, send)
+        services.run(0.3)
+    assert len(draws) == 3 * samples
+
+
+def test_a_party_that_spoils_the_opening_does_not_lose_the_day_ahead_sums() -> None:
+    services = SumServices(NAMES, timeout_s=4.0)
+    openings = record_openings(
+        services, lambda sender, send: None if sender == "party-2" and openings else send
+    )
+    load_plans(services)
+    services.run(8)
+    assert [inputs.sums for inputs in services.inputs.values()] == [[TOTAL_KW]] * 5
+
+
+def test_envelopes_need_every_site_but_only_three_parties(tmp_path) -> None:
+    tables = community_tables(days=1)
+    tables["branches"]["rating_kva"] = 20
+    scenario = open_scenario(write_community(tmp_path / "street", tables))
+    services = SumServices(["home-1", "home-2", "home-3"], timeout_s=4.0)
+    services.publish(1, register=PublicParametersFile.of(scenario).encode())
+    run_id, directory = str(DAY + timedelta(1)), services.machines["party-1"].directory
+    length = envelope_query(directory, run_id, dict.fromkeys(services.sites, 1)).bus_length
+    silence(services, "party-4")
+    for inputs in services.inputs.values():
+        assert not any(other.sums for other in services.inputs.values())
+        inputs.envelopes[run_id] = np.zeros(length)
+        services.run(6)
+    for inputs in services.inputs.values():
+        (positions,) = inputs.sums
+        assert (positions >= KNOT_COUNT - 1).all(), "sites without demand reach no limit"
+
+
+def test_a_falling_curve_does_not_count(monkeypatch) -> None:
+    services = live_services(party_count=3)
+    site = services.machines["emil"].sums
+    falling = offer_mw(16.0, -20.0)
+    monkeypatch.setattr(site, "_live_inputs", lambda slot: [site._submit(slot, "emil", falling)])
+    services.run(8)
+    assert services.inputs["anna"].signals == [pytest.approx(6.5 - 15 * 13 / 160, abs=0.01)]
+
+
+def test_one_broken_link_loses_nothing_with_three_parties() -> None:
+    services = live_services(NAMES[:3], 3)
+    services.tamper = lambda sender, send: (
+        None if (sender, send.to) == ("cara", "party-3") else send
+    )
+    load_plans(services, NAMES[:3])
+    services.run(8)
+    assert (services.inputs["cara"].sums, len(services.inputs["cara"].signals)) == ([7], 1)
+
+
+def test_a_party_that_cannot_store_its_lock_takes_no_part() -> None:
+    services = live_services(party_count=3, timeout_s=4.0)
+    services.settings["party-1"].disk.is_full = True
+    load_plans(services)
+    services.run(8)
+    assert (services.inputs["anna"].signals, services.inputs["anna"].sums) == ([], [])
+    assert "cannot be written" in services.machines["party-1"].status.failures["sums"]
+    services.settings["party-1"].disk.is_full = False
+    services.run(40)
+    assert (len(services.inputs["anna"].signals), services.inputs["anna"].sums) == (5, [TOTAL_KW])
+    assert not services.machines["party-1"].status.failures
+
+
+def test_the_operators_own_processes_complete_no_group() -> None:
+    services = live_services([*NAMES[:3], "site-1"], hosted_members=("site-1",))
+    services.start("operator")
+    services.run(8)
+    assert len(services.inputs["site-1"].signals) == 1
+    del services.machines["cara"]
+    load_plans(services, ["anna", "ben", "site-1"])
+    services.run(70)
+    anna, warnings = services.inputs["anna"], services.machines["operator"].status.warnings
+    assert (len(anna.signals), anna.sums) == (1, [])
+    assert "from 3 site processes, but the parties count 2" in anna.fallback_cause
+    assert anna.fallback_cause in warnings["live_sums"]
+    assert warnings["connections"] == "cara is offline"
+
+
+def test_a_member_that_leaves_fades_out_and_cannot_submit() -> None:
+    services = live_services()
+    services.inputs["emil"].offer = offer_mw(16.0, 0.0)
+    services.publish(1, without="emil")
+    services.now_s += 12 * 3600 - 8
+    services.run(3 * 8)
+    before, *after = services.inputs["anna"].signals[-3:]
+    assert after == pytest.approx([before] * 2, abs=0.02)
+    assert services.machines["party-1"].sums._group.weights["emil"] < FADE_S
+    assert len(services.inputs["emil"].signals) < len(services.inputs["anna"].signals)
+
+
+def test_an_offer_beyond_the_connections_power_does_not_count(monkeypatch) -> None:
+    services = live_services(member_power_max_kw=40.0)
+    emil = services.machines["emil"]
+    services.inputs["emil"].offer = offer_mw(900.0)
+    services.run(8)
+    assert "exceeds" in emil.status.warnings["power_limit"]
+    monkeypatch.setattr(emil.sums._schedule, "input_bound", lambda *_: 2**34)
+    services.start("operator")
+    services.run(8)
+    clipped, rejected = services.inputs["anna"].signals
+    assert clipped == BUY_POSITION
+    assert rejected == pytest.approx(6.5 - 15 * 13 / 160, abs=0.01)
+    assert "emil sent values beyond" in services.machines["operator"].status.warnings["live_sums"]
+
+
+def test_a_failing_signal_makes_the_operator_and_the_parties_unhealthy() -> None:
+    services = live_services(party_count=3)
+    services.start("operator")
+    board, operator = StatusRegistry("operator", "operator"), services.machines["operator"]
+    operator.status._publish = board.update
+    silence(services, "party-3")
+    services.run(5 * 8)
+    assert board.status.is_healthy
+    assert services.inputs["anna"].fallback_cause == "the parties do not deliver the signal"
+    services.run(9)
+    assert not board.status.is_healthy
+    assert "live_sums" in services.machines["party-1"].status.failures
+    metrics = {metric.name: metric.samples for metric in board.collect()}
+    (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
+    assert problem.labels == {"service": "live_sums", "severity": "failure"}
+    assert (failed.labels, failed.value) == ({"result": "failed"}, 5)
+    silence(services, "nobody")
+    services.run(24)
+    assert board.status.is_healthy
+
+
+def test_a_party_sends_at_most_a_gigabyte_a_day_for_fifty_members() -> None:
+    assert measure(50, 4)["bytes_per_day"] < 1e9

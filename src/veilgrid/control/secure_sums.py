@@ -137,26 +137,27 @@ def accept_inputs(
     }
     if bounds is None or len(vectors) < min_group_size:
         return vectors, []
-    rejected = yield from _find_out_of_range(mpc, vectors, bounds)
+    slacks = {name: range_slacks(values, bounds[name]) for name, values in vectors.items()}
+    rejected = yield from find_violations(mpc, slacks, max(bounds.values()))
     return {name: shares for name, shares in vectors.items() if name not in rejected}, rejected
 
 
-def _find_out_of_range(
-    mpc: Engine, vectors: Mapping[str, Shares], bounds: Mapping[str, int]
+def range_slacks(values: Shares, bound: int) -> Shares:
+    """Return the distances of all elements from both ends of their range."""
+    return concatenate([bound - values, values + bound])
+
+
+def find_violations(
+    mpc: Engine, slacks: Mapping[str, Shares], bound_max: int
 ) -> MpcCoroutine[list[str]]:
-    """Return the clients that have sent an element beyond their bound.
+    """Return the clients with a negative slack; an honest one's are at most ``2 * bound_max``.
 
     Only the outcome of each comparison is opened, which is known in advance for an honest client.
     """
-    slacks = [
-        slack
-        for name, values in vectors.items()
-        for slack in (bounds[name] - values, values + bounds[name])
-    ]
-    is_within = yield from not_negative(mpc, concatenate(slacks), 2 * max(bounds.values()))
-    ends = np.cumsum([2 * len(values) for values in vectors.values()])
+    is_within = yield from not_negative(mpc, concatenate(slacks.values()), 2 * bound_max)
+    ends = np.cumsum([len(values) for values in slacks.values()])
     by_client = np.split(np.array(is_within), ends[:-1])
-    return [name for name, checks in zip(vectors, by_client, strict=True) if not checks.all()]
+    return [name for name, checks in zip(slacks, by_client, strict=True) if not checks.all()]
 
 
 def encode_weights(weights: Floats) -> tuple[Integers, Floats]:

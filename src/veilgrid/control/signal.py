@@ -33,7 +33,7 @@ FADE_S: Final = 1800
 SIGNAL_RESOLUTION: Final = 256
 """The number of positions between two knots that the signal can take."""
 
-NOISE_STEPS: Final = 50
+NOISE_STEPS: Final = 16
 """The noise is a whole number of steps, and its standard deviation is this many of them."""
 
 Member = TypeVar("Member", bound=Hashable)

@@ -1,8 +1,4 @@
-"""Multiplex the state machines of several MPC jobs over one set of connections.
-
-There are four kinds of job: a *live sum* of the sites' real-time flexibility offers, the *day-ahead
-sums* of their plans and forecast errors, operating envelopes, and a billing run.
-"""
+"""Drive a process's services, and its billing runs (*jobs*), over one set of connections."""
 
 from collections import deque
 from collections.abc import Callable, Collection
@@ -10,12 +6,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from veilgrid.billing.machines import Roster
-from veilgrid.control.policy import CAPACITY_HOURS_MAX
-from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE
 from veilgrid.deploy.node.sealed_roles import derive_encryption_key
-from veilgrid.deploy.service.bill_messages import BillJob
+from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import Job, JobMessage, SumJob, job_id
+from veilgrid.deploy.service.messages import Job, JobMessage, job_id
 from veilgrid.deploy.service.status import OFFLINE, WARNING_DELAY_S, ServiceStatus
 from veilgrid.machine import (
     START,
@@ -31,24 +25,20 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.session.messages import CommitteeTerms
 
-SUM_TIMEOUT_S: Final = 3.0
-"""A live sum that takes longer is abandoned, and other parties compute the next one."""
 _TICK: Final = "tick"
 _TICK_NS: Final = 200_000_000
 _OFFLINE_TICKS_MAX: Final = 50
 """Messages are queued for a peer during this many ticks offline, as for a certificate renewal."""
 _EARLY_MESSAGES_MAX: Final = 256
 _CLOCK_SKEW_S: Final = 30.0
-_LENGTH_MAX: Final = 100_000
 
 
 class JobHost:
-    """The base class of the operator, party and site services; it runs one job of each kind.
+    """The base class of the operator, party and site services; it runs one job at a time.
 
     Jobs have no journal. Instead a process accepts only jobs that are dated after its start and
-    after the last one of their kind. An operator that postdates a job can replay it after a process
+    after the last one. An operator that postdates a job can replay it after a process
     has restarted quickly, but the computation then uses fresh keys and masks.
 
     Parameters
@@ -74,7 +64,7 @@ class JobHost:
         self.directory, self.settings = directory, directory.settings
         self.connected, self.clock, self.signer = connected, clock, self.settings.signer()
         self.jobs: dict[bytes, tuple[Job, Machine]] = {}
-        self._started_s, self._issued_s = clock(), dict[str, float]()
+        self._issued_s = clock()
         self._tick_count, self._last_seen = 0, dict[NodeId, int]()
         self._early_messages: dict[NodeId, deque[JobMessage]] = {}
         self._offline_since_s: dict[str, float] = {}
@@ -141,27 +131,18 @@ class JobHost:
         return []
 
     def accepts(self, sender: NodeId, job: Job) -> bool:
-        """Return whether a job is the operator's, is new, and has enough parties and sites."""
-        directory, last_s = self.directory, self._issued_s.get(job_kind(job), self._started_s)
-        if sender != directory.operator or not last_s < job.issued_s < self.clock() + _CLOCK_SKEW_S:
+        """Return whether a job is the operator's, is new, and names the deployment's parties."""
+        directory, latest_s = self.directory, self.clock() + _CLOCK_SKEW_S
+        if sender != directory.operator or not self._issued_s < job.issued_s < latest_s:
             return False
-        if isinstance(job, BillJob):
-            names = [member.name for member in job.terms.members]
-            keys = tuple(map(directory.verify_key, directory.parties))
-            return job.terms.party_keys == keys and sorted(names) == sorted(job.accounts)
-        return (
-            len(set(job.parties) & set(directory.parties)) == len(job.parties)
-            and len(job.parties) == 2 * directory.degree + 1
-            and len(set(job.sites)) == len(job.sites) >= directory.group_size_min(job.sites)
-            and 0 < job.length <= _LENGTH_MAX
-        )
+        names = [member.name for member in job.terms.members]
+        keys = tuple(map(directory.verify_key, directory.parties))
+        return job.terms.party_keys == keys and sorted(names) == sorted(job.accounts)
 
     def start(self, job: Job, machine: Machine) -> list[Effect]:
-        """Start the machine of a job, in place of the previous one of its kind."""
-        key, kind = job_id(job), job_kind(job)
-        self._issued_s[kind] = job.issued_s
-        self.jobs = {old: pair for old, pair in self.jobs.items() if job_kind(pair[0]) != kind}
-        self.jobs[key] = job, machine
+        """Start the machine of a job, in place of the previous one."""
+        key, self._issued_s = job_id(job), job.issued_s
+        self.jobs = {key: (job, machine)}
         effects = self._step(key, TimerFired(START))
         for sender, queue in self._early_messages.items():
             for early in [message for message in queue if message.job == key]:
@@ -185,28 +166,6 @@ class JobHost:
                     effects += self.on_outcome(job, outcome)
         return effects
 
-    def sum_committee(self, job: SumJob) -> CommitteeTerms:
-        """Return the session name, the parties and the degree for the computation of a sum."""
-        return CommitteeTerms(
-            b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree
-        )
-
-    def input_bound(self, job: SumJob, site: str) -> int:
-        """Return the largest magnitude of an element of a site's summand, in fixed point.
-
-        Day-ahead inputs may be larger than the net demand: the storage capacity counts both
-        directions for some hours, and an envelope input includes the forecast error.
-        """
-        bound_mw = self.directory.power_max_mw(site) * (2 * CAPACITY_HOURS_MAX if job.plan else 1)
-        return min(round(bound_mw * INPUT_SCALE), INPUT_BOUND)
-
-    def verify_keys(self) -> dict[NodeId, bytes]:
-        """Return the verification keys of the operator and the parties."""
-        directory = self.directory
-        return {
-            node: directory.verify_key(node) for node in (directory.operator, *directory.parties)
-        }
-
     def roster(self, job: BillJob) -> Roster:
         """Return the participants of a billing run."""
         directory, timeout_s = self.directory, round(self.settings.deployment.timeout_s)
@@ -227,12 +186,3 @@ class JobHost:
             input_timeout_s=timeout_s,
             timeout_s=timeout_s,
         )
-
-
-def job_kind(job: Job) -> str:
-    """Return ``bill``, ``envelope``, ``day`` or ``live``."""
-    if isinstance(job, BillJob):
-        return "bill"
-    if job.is_envelope:
-        return "envelope"
-    return "day" if job.plan else "live"

@@ -1,7 +1,7 @@
 """The problems and counters of a process's services, for its health check and its metrics.
 
-*Live sums* add up the sites' real-time flexibility under MPC, and *day-ahead sums* their planned
-demand and forecast errors. ``ENVELOPES`` names the computation of operating envelopes.
+``LIVE_SUMS`` names the live signal, ``DAY_SUMS`` the day-ahead sums and ``ENVELOPES`` the operating
+envelopes.
 """
 
 import logging

@@ -1,0 +1,173 @@
+"""One slot of the live signal on secret shares; :mod:`veilgrid.control.signal` states the rule.
+
+The parties reveal whose offers are fresh, held or out of range, and the position. Sums of offers
+and the noise stay secret.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.control.clearing import CURVE_LENGTH, exchange_bound
+from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations, range_slacks
+from veilgrid.control.signal import (
+    FADE_S,
+    NOISE_STEPS,
+    SIGNAL_RESOLUTION,
+    established_count,
+    next_weights,
+)
+from veilgrid.control.sums import bisect_path
+from veilgrid.grid.network import Integers
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.noise import discrete_gaussian
+from veilgrid.mpc.rounds import Round
+from veilgrid.sealed.iteration.inputs import input_shares
+
+SUBSTATION: Final = "the substation"
+"""The client name of the substation's meter. No process can have it, because of the space."""
+
+_SCALE: Final = INPUT_SCALE * FADE_S
+"""Fixed-point units in one MW of a weighted sum."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SignalQuery:
+    """The public description of one slot. Powers are in MW.
+
+    Attributes
+    ----------
+    input_bounds
+        The largest magnitude of an element, in fixed point, for each member that may be fresh or
+        held, and for the substation's meter if there may be one.
+    independent, needed
+        The members that count towards the quorum, and the quorum.
+    noise_step
+        See :meth:`~veilgrid.control.signal.SignalRules.noise_step`.
+    """
+
+    input_bounds: Mapping[str, int]
+    independent: tuple[str, ...]
+    needed: int
+    period_s: float
+    noise_step: float
+    import_max: float
+    export_max: float
+
+
+class SignalResult(NamedTuple):
+    """The public outcome of a slot.
+
+    Attributes
+    ----------
+    position
+        None if there is no quorum.
+    member_count
+        The number of members that have counted towards the quorum.
+    weights
+        The weights after this slot, or None if they have not changed.
+    """
+
+    position: float | None
+    member_count: int
+    fresh: Sequence[str] = ()
+    rejected: Sequence[str] = ()
+    weights: dict[str, int] | None = None
+
+
+def compute_signal(
+    mpc: Engine,
+    query: SignalQuery,
+    fresh_offers: Mailbox,
+    held_offers: Mailbox,
+    own_weights: Mapping[str, int],
+    lock: Callable[[], None],
+) -> MpcCoroutine[SignalResult]:
+    """Compute one slot, from this party's offers of this slot and of earlier ones.
+
+    ``own_weights`` are the weights before this slot, as this party knows them. ``lock`` must raise
+    if the party has ever locked this slot before. No share is used until all parties have locked.
+    """
+
+    def independent(names: Collection[str]) -> list[str]:
+        return [name for name in query.independent if name in names]
+
+    agreed = yield from agree_on_submissions(mpc, fresh_offers, sorted(fresh_offers.clients), {})
+    if len(independent(agreed)) < query.needed:
+        return SignalResult(None, len(independent(agreed)))
+    lock()
+    members = sorted(query.input_bounds.keys() - {SUBSTATION})
+    weights = yield from _agree_on_weights(members, own_weights)
+    vectors = {name: input_shares(mpc, fresh_offers, name, INPUT_BOUND) for name in agreed}
+    if silent := [name for name in weights if name not in agreed]:
+        for name in (yield from agree_on_submissions(mpc, held_offers, silent, {})):
+            vectors[name] = input_shares(mpc, held_offers, name, INPUT_BOUND)[CURVE_LENGTH]
+    slacks = {name: _slacks(offer, query.input_bounds[name]) for name, offer in vectors.items()}
+    rejected = yield from find_violations(mpc, slacks, max(query.input_bounds.values()))
+    vectors = {name: shares for name, shares in vectors.items() if name not in rejected}
+    substation = vectors.pop(SUBSTATION, None)
+    fresh = [name for name in vectors if name in agreed]
+    if len(independent(fresh)) < query.needed:
+        return SignalResult(None, len(independent(fresh)), fresh, rejected)
+    weights = next_weights(weights, fresh, query.period_s)
+    count = established_count(weights, independent(fresh))
+    if count < query.needed:
+        return SignalResult(None, count, fresh, rejected, weights)
+    # A held member's vector has one element, which is added to all of the total's.
+    total = mpc.constant([0])
+    for name, shares in vectors.items():
+        total = total + shares * weights.get(name, 0)
+    curve = total[:CURVE_LENGTH]
+    if substation is not None:
+        curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
+    noise = yield from discrete_gaussian(mpc, 1, float(NOISE_STEPS))
+    position = yield from _open_position(
+        mpc, curve + noise * round(query.noise_step * _SCALE), query
+    )
+    return SignalResult(position, count, fresh, rejected, weights)
+
+
+def _slacks(offer: Shares, bound: int) -> Shares:
+    """Return numbers that are non-negative only if an offer is in range and its curve never falls.
+
+    Every second knot is compared with the upper bound. No more than three slacks then add up to a
+    number in range, which is too few for large field elements to wrap around.
+    """
+    if len(offer) == 1:
+        return range_slacks(offer, bound)
+    curve, ceilings = offer[:CURVE_LENGTH], [*range(1, CURVE_LENGTH - 1, 2), CURVE_LENGTH - 1]
+    rises = [curve[0] + bound, curve[1:] - curve[:-1]]
+    return concatenate([*rises, bound - curve[ceilings], range_slacks(offer[CURVE_LENGTH], bound)])
+
+
+def _agree_on_weights(
+    members: Sequence[str], own_weights: Mapping[str, int]
+) -> MpcCoroutine[dict[str, int]]:
+    """Return the median of the parties' weights, which lies between those of honest parties.
+
+    This also restores the weights of a party that has restarted or missed some offers.
+    """
+    own = np.array([own_weights.get(name, 0) for name in members], np.uint64)
+    incoming = yield Round(own, label="weights")
+    median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
+    return {name: int(weight) for name, weight in zip(members, median, strict=True) if weight}
+
+
+def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCoroutine[float]:
+    """Open the clearing position by bisection, in which every comparison follows from it."""
+
+    def fits(_intervals: Integers, knots: Integers, offsets: Integers) -> MpcCoroutine[Any]:
+        knot, offset = int(knots[0]), int(offsets[0])
+        position = knot + offset / SIGNAL_RESOLUTION
+        bound = _SCALE * float(exchange_bound(position, query.import_max, query.export_max))
+        if abs(bound) > curve.bound:
+            return np.array([bound > 0.0])
+        value = curve[knot] * (SIGNAL_RESOLUTION - offset) + curve[knot + 1] * offset
+        is_exceeded = yield from mpc.open_negative(SIGNAL_RESOLUTION * round(bound) - value)
+        return ~np.array(is_exceeded, bool)
+
+    (last,) = yield from bisect_path(fits, CURVE_LENGTH, 1, SIGNAL_RESOLUTION)
+    return max(int(last), 0) / SIGNAL_RESOLUTION

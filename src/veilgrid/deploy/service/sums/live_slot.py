@@ -1,0 +1,148 @@
+"""A party's part in one slot of the live signal."""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from veilgrid.control.secure_signal import SUBSTATION, SignalResult, compute_signal
+from veilgrid.control.signal import next_weights
+from veilgrid.deploy.service.sums.attempts import Attempts, PartyContext, snapshot
+from veilgrid.deploy.service.sums.messages import Slot, SlotResult
+from veilgrid.deploy.service.sums.schedule import LiveTerms
+from veilgrid.machine import Effect, Event, NodeId, Send
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
+from veilgrid.mpc.inputs.client import CheckedSubmission
+
+_INTAKE_MAX_S: Final = 5.0
+_WINDOW_MAX_S: Final = 3.0
+_TIMEOUT_S: Final = 5.0
+
+
+@dataclass
+class GroupState:
+    """What a party carries from slot to slot. After a restart, the other parties supply it.
+
+    Attributes
+    ----------
+    weights, index
+        The members' weights after the slot with this index.
+    held
+        Each member's last offer in a slot that is over.
+    """
+
+    weights: dict[str, int] = field(default_factory=dict)
+    index: int = 0
+    held: dict[str, CheckedSubmission] = field(default_factory=dict)
+
+
+class _HeldOffers(Mailbox):
+    """Offers of earlier slots, each of which is signed for its own session."""
+
+    def accept_from_quorum(self, submission: Submission) -> str:
+        """Store a forwarded offer of any slot; an honest party is among those that hold it."""
+        self.session = submission.session
+        return self.accept(submission)
+
+
+class LiveSlot:
+    """Collects offers, and then tries each set of parties in turn until one of them locks the slot.
+
+    A slot that fails after that is not repeated, because two samples of noise say more than one.
+    """
+
+    def __init__(
+        self, context: PartyContext, slot: Slot, terms: LiveTerms, group: GroupState
+    ) -> None:
+        self._context, self._slot, self._terms, self._group = context, slot, terms, group
+        schedule, period_s = context.schedule, context.schedule.period_s
+        self._first_attempt_s = slot.index * period_s + min(period_s / 4, _INTAKE_MAX_S)
+        self._window_s = min(period_s / 8, _WINDOW_MAX_S)
+        self.end_s = (slot.index + 2) * period_s
+        has_standby = len(schedule.parties) > schedule.computing_count
+        self._numbers = range(
+            slot.index, slot.index + (len(schedule.parties) if has_standby else 1)
+        )
+        self._offers = context.mailbox(slot, terms.clients)
+        self._attempts = Attempts(
+            context, slot, terms.query, _TIMEOUT_S, self._program, self._on_finished
+        )
+        self._earlier_weights: dict[str, int] | None = None
+        self._is_locked = self._is_over = False
+        self.result: SlotResult | None = None
+
+    def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
+        """Store an offer. One that comes too late for this slot can still be held in the next."""
+        if submission.client in (sender, SUBSTATION):
+            self._offers.accept(submission)
+        return []
+
+    def on_event(self, attempt: int, event: Event) -> list[Effect]:
+        """Pass a message or a timer to an attempt."""
+        is_open = attempt in self._numbers and not self._is_over
+        return self._attempts.handle(attempt, event) if is_open else []
+
+    def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:  # noqa: ARG002
+        """End the attempts of a party on standby once the others have a result."""
+        if confirmed is not None and not self._is_locked:
+            self._is_over = True
+        self.result = self.result or confirmed
+
+    def on_tick(self, now_s: float) -> list[Effect]:
+        """Start the attempt that is due."""
+        if now_s < self._first_attempt_s or not self._offers.received:
+            return []
+        if self._earlier_weights is None:
+            self._advance_weights()
+        window = int((now_s - self._first_attempt_s) / self._window_s)
+        if self._is_locked or self._is_over or self._attempts.running():
+            return []
+        return self._attempts.start(self._numbers[min(window, len(self._numbers) - 1)])
+
+    def hold_offers(self) -> None:
+        """Keep this slot's offers for the members that are silent in later ones."""
+        held = self._group.held | self._offers.received
+        self._group.held = {name: held[name] for name in self._terms.holdable if name in held}
+
+    @property
+    def has_failed(self) -> bool:
+        """True if offers have arrived, but no attempt has finished."""
+        return self.result is None and bool(self._offers.received)
+
+    def _advance_weights(self) -> None:
+        """Follow the weights from the offers received, since this party may be on standby."""
+        group, query = self._group, self._terms.query
+        self._earlier_weights, group.index = group.weights, self._slot.index
+        fresh = self._offers.received.keys() - {SUBSTATION}
+        if len(fresh & set(query.independent)) >= query.needed:
+            group.weights = next_weights(group.weights, sorted(fresh), query.period_s)
+
+    def _program(self, mpc: Engine, members: tuple[int, ...]) -> MpcCoroutine[SignalResult]:
+        context, terms, group = self._context, self._terms, self._group
+        held = context.mailbox(self._slot, terms.holdable, _HeldOffers)
+        held.received = group.held
+        fresh, held = snapshot(self._offers, members), snapshot(held, members)
+
+        def lock() -> None:
+            context.lock(self._slot, None, self.end_s)
+            self._is_locked = True
+
+        weights = self._earlier_weights or {}
+        result = yield from compute_signal(mpc, terms.query, fresh, held, weights, lock)
+        self._offers.received |= fresh.received  # Others may have forwarded some.
+        if group.index == self._slot.index and result.weights is not None:
+            group.weights, group.held = result.weights, held.received
+        return result
+
+    def _on_finished(self, outcome: SignalResult) -> list[Effect]:
+        self._is_over = True
+        needed, rejected = self._terms.query.needed, tuple(outcome.rejected)
+        self.result = result = SlotResult(self._slot, outcome.member_count, needed, (), rejected)
+        values = () if outcome.position is None else (outcome.position,)
+        full = SlotResult(self._slot, outcome.member_count, needed, values, rejected)
+        return [
+            *(
+                Send(NodeId(site), full if site in outcome.fresh else result)
+                for site in self._terms.clients
+                if site != SUBSTATION
+            ),
+            *self._context.report(result),
+        ]

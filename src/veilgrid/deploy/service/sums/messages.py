@@ -1,0 +1,87 @@
+"""The messages of the sums, and the rule by which a result is accepted."""
+
+from collections import deque
+from collections.abc import Collection
+from typing import Final, Literal
+
+import msgspec
+
+from veilgrid import mpc
+from veilgrid.machine import NodeId
+
+_REPORTS_MAX: Final = 16
+
+
+class Slot(msgspec.Struct, frozen=True, array_like=True):
+    """One computation: the live signal of the ``index``-th period since 1970, or one of a plan."""
+
+    kind: Literal["live", "day", "envelope"]
+    index: int = 0
+    run_id: str = ""
+
+
+class SlotInput(msgspec.Struct, frozen=True, tag=True):
+    """A site's secret-shared input, which is the same for all parties."""
+
+    slot: Slot
+    submission: mpc.Submission
+
+
+class AttemptMessage(msgspec.Struct, frozen=True, tag=True):
+    """A message between the parties of one attempt."""
+
+    slot: Slot
+    attempt: int
+    message: mpc.Message
+
+
+class SlotResult(msgspec.Struct, frozen=True, tag=True):
+    """A party's report on a slot.
+
+    Attributes
+    ----------
+    count, needed
+        How many members have counted towards the quorum, and the quorum.
+    values
+        The position, the sums in MW, or the envelopes' positions. Only a site whose input has
+        counted receives them.
+    rejected
+        The clients whose input was out of range.
+    has_failed
+        True if the parties have not completed any attempt.
+    """
+
+    slot: Slot
+    count: int = 0
+    needed: int = 0
+    values: tuple[float, ...] = ()
+    rejected: tuple[str, ...] = ()
+    has_failed: bool = False
+
+    @property
+    def shortage(self) -> str:
+        """The reason why the quorum has not been reached, or an empty string."""
+        if self.count >= self.needed:
+            return ""
+        return (
+            f"privacy requires fresh inputs from {self.needed} site processes, but the parties "
+            f"count {self.count}"
+        )
+
+
+SumMessage = SlotInput | AttemptMessage | SlotResult
+
+
+class Reports:
+    """The latest reports of each party, of which ``degree`` may be corrupt."""
+
+    def __init__(self, parties: Collection[NodeId], degree: int) -> None:
+        self._reports = {party: deque[SlotResult](maxlen=_REPORTS_MAX) for party in parties}
+        self._degree = degree
+
+    def confirms(self, sender: NodeId, result: SlotResult) -> bool:
+        """Store a report, and return whether it is the one that proves its result."""
+        if sender not in self._reports or result in self._reports[sender]:
+            return False
+        self._reports[sender].append(result)
+        return sum(result in reports for reports in self._reports.values()) == self._degree + 1

@@ -1,0 +1,196 @@
+"""Derive the group and the public parameters of each slot from the stored daily inputs."""
+
+import hashlib
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+import msgspec
+
+from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.control.policy import CAPACITY_HOURS_MAX, DAY_AHEAD_ROWS
+from veilgrid.control.secure_envelopes import envelope_program
+from veilgrid.control.secure_signal import SUBSTATION, SignalQuery
+from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, SumQuery, build_program
+from veilgrid.control.signal import FADE_S, SignalRules, quorum
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.service.directory import Directory, is_run_by_operator
+from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
+from veilgrid.deploy.service.sums.messages import Slot
+from veilgrid.mpc import EnrolledClient, Mailbox, Program
+
+
+@dataclass(frozen=True, kw_only=True)
+class LiveTerms:
+    """The terms of a slot of the live signal.
+
+    Attributes
+    ----------
+    clients
+        The members of the roster, and the substation's meter if a process can report it.
+    holdable
+        The members whose earlier offers may count, including those that have just left.
+    """
+
+    query: SignalQuery
+    clients: Mapping[str, EnrolledClient]
+    holdable: Mapping[str, EnrolledClient]
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlanTerms:
+    """The terms of a plan's day-ahead sums or operating envelopes.
+
+    Attributes
+    ----------
+    independent, needed
+        The site processes that count towards the quorum, and the quorum.
+    program_of
+        Returns the program for a mailbox that holds the agreed inputs.
+    scale
+        The program's values divided by this are the result.
+    end_s
+        The end of the planned day, after which the slot is closed.
+    """
+
+    clients: Mapping[str, EnrolledClient]
+    input_bounds: Mapping[str, int]
+    independent: tuple[str, ...]
+    needed: int
+    program_of: Callable[[Mailbox], Program]
+    scale: int
+    end_s: float
+
+
+class Schedule:
+    """The slots of a deployment, as every party and site derives them for itself."""
+
+    def __init__(self, directory: Directory) -> None:
+        self._directory, deployment = directory, directory.settings.deployment
+        self.parties, self.degree = directory.parties, directory.degree
+        self.party_keys = {party: directory.verify_key(party) for party in self.parties}
+        self.period_s, self.timeout_s = deployment.signal_period_s, deployment.timeout_s
+        self.substation_node = deployment.substation_meter
+
+    @property
+    def computing_count(self) -> int:
+        """The number of parties in an attempt."""
+        return 2 * self.degree + 1
+
+    def live_index(self, time_s: float) -> int:
+        """Return the index of the live slot that contains a time."""
+        return math.floor(time_s / self.period_s)
+
+    def session(self, slot: Slot) -> bytes:
+        """Return the name under which inputs to a slot are signed; they are invalid in others."""
+        name = "veilgrid slot", list(self.party_keys.values()), self.period_s, slot
+        return hashlib.sha256(msgspec.msgpack.encode(name)).digest()
+
+    def input_bound(self, slot: Slot, client: str) -> int:
+        """Return the largest magnitude of an element of a client's input, in fixed point.
+
+        A plan's inputs may exceed the connection's power: the storage capacity counts both
+        directions for some hours, and an envelope input includes the forecast error.
+        """
+        nodes = self._directory.current_sites() if client == SUBSTATION else [client]
+        bound_mw = math.fsum(map(self._directory.power_max_mw, nodes))
+        factor = 1 if slot.kind == "live" else 2 * CAPACITY_HOURS_MAX
+        return min(round(bound_mw * factor * INPUT_SCALE), INPUT_BOUND)
+
+    def live_terms(self, slot: Slot) -> LiveTerms | None:
+        """Return the terms of a live slot, or None if no stored plan covers it."""
+        directory, time_s = self._directory, slot.index * self.period_s
+        if (inputs := self._inputs_at(time_s)) is None:
+            return None
+        deployment, interval_s = directory.settings.deployment, 3600 * inputs.horizon.hours
+        roster, earlier = directory.planned_members(inputs.run_id), self._inputs_at(time_s - FADE_S)
+        former = directory.planned_members(earlier.run_id) if earlier else set()
+        holdable = {name: self._client(name, OFFER_LENGTH) for name in sorted(roster | former)}
+        clients = {name: holdable[name] for name in sorted(roster)}
+        if directory.is_site(self.substation_node):
+            clients[SUBSTATION] = self._client(self.substation_node, 1)
+        rules = SignalRules(
+            noise=deployment.signal_noise_kw / 1e3, interval_s=interval_s, period_s=self.period_s
+        )
+        elapsed = (time_s - inputs.horizon.local_time(0).timestamp()) % interval_s / interval_s
+        import_max, export_max = exchange_limits_at(directory.settings, time_s)
+        independent = _independent(roster)
+        query = SignalQuery(
+            input_bounds={name: self.input_bound(slot, name) for name in holdable | clients},
+            independent=independent,
+            needed=quorum(len(independent), deployment.min_group_size),
+            period_s=self.period_s,
+            noise_step=rules.noise_step(1.0 - elapsed),
+            import_max=import_max,
+            export_max=export_max,
+        )
+        return LiveTerms(query=query, clients=clients, holdable=holdable)
+
+    def plan_terms(self, slot: Slot, now_s: float) -> PlanTerms | None:
+        """Return the terms of a plan's slot, or None if there is no such slot or it is over."""
+        directory, run_id = self._directory, slot.run_id
+        is_day = slot.kind == "day"
+        sites = directory.planned_members(run_id) if is_day else directory.planned_sites(run_id)
+        record = load_record(directory.settings, run_id, DailyInputs) if sites else None
+        if record is None or slot.index or now_s >= (end_s := _end_s(record.inputs)):
+            return None
+        bounds = {site: self.input_bound(slot, site) for site in sorted(sites)}
+        program_of: Callable[[Mailbox], Program]
+        if is_day:
+            length = DAY_AHEAD_ROWS * record.inputs.horizon.interval_count
+            lengths, independent = dict.fromkeys(bounds, length), _independent(sites)
+            needed = quorum(len(independent), directory.settings.deployment.min_group_size)
+            program_of = partial(_sum_program, length, bounds, independent, needed)
+        elif query := envelope_query(directory, run_id, bounds):
+            lengths = {site: len(query.buses[site]) * query.bus_length for site in bounds}
+            independent, needed = tuple(bounds), len(bounds)
+            program_of = partial(envelope_program, query)
+        else:
+            return None
+        return PlanTerms(
+            clients={site: self._client(site, length) for site, length in lengths.items()},
+            input_bounds=bounds,
+            independent=independent,
+            needed=needed,
+            program_of=program_of,
+            scale=INPUT_SCALE if is_day else 1,
+            end_s=end_s,
+        )
+
+    def _client(self, node: str, size: int) -> EnrolledClient:
+        return EnrolledClient(self._directory.verify_key(node), size)
+
+    def _inputs_at(self, time_s: float) -> OperatorInputs | None:
+        """Return the inputs of the last planning run that covers a time."""
+        for day in reversed(self._directory.days.values()):
+            if day.inputs.horizon.local_time(0).timestamp() <= time_s < _end_s(day.inputs):
+                return day.inputs
+        return None
+
+
+def _end_s(inputs: OperatorInputs) -> float:
+    return inputs.horizon.local_time(inputs.horizon.interval_count).timestamp()
+
+
+def _independent(sites: Collection[str]) -> tuple[str, ...]:
+    """Return the sites that count towards a quorum.
+
+    The operator knows the inputs of its own processes, so they hide no member with its own keys.
+    """
+    return tuple(sorted([site for site in sites if not is_run_by_operator(site)] or sites))
+
+
+def _sum_program(
+    length: int,
+    bounds: Mapping[str, int],
+    independent: Collection[str],
+    needed: int,
+    mailbox: Mailbox,
+) -> Program:
+    padding = sum(site not in independent for site in mailbox.received)
+    query = SumQuery(
+        kind="total", shape=(length,), min_group_size=needed + padding, input_bounds=bounds
+    )
+    return build_program(query, mailbox)

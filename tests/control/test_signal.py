@@ -1,0 +1,89 @@
+"""The rule of the live signal, and what an observer learns from it and from the day-ahead sums."""
+
+import numpy as np
+import pytest
+
+from tests.support import signal_observer
+from tests.support.recorded_days import community_tables, write_community
+from veilgrid.control import signal
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
+from veilgrid.control.model import build_site_model
+from veilgrid.control.policy import day_ahead_contribution
+from veilgrid.control.signal import FADE_S, LiveSignal, SignalRules, quorum
+from veilgrid.scenario.folders import open_scenario
+
+MIDDLE = (BUY_POSITION + SELL_POSITION) / 2
+EXACT = SignalRules(noise=0.0, interval_s=900.0)
+
+
+def offers_of(demands: dict[int, float]) -> dict[int, np.ndarray]:
+    """Return flat offers; member 0 adds a slope, so that each kW lowers the position by one."""
+    offers = {member: np.full(OFFER_LENGTH, demand) for member, demand in demands.items()}
+    offers[0][:CURVE_LENGTH] += np.arange(CURVE_LENGTH) - MIDDLE
+    return offers
+
+
+def test_a_silent_member_fades_out_and_in_without_a_step() -> None:
+    rule, others = LiveSignal(range(6), EXACT), dict.fromkeys(range(5), 0.0)
+    present = [True] + [False] * 40 + [True] * 40
+    sums = [MIDDLE - rule.step(offers_of(others | ({5: 3.0} if p else {}))) for p in present]
+    expected = np.interp(np.arange(81), [0, 30, 40, 70], [3, 0, 0, 3])
+    assert sums == pytest.approx(expected, abs=0.005)
+
+
+def test_nothing_is_released_without_two_thirds_of_the_roster() -> None:
+    assert [quorum(count) for count in (2, 3, 4, 5, 6, 17)] == [3, 3, 3, 4, 4, 12]
+    rule = LiveSignal(range(6), EXACT)
+    assert rule.step(offers_of(dict.fromkeys(range(6), 0.0))) == MIDDLE
+    for _ in range(40):  # Outsiders do not count, and the pause fades nobody out.
+        assert rule.step(offers_of(dict.fromkeys((0, 1, 2, 7, 8), 0.0))) is None
+    assert rule.weights == dict.fromkeys(range(6), FADE_S)
+
+
+def test_members_that_have_hardly_faded_in_hide_nobody() -> None:
+    rule = LiveSignal(range(3), EXACT)
+    rule.step(offers_of(dict.fromkeys(range(3), 0.0)))
+    rule.roster = (0, 3, 4)
+    positions = [rule.step(offers_of(dict.fromkeys(rule.roster, 0.0))) for _ in range(15)]
+    assert positions == [None] * 14 + [MIDDLE]
+
+
+def test_the_substations_meter_replaces_forecasts_and_held_offers() -> None:
+    rule = LiveSignal(range(5), EXACT)
+    rule.step(offers_of(dict.fromkeys(range(5), 0.5)))
+    assert rule.step(offers_of(dict.fromkeys(range(4), 0.5)), substation=-1.0) == MIDDLE + 1.0
+
+
+@pytest.mark.parametrize(("remaining", "noise"), [(1.0, 0.5), (0.6, 0.3), (0.0, 0.5 / 15**0.5)])
+def test_the_noise_shrinks_with_the_interval_but_not_to_zero(remaining, noise) -> None:
+    rule = LiveSignal(range(3), SignalRules(noise=0.5, interval_s=900.0))
+    offers = offers_of(dict.fromkeys(range(3), 0.0))
+    positions = [rule.step(offers, remaining=remaining) for _ in range(2000)]
+    assert np.std(positions) == pytest.approx(noise, rel=0.05)
+
+
+def test_a_member_rarely_recovers_the_demand_of_a_home_that_drops_out(monkeypatch) -> None:
+    homes = signal_observer.synthetic_homes()
+    shares = signal_observer.recovered(*homes, 600)
+    del shares["habits alone"]
+    assert max(shares.values()) <= 0.1
+    monkeypatch.setattr(signal, "next_weights", lambda _, fresh, __: dict.fromkeys(fresh, FADE_S))
+    unprotected = signal_observer.recovered(*homes, 60, noise_kw=0.0)
+    assert unprotected["step"] > 0.4, "the observer succeeds without noise and fading"
+
+
+def test_the_day_ahead_sums_do_not_tell_a_homes_days_apart(tmp_path) -> None:
+    """Two days' sums without a home gave away its past days, when each had a row of its own."""
+    tables = community_tables(days=15)
+    scenario = open_scenario(write_community(tmp_path / "street", tables))
+    home = next(site for site in scenario.day().sites if site.name == "home-1")
+    model = build_site_model(home, scenario.devices, scenario.network.base_mva)
+    plan, count = model.by_group(home.uncontrolled), scenario.horizon.interval_count
+    days = tables["load_p_kw"]["home-1"].to_numpy().reshape(15, 24)[:14] / 100
+
+    def summand(history: np.ndarray) -> np.ndarray:
+        return day_ahead_contribution(model, plan, np.tile(history, count // 24), 1.0)
+
+    mean_days = np.tile(days.mean(axis=0), (14, 1))
+    assert np.abs(days - mean_days).max() > 0.005
+    assert summand(days) == pytest.approx(summand(mean_days), abs=1e-12)
