@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.control.signal import NOISE_KW, PERIOD_S
 from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.plan.schemes import uses_mpc
 
@@ -44,20 +45,12 @@ _SEALED_OPERATOR = Observer(
     "also sees the totals on your statements, and any data that it used to set up your "
     "site.",
     "When you use energy and what your devices do, as long as the operator is honest.",
-    caveat="A dishonest operator can single out your demand: by leaving out everybody "
-    "else, inventing members, comparing two live totals that differ only by you, or "
-    "computing a bill repeatedly. This is not prevented. Your plans and your log show who "
-    "joined or was left out, but you cannot see how live totals are grouped.",
+    caveat="A dishonest operator can single out your demand, because it publishes the list of "
+    "members and starts the bills: by leaving out other members or you, by inventing members, or "
+    "by computing a bill repeatedly. This is not prevented. Your plans and your log show who "
+    "joined or was left out.",
 )
 _HOSTING_OPERATOR = Observer("The operator", "Everything, because your site runs on its host.")
-_LIVE_OBSERVER = Observer(
-    "During live control",
-    "If you send live readings, the computing parties and the other members who send theirs see "
-    "the group's totals every second. When you join or drop out, the change in those totals "
-    "approximates your demand at that moment.",
-    "Your own readings, unless all the other members of the group pool theirs. In a group of "
-    "three, that takes only two members.",
-)
 
 
 def visibility(
@@ -91,8 +84,26 @@ def visibility(
         )
     observers = _sealed_observers(count, degree, is_operator_host=is_operator_host)
     if deployment.service_offset:  # Real-time (live) control is on.
-        observers.append(_LIVE_OBSERVER)
+        observers.append(_live_observer(deployment))
+        if deployment.signal_noise_kw < NOISE_KW or deployment.signal_period_s < PERIOD_S:
+            warnings.append(
+                "This community's live signal has less noise or comes more often than by default, "
+                "so it says more about the members' demand."
+            )
     return Visibility(observers, warnings)
+
+
+def _live_observer(deployment: DeploymentFile) -> Observer:
+    return Observer(
+        "During live control",
+        f"Every {deployment.signal_period_s:g} seconds, the computing parties and the members see "
+        "one price signal for the whole group, which is computed with "
+        f"{deployment.signal_noise_kw:g} kW of noise. Over some minutes, a member can work out the "
+        "group's total demand from it. They also see the group's expected totals for each day. If "
+        "you drop out or join, your part in the signal changes gradually over half an hour.",
+        "Your own readings, unless all the other members of the group pool theirs. In a group of "
+        "three, that takes only two members.",
+    )
 
 
 def _sealed_observers(party_count: int, degree: int, *, is_operator_host: bool) -> list[Observer]:
