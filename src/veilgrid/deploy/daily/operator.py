@@ -25,6 +25,7 @@ from veilgrid.deploy.daily.messages import (
     verify_message,
 )
 from veilgrid.deploy.daily.public_parameters import build_public_parameters, declared_shape
+from veilgrid.deploy.daily.rules import with_planning_prices
 from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file, vat_warnings
 from veilgrid.deploy.daily.store import (
     announced_deployment,
@@ -144,7 +145,7 @@ class DailyInputsService:
         deployment = settings.deployment
         power_max_kw = deployment.member_power_max_kw if deployment.service_offset else math.inf
         encoded_parameters = build_public_parameters(
-            typical, base_parameters, inputs, sites, reserve_kw, power_max_kw
+            typical, base_parameters, with_planning_prices(inputs), sites, reserve_kw, power_max_kw
         ).encode()
         daily_inputs = DailyInputs(
             inputs=inputs, encoded_parameters=encoded_parameters, excluded=excluded
