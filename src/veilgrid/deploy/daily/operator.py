@@ -26,7 +26,7 @@ from veilgrid.deploy.daily.messages import (
 )
 from veilgrid.deploy.daily.public_parameters import build_public_parameters, declared_shape
 from veilgrid.deploy.daily.rules import with_planning_prices
-from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file, vat_warnings
+from veilgrid.deploy.daily.sources import InputsFile, net_of_vat, read_inputs_file, vat_warnings
 from veilgrid.deploy.daily.store import (
     announced_deployment,
     earlier_run_ids,
@@ -229,6 +229,7 @@ def _collect_inputs(
     )
     history = [inputs for inputs in stored if inputs is not None]
     started_s = time.time()
+    busy: dict[str, tuple[float, str]] = {}
     while True:
         try:
             config, problems = read_inputs_file(folder / INPUTS_FILE), []
@@ -238,8 +239,9 @@ def _collect_inputs(
                 InputsFile(),
                 [f"the operator's {INPUTS_FILE} is invalid and ignored"],
             )
-        problems += vat_warnings(config, settings.deployment.vat_percent)
-        collector = InputCollector(config, folder, typical, history)
+        config, removed_vat = net_of_vat(config, settings.deployment.vat_percent)
+        problems += removed_vat + vat_warnings(config, settings.deployment.vat_percent)
+        collector = InputCollector(config, folder, typical, history, busy)
         inputs = collector.collect(planning_run, settings.deployment.zone, membership_text)
         remaining_s = started_s + 60.0 * config.retry_minutes - time.time()
         if not (
