@@ -11,6 +11,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.addresses import read_addresses
+from veilgrid.billing.inputs.members import read_shares
+from veilgrid.billing.inputs.meters import SUBSTATION
 from veilgrid.billing.readings import (
     check_plausible,
     meter_columns,
@@ -19,9 +21,7 @@ from veilgrid.billing.readings import (
     read_readings,
     readings_file,
 )
-from veilgrid.billing.run import SUBSTATION
 from veilgrid.billing.statements import Address, Bill
-from veilgrid.billing.terms_input import read_shares
 from veilgrid.billing.time_axis import infer_horizon
 from veilgrid.billing.totals import MICRO, Reconciliation
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
