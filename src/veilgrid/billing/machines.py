@@ -178,7 +178,8 @@ class OperatorMachine:
 
     A party's verdict "finished" counts only after its signed result. Otherwise a corrupt party
     could end the run with too few signatures, and no other parties would be tried. ``on_round`` is
-    called at the start of each round.
+    called at the start of each round. ``readings`` are those that the operator submits itself, for
+    members that have its key in the roster.
     """
 
     def __init__(
@@ -192,6 +193,7 @@ class OperatorMachine:
         records: Sequence[OperatorRecord] = (),
         run_timeout_s: int = 3600,
         on_round: Callable[[], None] = lambda: None,
+        readings: Mapping[str, MeterSeries] | None = None,
     ) -> None:
         self._terms = terms
         self._seeds: dict[bytes, dict[str, Seeds]] = {}
@@ -200,10 +202,14 @@ class OperatorMachine:
 
         def submit(call: RoundCall, session: bytes) -> list[Submission]:
             on_round()
+            round_ = roster.round_parameters(call, session)
             submissions, self._seeds[session] = protocol.submit_operator(
-                terms, substation_kwh, roster.round_parameters(call, session), signer, randomness
+                terms, substation_kwh, round_, signer, randomness
             )
-            return submissions
+            return submissions + [
+                protocol.submit_readings(terms, name, series, round_, signer, randomness)
+                for name, series in (readings or {}).items()
+            ]
 
         committee, keys = roster.committee(), roster.verify_keys(terms)
         self._keys = keys
