@@ -6,6 +6,7 @@ after which a different result becomes a correction. A bill's ``remarks`` are it
 """
 
 import json
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from veilgrid.billing.archive import check_same_terms
 from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import POWER_MAX_KW
+from veilgrid.cli.billing.invoice import date_options, invoice_bill
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import InputError
 from veilgrid.report.statements import period_text, save_bill
@@ -105,10 +107,19 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     is_flag=True,
     help="Allow the correction of a closed period to change its prices, fees, key or members.",
 )
+@date_options
+@click.option("--no-invoices", is_flag=True, help="Write statements only, and issue no invoices.")
 @click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def bill(
-    out: Path | None, as_json: bool, parties: int | None, change_terms: bool, **options: Any
+    out: Path | None,
+    as_json: bool,
+    parties: int | None,
+    change_terms: bool,
+    issue_date: datetime | None,
+    due_days: int,
+    no_invoices: bool,
+    **options: Any,
 ) -> int:
     """Bill the members of an energy community from their meter readings.
 
@@ -121,6 +132,7 @@ def bill(
         raise InputError(unconfirmed)
     print_warnings(result.remarks)
     folder, message = None, "This is a preview. Add --out DIR to close the period."
+    closed = invoices = None
     if out is not None:
         if not change_terms:
             check_same_terms(result.terms, out)
@@ -135,8 +147,11 @@ def bill(
                 f"Closed the period. Statements: {folder / 'statements'}\n"
                 f"Accounts: {folder / 'accounts.html'}"
             )
+    if not no_invoices:
+        invoices = invoice_bill(result, closed, options["addresses"], issue_date, due_days)
     if as_json:
-        click.echo(json.dumps(result.to_dict() | {"folder": folder and str(folder)}))
+        written = {"folder": folder and str(folder), "invoices": invoices}
+        click.echo(json.dumps(result.to_dict() | written))
     else:
         _print(result)
     if out is not None or not as_json:
