@@ -22,7 +22,7 @@ import numpy as np
 
 from veilgrid.grid.devices import Device
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.grid.site import Site, Span
+from veilgrid.grid.site import PHASES, Site, Span, phase_shares
 
 RENEWABLE_KINDS: Final = ("pv", "wind")
 
@@ -41,6 +41,8 @@ class Store:
         Group numbers; ``discharge`` and ``energy`` are None if the device has no such variable.
     has_window
         Whether the device is present only during a window.
+    keeps_up_with_plan
+        Whether it shares equipment, so that only its plan guarantees that it meets its deadline.
     retention
         The fraction of the energy that remains after an interval.
     source
@@ -61,6 +63,7 @@ class Store:
     energy: int | None
     initial: float
     has_window: bool = False
+    keeps_up_with_plan: bool = False
     retention: Floats = field(repr=False)
     source: Floats = field(repr=False)
     charge_gain: Floats = field(repr=False)
@@ -75,11 +78,13 @@ class Store:
 
 
 class ConditionalRow(NamedTuple):
-    """A row ``weights[t] @ x <= bound[t]`` that applies only while a group is above zero."""
+    """A rule that forbids import while a group charges, or export while it discharges.
+
+    ``weights[t] @ x`` is the devices' demand in the first case and their feed-in in the second.
+    """
 
     group: int
     weights: Floats
-    bound: Floats
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,6 +105,8 @@ class SiteModel:
         The coefficients of the coupling rows ``rows[t] @ x <= bounds[t]``.
     bounds : (interval, row)
         Their right-hand sides.
+    load_weights : (interval, row)
+        By how much a bound falls for each unit of load, as that of a phase's fuse does.
     stateless
         Groups of active power that no row links to another interval, such as generation.
     """
@@ -117,6 +124,7 @@ class SiteModel:
     uncontrolled: Floats = field(repr=False)
     rows: Floats = field(repr=False)
     bounds: Floats = field(repr=False)
+    load_weights: Floats = field(repr=False)
     stores: tuple[Store, ...]
     stateless: tuple[int, ...]
     conditional_rows: tuple[ConditionalRow, ...] = field(repr=False)
@@ -211,15 +219,18 @@ def build_site_model(site: Site, devices: Iterable[Device], base_mva: float) -> 
         is_of_device = np.isin(coupling.group, groups)
         shares_rows = np.isin(coupling.row[~is_of_device], coupling.row[is_of_device]).any()
         has_window = getattr(by_name[device], "window_end", None) is not None
-        if has_window and (shares_rows or min_when_on[groups].any()):
+        is_car = by_name[device].kind in ("ev_charger", "battery")
+        if has_window and not is_car and (shares_rows or min_when_on[groups].any()):
             continue  # Only the plan guarantees that it meets its deadline.
         if is_energy[groups].any():
             initial = getattr(by_name[device], "energy_initial_mwh", 0.0) / base_mva
             store = _chain_store(site, device_entries, last_interval, demand_p, initial)
         else:
             store = _window_store(site, device_entries, demand_p)
-        stores += [] if store is None else [replace(store, has_window=has_window)]
-    rows, bounds = _coupling_rows(site, coupling, last_interval)
+        if store is not None:
+            keeps_up = has_window and bool(shares_rows)
+            stores.append(replace(store, has_window=has_window, keeps_up_with_plan=keeps_up))
+    rows, bounds, load_weights = _coupling_rows(site, coupling, last_interval)
     return SiteModel(
         spans=spans,
         load_p=site.load_p,
@@ -234,6 +245,7 @@ def build_site_model(site: Site, devices: Iterable[Device], base_mva: float) -> 
         uncontrolled=site.uncontrolled[index],
         rows=rows,
         bounds=bounds,
+        load_weights=load_weights,
         stores=tuple(stores),
         stateless=tuple(stateless),
         conditional_rows=_conditional_rows(site, index),
@@ -242,20 +254,21 @@ def build_site_model(site: Site, devices: Iterable[Device], base_mva: float) -> 
 
 def _conditional_rows(site: Site, index: Integers) -> tuple[ConditionalRow, ...]:
     conditional_rows = []
-    for variable, row, bound in site.conditional_bounds:
+    for variable, row, _ in site.conditional_bounds:
         rows = site.matrix[row : row + site.interval_count]
         weights = np.asarray(rows.sum(axis=0)).ravel()[index].T
-        conditional_rows.append(ConditionalRow(variable // site.interval_count, weights, bound))
+        conditional_rows.append(ConditionalRow(variable // site.interval_count, weights))
     return tuple(conditional_rows)
 
 
 def _device_entries(site: Site, width: int) -> _Entries:
-    """Return the coefficients of the rows that involve only the first ``width`` variables."""
+    """Return the coefficients of the unconditional rows of the first ``width`` variables."""
     matrix = site.matrix
     column = np.repeat(np.arange(matrix.shape[1]), np.diff(matrix.indptr))
     row = matrix.indices.astype(np.int64)
     entries = _Entries(row, *np.divmod(column, site.interval_count), matrix.data)
-    return entries.where(~np.isin(row, row[column >= width]))
+    conditional = [bound.row + np.arange(site.interval_count) for bound in site.conditional_bounds]
+    return entries.where(~np.isin(row, np.concatenate([row[column >= width], *conditional])))
 
 
 def _chain_store(
@@ -330,8 +343,20 @@ def _window_store(site: Site, entries: _Entries, demand: Floats) -> Store | None
     )
 
 
-def _coupling_rows(site: Site, entries: _Entries, last_interval: Integers) -> tuple[Floats, Floats]:
-    """Arrange rows by interval, each finite side as a row ``a x <= b``."""
+def _load_shares(site: Site) -> Floats:
+    """Return the share of the load in each row: that of its phase in a phase's limit, else zero."""
+    by_label = {
+        f"limit of phase {phase}": share
+        for phase, share in zip(PHASES, phase_shares(site.load_phase), strict=True)
+    }
+    shares = np.array([by_label.get(label, 0.0) for _, label, _ in site.row_names])
+    return np.repeat(shares, np.array([count for *_, count in site.row_names], np.int64))
+
+
+def _coupling_rows(
+    site: Site, entries: _Entries, last_interval: Integers
+) -> tuple[Floats, Floats, Floats]:
+    """Arrange rows by interval, each finite side as a row ``a x <= b``, with its load weight."""
     count, groups = site.interval_count, len(site.spans)
     numbers, position = np.unique(entries.row, return_inverse=True)
     dense = np.zeros((len(numbers), groups))
@@ -345,4 +370,6 @@ def _coupling_rows(site: Site, entries: _Entries, last_interval: Integers) -> tu
     depth = int(rank.max(initial=-1)) + 1
     rows, bounds = np.zeros((count, depth, groups)), np.zeros((count, depth))
     rows[interval, rank], bounds[interval, rank] = dense[finite], limit[finite]
-    return rows, bounds
+    shares, load_weights = _load_shares(site)[numbers], np.zeros((count, depth))
+    load_weights[interval, rank] = np.concatenate([shares, -shares])[finite]
+    return rows, bounds, load_weights

@@ -25,10 +25,10 @@ import numpy as np
 from veilgrid.control.clearing import BUY_STEP, CURVE_LENGTH, MIDWAY_KNOTS, STEP_KNOTS, SURPLUS_STEP
 from veilgrid.control.model import SiteModel, Store
 from veilgrid.control.policy import Policy, StoreValue
+from veilgrid.control.rows import cancel_simultaneous_flow, enforce_conditional_rows, enforce_rows
 from veilgrid.control.terms import TIE_BREAK, SiteTerms
 from veilgrid.grid.network import Floats
 
-_TOLERANCE: Final = 1e-12
 _ORDERING_PRICES: Final = np.array([0.5, 0.25, -1.0])
 """Further multiples of the price level, which order the devices when a limit of the site binds."""
 
@@ -176,7 +176,7 @@ def self_consume(
     if terms.lower[t] > -np.inf or terms.upper[t] < np.inf:
         rows = np.vstack([demand, -demand, rows])
         bounds = np.concatenate([[terms.upper[t] - load, load - terms.lower[t]], bounds])
-    _enforce_rows(measured, rows, bounds, setpoints[:, np.newaxis], lower, upper)
+    enforce_rows(measured, rows, bounds, setpoints[:, np.newaxis], lower, upper)
     return _round_to_feasible(measured, t, state, setpoints, terms, remaining)
 
 
@@ -265,16 +265,16 @@ def _merit_order(
             break_even_power = (column - linear[group] - marginal * gain) / quadratic[group]
             best[group] = np.minimum(energy_changes[:-1] / -gain, break_even_power).max(axis=1)
     best = np.minimum(np.maximum(best, lower[:, np.newaxis]), upper[:, np.newaxis])
-    _cancel_simultaneous_flow(model, best)
+    cancel_simultaneous_flow(model, best)
     if policy.is_damped:
         _damp(policy, model, t, state, prices, best)
-    _enforce_rows(model, model.rows[t], model.bounds[t], best, lower, upper)
+    enforce_rows(model, model.rows[t], model.bounds[t], best, lower, upper)
     points = np.repeat(best, 2, axis=1)[:, :-1]
     for store in model.stores:
         if store.discharge is not None:
             points[store.discharge, 1::2] = best[store.discharge, 1:]
-    _enforce_rows(model, model.rows[t], model.bounds[t], points, lower, upper)
-    _enforce_conditional_rows(model, t, points)
+    enforce_rows(model, model.rows[t], model.bounds[t], points, lower, upper)
+    enforce_conditional_rows(model, t, model.load_p[t], points)
     return points
 
 
@@ -306,51 +306,6 @@ def _damp(
             best[group, intermediate] = np.clip(power, power_min, power_max)
 
 
-def _cancel_simultaneous_flow(model: SiteModel, setpoints: Floats) -> None:
-    """Cancel simultaneous charging and discharging in place."""
-    for store in model.stores:
-        if store.discharge is not None:
-            overlap = np.minimum(setpoints[store.charge], setpoints[store.discharge])
-            setpoints[store.charge] -= overlap
-            setpoints[store.discharge] -= overlap
-
-
-def _enforce_conditional_rows(model: SiteModel, t: int, setpoints: Floats) -> None:
-    """Reduce in place the powers that violate a conditional row, such as PV-only charging."""
-    for group, weights, bound in model.conditional_rows:
-        excess = np.maximum(weights[t] @ setpoints - bound[t], 0.0)
-        setpoints[group] = np.maximum(setpoints[group] - excess / weights[t, group], 0.0)
-
-
-def _enforce_rows(
-    model: SiteModel, rows: Floats, bounds: Floats, points: Floats, lower: Floats, upper: Floats
-) -> None:
-    """Move set-points (group, point) in place until they meet ``rows @ x <= bounds``.
-
-    Reactive power is adjusted first, then the stores reduce their power, then they reverse it, and
-    generation changes last.
-    """
-    if not len(bounds) or (rows @ points <= bounds[:, np.newaxis] + _TOLERANCE).all():
-        return
-    powers = [group for store in model.stores for group in store.groups]
-    moves = [(group, 0.0) for group in model.reactive]
-    for groups in (powers, model.stateless):
-        moves += [(group, limit[group]) for limit in (lower, upper) for group in groups]
-    for group, limit in moves * 2:
-        excess = rows @ points - bounds[:, np.newaxis]
-        if (excess <= _TOLERANCE).all():
-            break
-        direction = limit - points[group]
-        effect = rows[:, group, np.newaxis] * direction
-        needed = np.divide(excess, -effect, out=np.zeros_like(effect), where=effect < -_TOLERANCE)
-        # A move may not break a row that holds, unless generation can repair that row afterwards.
-        is_blocking = (effect > _TOLERANCE) & (excess <= _TOLERANCE)
-        allowed = np.divide(-excess, effect, out=np.ones_like(effect), where=is_blocking)
-        step = np.minimum(needed.max(axis=0), allowed.min(axis=0))
-        points[group] += np.clip(step, 0.0, 1.0) * direction
-        _cancel_simultaneous_flow(model, points)
-
-
 def _round_to_feasible(
     model: SiteModel,
     t: int,
@@ -360,7 +315,7 @@ def _round_to_feasible(
     remaining: float,
 ) -> Floats:
     """Round powers that are below a device's minimum to off or to that minimum."""
-    _cancel_simultaneous_flow(model, setpoints)
+    cancel_simultaneous_flow(model, setpoints)
     min_when_on = model.min_when_on[:, t]
 
     def violation(option: Floats) -> tuple[float, float]:
@@ -378,5 +333,5 @@ def _round_to_feasible(
         off[group], on[group] = 0.0, min_when_on[group]
         options = (off, on) if 2.0 * setpoints[group] < min_when_on[group] else (on, off)
         setpoints = min(options, key=violation)
-    _enforce_conditional_rows(model, t, setpoints)
+    enforce_conditional_rows(model, t, model.load_p[t], setpoints)
     return setpoints

@@ -72,6 +72,9 @@ BEST_EFFORT_ADVICE = "plan with --best-effort to minimise the shortfall"
 REFILL_POWER_FRACTION = 0.99
 """A battery below its reserve charges with at least this fraction of its maximum power."""
 
+WRITES_PER_DAY_MIN = 24
+"""A smaller budget of commands leaves too few for control."""
+
 
 def _check_not_negative(device: object, *names: str) -> Iterator[Finding]:
     for name in names:
@@ -101,7 +104,30 @@ class _BaseDevice:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _WindowedDevice(_BaseDevice):
+class _CommandedDevice(_BaseDevice):
+    """The settings of live control, which plans ignore. None selects the safe default.
+
+    ``live_control`` is ``power`` (the default), ``none``, or one of the kind's ``interfaces``.
+    """
+
+    interfaces: ClassVar[tuple[str, ...]] = ()
+    live_control: str = ""
+    deadband_mw: float | None = None
+    writes_per_day: float | None = None
+
+    def _check_control(self) -> Iterator[Finding]:
+        names = ("deadband_mw", "min_on_minutes", "min_off_minutes", "step_mw")
+        yield from _check_not_negative(self, *(name for name in names if hasattr(self, name)))
+        if self.live_control not in ("", *(choices := ("power", *self.interfaces, "none"))):
+            advice = f"write one of {', '.join(choices)}"
+            yield Finding("live_control", f"is {self.live_control!r}", advice)
+        if self.writes_per_day is not None and not self.writes_per_day >= WRITES_PER_DAY_MIN:
+            problem = f"is {self.writes_per_day:g}, must be >= {WRITES_PER_DAY_MIN}"
+            yield Finding("writes_per_day", problem, "live_control = none sends no commands")
+
+
+@dataclass(frozen=True, kw_only=True)
+class _WindowedDevice(_CommandedDevice):
     """A device that runs in ``[window_start, window_end)``, and every day if ``window_daily``."""
 
     window_start: int
@@ -118,7 +144,7 @@ class _WindowedDevice(_BaseDevice):
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Renewable(_BaseDevice):
+class _Renewable(_CommandedDevice):
     """Production up to a forecast, or exactly the forecast if it is not ``curtailable``.
 
     ``available_mw`` (interval,) is the forecast; with ``s_max_mva`` the inverter's reactive power
@@ -136,6 +162,7 @@ class _Renewable(_BaseDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:
         yield from _check_not_negative(self, "p_max_mw", "cost_quadratic", "s_max_mva")
+        yield from self._check_control()
         if self.available_mw.shape != (horizon.interval_count,):
             yield Finding("available_mw", f"needs {horizon.interval_count} intervals")
         elif not bool((self.available_mw >= 0.0).all()):
@@ -185,7 +212,7 @@ class Wind(_Renewable):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Generator(_BaseDevice):
+class Generator(_CommandedDevice):
     """Dispatchable production between ``p_min_mw`` and ``p_max_mw``, ``q = q_per_p p``.
 
     With ``can_be_off`` it may also be off, and ``p_min_mw`` applies only while it runs.
@@ -201,6 +228,7 @@ class Generator(_BaseDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield the generator's validation errors."""
+        yield from self._check_control()
         yield from _check_not_negative(self, "p_min_mw", "p_max_mw", "cost_quadratic")
         yield from _check_minimum_power(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
@@ -228,7 +256,7 @@ class Generator(_BaseDevice):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Battery(_BaseDevice):
+class Battery(_CommandedDevice):
     """Storage with terminal powers ``charge`` and ``discharge`` and stored energy ``e``.
 
     ``e_t = (1 - loss_per_hour h) e_(t-1) + charge_efficiency charge h - discharge h /
@@ -244,6 +272,7 @@ class Battery(_BaseDevice):
     """
 
     kind: ClassVar[str] = "battery"
+    interfaces: ClassVar[tuple[str, ...]] = ("modes",)
     charge_max_mw: float
     discharge_max_mw: float
     energy_max_mwh: float
@@ -321,6 +350,7 @@ class Battery(_BaseDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the battery's validation errors."""
+        yield from self._check_control()
         yield from _check_not_negative(
             self, "charge_max_mw", "discharge_max_mw", "energy_max_mwh", "cost_quadratic"
         )
@@ -460,6 +490,7 @@ class FlexibleLoad(_WindowedDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the load's validation errors."""
+        yield from self._check_control()
         names = ("p_min_mw", "p_max_mw", "energy_required_mwh", "cost_quadratic")
         yield from _check_not_negative(self, *names, "min_run_minutes")
         yield from self._check_window(horizon)
@@ -545,6 +576,9 @@ class ElectricVehicleCharger(_WindowedDevice):
     p_min_mw: float = 0.0
     charger: str = ""
     charger_max_mw: float | None = None
+    step_mw: float | None = None
+    min_on_minutes: float | None = None
+    min_off_minutes: float | None = None
 
     def _on_off_energy(self, horizon: Horizon, window: Window) -> OnOffEnergy:
         """Return the range of energy that can enter the battery within a window."""
@@ -570,6 +604,7 @@ class ElectricVehicleCharger(_WindowedDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the charger's validation errors."""
+        yield from self._check_control()
         names = ("charge_max_mw", "energy_required_mwh", "p_min_mw", "cost_quadratic")
         yield from _check_not_negative(self, *names, "charger_max_mw")
         yield from self._check_window(horizon)
@@ -625,15 +660,17 @@ class ElectricVehicleCharger(_WindowedDevice):
 
 
 @dataclass(frozen=True, kw_only=True)
-class HeatPump(_BaseDevice):
+class HeatPump(_CommandedDevice):
     """A heat pump that serves a heat demand through a thermal store.
 
     ``e_t = (1 - loss_per_hour h) e_(t-1) + cop p h - heat h`` with ``0 <= e <= energy_max_mwh``
     of heat; ``heat_mw`` (interval,) is the demand. It is off or draws ``p_min_mw`` or more.
-    ``cop_by_interval`` (interval,) replaces the constant ``cop``.
+    ``cop_by_interval`` (interval,) replaces the constant ``cop``. The store is empty at
+    ``temperature_min_c`` and full at ``temperature_max_c``.
     """
 
     kind: ClassVar[str] = "heat_pump"
+    interfaces: ClassVar[tuple[str, ...]] = ("sg_ready",)
     p_max_mw: float
     heat_mw: Floats = field(repr=False)
     cop: float = 3.0
@@ -646,6 +683,10 @@ class HeatPump(_BaseDevice):
     cost_quadratic: float = 0.0
     p_min_mw: float = 0.0
     cop_by_interval: Floats | None = field(default=None, repr=False)
+    min_on_minutes: float | None = None
+    min_off_minutes: float | None = None
+    temperature_min_c: float | None = None
+    temperature_max_c: float | None = None
 
     def cops(self, horizon: Horizon) -> Floats:
         """Return the coefficient of performance in each interval, (interval,)."""
@@ -655,6 +696,13 @@ class HeatPump(_BaseDevice):
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield the heat pump's validation errors."""
+        yield from self._check_control()
+        low, high = self.temperature_min_c, self.temperature_max_c
+        if (low is None) != (high is None):
+            missing = "temperature_min_c" if low is None else "temperature_max_c"
+            yield Finding(missing, "is empty, but the store needs both temperatures or neither")
+        elif low is not None and high is not None and not low < high:
+            yield Finding("temperature_max_c", f"is {high:g}, not above temperature_min_c {low:g}")
         yield from _check_not_negative(
             self, "p_min_mw", "p_max_mw", "energy_max_mwh", "cost_quadratic"
         )

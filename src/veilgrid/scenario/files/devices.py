@@ -79,8 +79,16 @@ RULE_COLUMNS = (
     "charger",
     "charger_max_mw",
     "phase",
+    "live_control",
+    "deadband_mw",
+    "writes_per_day",
+    "min_on_minutes",
+    "min_off_minutes",
+    "step_mw",
+    "temperature_min_c",
+    "temperature_max_c",
 )
-"""The columns of the additional device constraints in docs/device-models.md."""
+"""The columns of the constraints in docs/device-models.md and the settings in docs/control.md."""
 KNOWN_COLUMNS = (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
 SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
 """The optional columns that are written only if a device uses them."""

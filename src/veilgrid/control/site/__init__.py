@@ -1,0 +1,1 @@
+"""The site controller, which backtests and deployments both run."""

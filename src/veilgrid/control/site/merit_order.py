@@ -1,0 +1,258 @@
+"""A site's demand curve: its mean net demand in the present interval at each public price step.
+
+The order of the devices is fixed for an interval: at each price, every store has a level up to
+which it charges and one down to which it discharges. A curve then only spreads the way to these
+levels over the rest of the interval, and adds the energy that the meter has counted so far. All
+powers are in kW, and demand is positive.
+"""
+
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.control.clearing import (
+    BUY_POSITION,
+    BUY_STEP,
+    CURVE_LENGTH,
+    MIDWAY_KNOTS,
+    SELL_POSITION,
+    STEP_KNOTS,
+    SURPLUS_STEP,
+)
+from veilgrid.control.model import Store
+from veilgrid.control.policy import StoreValue
+from veilgrid.control.rows import cancel_simultaneous_flow, enforce_conditional_rows, enforce_rows
+from veilgrid.control.site.messages import ControlDay
+from veilgrid.control.terms import TIE_BREAK
+from veilgrid.grid.network import Floats
+
+INDIFFERENCE: Final = 0.005
+"""A store that would lose less than this fraction of the price level charges as planned."""
+
+_ORDERING_PRICES: Final = np.array([0.5, 0.25, -1.0])
+"""Further multiples of the price level, which order the devices when a limit of the site binds."""
+
+_UNBOUNDED: Final = 1e12
+_STEP_KNOTS: Final[list[int]] = STEP_KNOTS.tolist()
+_MIDWAY_KNOTS: Final[list[int]] = MIDWAY_KNOTS.tolist()
+
+
+class Situation(NamedTuple):
+    """The state of a site within an interval.
+
+    Attributes
+    ----------
+    metered
+        The contribution of the elapsed time to the interval's mean net demand.
+    remaining
+        The fraction of the interval that is still to come.
+    load
+        The demand that is expected without the model's devices.
+    idle, lower, upper : (group,)
+        The energy of the group's store at the end of the interval if it stays idle, and the bounds
+        on the group's mean power until then.
+    peak
+        The highest mean import of an interval so far.
+    """
+
+    metered: float
+    remaining: float
+    load: float
+    idle: list[float]
+    lower: list[float]
+    upper: list[float]
+    peak: float
+
+
+class DemandCurve(NamedTuple):
+    """The mean net demand at each knot, and the set-points that lead to it.
+
+    Attributes
+    ----------
+    demands : (CURVE_LENGTH,)
+    setpoints : (group, point)
+        The powers in the rest of the interval, for falling prices.
+    totals : (point,)
+        The interval's mean net demand with each of them.
+    """
+
+    demands: list[float]
+    setpoints: Floats
+    totals: list[float]
+
+    def at(self, position: float) -> float:
+        """Return the mean net demand at a position of the signal."""
+        knot = min(int(position), CURVE_LENGTH - 2)
+        before, after = self.demands[knot : knot + 2]
+        return before + (position - knot) * (after - before)
+
+    def at_own_tariff(self) -> float:
+        """Return the mean net demand that is best for a site without a community."""
+        return min(max(0.0, self.demands[BUY_POSITION]), self.demands[SELL_POSITION])
+
+    def dispatch(self, demand: float) -> list[float]:
+        """Return the set-points, (group,), that come closest to a mean net demand."""
+        totals = self.totals
+        order = sorted(range(len(totals)), key=totals.__getitem__)
+        rank = next((rank for rank, point in enumerate(order) if totals[point] >= demand), -1)
+        above = order[rank]
+        below = order[rank - 1] if rank > 0 else above
+        width = totals[above] - totals[below]
+        weight = (totals[above] - demand) / width if width > 0.0 else 0.0
+        highest = self.setpoints[:, above]
+        return list((highest + weight * (self.setpoints[:, below] - highest)).tolist())
+
+
+class MeritOrder:
+    """The response of a site's devices to prices in interval ``t``.
+
+    ``energies`` (store,) are the kWh in the stores, and ``planned`` those that the plan has at the
+    end of the interval.
+    """
+
+    def __init__(
+        self, day: ControlDay, t: int, energies: list[float], planned: list[float]
+    ) -> None:
+        self._day, self._t = day, t
+        model, terms, base = day.model, day.policy.terms, day.base_kw
+        self._scale = scale = float(terms.price_scale[t])
+        site_prices = [terms.import_prices[t], terms.export_prices[t]]
+        if terms.peak_price > 0.0:
+            site_prices.append(site_prices[0] + terms.peak_price)
+        rising = np.unique(np.concatenate([*site_prices, scale * _ORDERING_PRICES]))
+        self._columns = (2 * (len(rising) - 1 - np.searchsorted(rising, site_prices))).tolist()
+        self._prices = prices = rising[::-1]
+        # The power of a group is ``fixed + (level - idle) * rate / remaining``.
+        fixed = np.repeat(base * day.policy.plan[:, t, np.newaxis], len(prices), axis=1)
+        levels, self._rates = np.zeros_like(fixed), np.zeros((len(fixed), 1))
+        for group in model.stateless:
+            gain = (
+                2.0 * TIE_BREAK * scale - model.linear[group, t] - prices * model.demand_p[group, t]
+            )
+            quadratic = model.quadratic[group, t]
+            fixed[group] = base * gain / quadratic if quadratic else np.sign(gain) * _UNBOUNDED
+        self._may_overlap = False
+        for index, store in enumerate(model.stores):
+            self._add_store(index, energies[index] / base, planned[index] / base, fixed, levels)
+        # Between two prices, stores stop discharging before any starts to charge.
+        self._fixed, self._levels = (np.repeat(part, 2, axis=1)[:, :-1] for part in (fixed, levels))
+        for store in model.stores:
+            if store.discharge is not None:
+                self._fixed[store.discharge, 1::2] = fixed[store.discharge, 1:]
+                self._levels[store.discharge, 1::2] = levels[store.discharge, 1:]
+        self._demand, self._has_wedge = model.demand_p[:, t].copy(), bool(terms.has_wedge[t])
+        self._paid_peak = base * day.policy.planned_peak
+        self._has_rows = bool(model.bounds.shape[1] or model.conditional_rows)
+
+    def _add_store(
+        self, index: int, energy: float, planned: float, fixed: Floats, levels: Floats
+    ) -> None:
+        day, t, prices = self._day, self._t, self._prices
+        model, store, value = day.model, day.model.stores[index], day.policy.values[index]
+        grid, marginal = value.levels[t], value.marginal[t]
+        is_damped = day.policy.is_damped and store.discharge is not None
+        for group in store.groups:
+            is_charge = group == store.charge
+            gain = store.charge_gain[t] if is_charge else -store.discharge_gain[t]
+            # The margin of one unit of power at each price, for each section between two levels.
+            margins = marginal * gain - model.linear[group, t]
+            margins = margins - (prices if is_charge else -prices)[:, np.newaxis]
+            if is_charge:
+                level = np.where(margins > 0.0, grid[1:], -_UNBOUNDED).max(axis=1)
+                is_close = margins > -INDIFFERENCE * self._scale
+                indifferent = np.where(is_close, grid[1:], -_UNBOUNDED).max(axis=1)
+                level = np.maximum(level, np.minimum(indifferent, planned))
+            else:
+                level = np.where(margins > 0.0, grid[:-1], _UNBOUNDED).min(axis=1)
+            fixed[group], quadratic = 0.0, model.quadratic[group, t]
+            if not (quadratic or is_damped):
+                levels[group], self._rates[group] = day.base_kw * level, 1.0 / gain
+                continue
+            idle = energy if store.has_window else store.retention[t] * energy + store.source[t]
+            power = (level - idle) / gain
+            if quadratic:
+                to_levels = ((grid[1:] if is_charge else grid[:-1]) - idle) / gain
+                power = np.minimum(to_levels, margins / quadratic).max(axis=1)
+            power = np.clip(power, 0.0, model.upper[group, t])
+            if is_damped:
+                self._damp(power, group, margins[:, _section(value, t, energy)])
+            fixed[group], self._may_overlap = day.base_kw * power, True
+        if store.discharge is not None:
+            self._may_overlap |= bool((levels[store.charge] > levels[store.discharge]).any())
+
+    def _damp(self, power: Floats, group: int, margins: Floats) -> None:
+        """Make a battery's power proportional to its margin at intermediate prices, in place.
+
+        The responses at ``buy`` and at the value of surplus stay exact and bound those in between.
+        """
+        terms, t, prices = self._day.policy.terms, self._t, self._prices
+        high, low = terms.import_prices[t, BUY_STEP], terms.export_prices[t, SURPLUS_STEP]
+        gap = 3.0 * TIE_BREAK * self._scale
+        between = np.flatnonzero((prices < high - gap) & (prices > low + gap))
+        if len(between) and between[0] > 0 and between[-1] < len(prices) - 1:
+            proportional = self._day.model.upper[group, t] * margins[between] / (high - low)
+            power[between] = np.clip(
+                proportional, *sorted(power[[between[0] - 1, between[-1] + 1]])
+            )
+
+    def mismatch_costs(self, index: int, energy: float, *, is_charge: bool) -> tuple[float, float]:
+        """Return what a kW too much and a kW too little of a store's demand cost."""
+        day, t = self._day, self._t
+        store: Store = day.model.stores[index]
+        value, terms = day.policy.values[index], day.policy.terms
+        gain = store.charge_gain[t] if is_charge else store.discharge_gain[t]
+        worth = float(gain * value.marginal[t, _section(value, t, energy / day.base_kw)])
+        buy, sell = (float(prices[t]) for prices in terms.own_prices)
+        least = 0.02 * self._scale
+        return max(buy - worth, least), max(worth - sell, least)
+
+    def curve(self, situation: Situation, limits: tuple[float, float]) -> DemandCurve:
+        """Return the demand curve within the site's lowest and highest net demand."""
+        metered, remaining, load = situation[:3]
+        idle, lower, upper = np.array(situation[3:6])[:, :, np.newaxis]
+        points = (self._levels - idle) * (self._rates / remaining) + self._fixed
+        points = np.minimum(np.maximum(points, lower), upper)
+        if self._may_overlap:
+            cancel_simultaneous_flow(self._day.model, points)
+        if self._has_rows:
+            self._enforce_rows(points, load, lower[:, 0], upper[:, 0])
+        totals = (metered + remaining * load + remaining * (self._demand @ points)).tolist()
+        # A limit applies to the interval's mean, and also to the power that catches up on it.
+        least, most = min(totals), max(totals)
+        floor = min(max(limits[0], metered + remaining * limits[0], least), most)
+        ceiling = max(min(limits[1], metered + remaining * limits[1], most), least)
+        importing, exporting, *with_peak = self._columns
+        demands, paid_peak = [0.0] * CURVE_LENGTH, max(self._paid_peak, situation.peak)
+        for step, knot in enumerate(_STEP_KNOTS):
+            bought, sold = totals[importing[step]], totals[exporting[step]]
+            if with_peak:
+                bought = max(min(bought, paid_peak), totals[with_peak[0][step]])
+            if bought > 0.0 and bought > -sold:
+                demands[knot] = bought
+            elif sold < 0.0:
+                demands[knot] = sold
+        for step, knot in enumerate(_MIDWAY_KNOTS, BUY_STEP):
+            # A site that pays fees on shared energy passes through self-consumption.
+            midway = 0.0 if self._has_wedge else totals[exporting[step] + 1]
+            demands[knot] = min(max(midway, demands[knot - 1]), demands[knot + 1])
+        for knot, demand in enumerate(demands):
+            floor = demand if demand > floor else floor
+            demands[knot] = floor if floor < ceiling else ceiling
+        return DemandCurve(demands, points, totals)
+
+    def _enforce_rows(self, points: Floats, load: float, lower: Floats, upper: Floats) -> None:
+        model, t, base = self._day.model, self._t, self._day.base_kw
+        bounds = base * model.bounds[t] - model.load_weights[t] * (load - base * model.load_p[t])
+        enforce_rows(model, model.rows[t], bounds, points, lower, upper)
+        if sharing := [store.charge for store in model.stores if store.keeps_up_with_plan]:
+            # Cars that are late cannot all catch up at once.
+            lower = lower.copy()
+            lower[sharing] = 0.0
+            enforce_rows(model, model.rows[t], bounds, points, lower, upper)
+        enforce_conditional_rows(model, t, load, points)
+
+
+def _section(value: StoreValue, t: int, energy: float) -> int:
+    """Return between which two levels an energy lies."""
+    above = int(np.searchsorted(value.levels[t], energy))
+    return min(max(above - 1, 0), value.marginal.shape[1] - 1)

@@ -1,0 +1,95 @@
+"""The range of demand within which a store meets its owner's needs in the rest of an interval."""
+
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.control.policy import HEAT_RESERVE_FACTOR
+from veilgrid.control.site.device import DeviceState
+from veilgrid.control.site.messages import ControlDay, Notice
+from veilgrid.control.site.role import Roles, StoreRole
+
+HEAT_RESERVE_HOURS: Final = 0.5
+HEAT_RESERVE_FRACTION: Final = 0.3
+"""A thermal store keeps the heat of half an hour, but at most this fraction of its capacity."""
+
+DEPARTURE_LATENCIES: Final = 4.0
+"""A car is full this many latencies before its departure, to allow for late sensors and starts."""
+
+_SHORTFALL_KWH: Final = 0.1
+
+
+class Needs(NamedTuple):
+    """The kWh between which a store must end the interval, and those it needs at its departure."""
+
+    floor: float
+    ceiling: float
+    departure_s: float | None = None
+    departure_kwh: float = 0.0
+
+
+class Leeway(NamedTuple):
+    """The bounds on a store's mean demand, and its energy at the interval's end without any.
+
+    ``is_pressing`` says that a car has to charge now, whatever its charger's rest time.
+    """
+
+    low: float
+    high: float
+    idle: float
+    is_pressing: bool = False
+
+
+def find_needs(
+    day: ControlDay, roles: Roles, t: int, device: DeviceState, role: StoreRole, planned: float
+) -> Needs:
+    """Return a store's needs in an interval; ``planned`` is the plan's energy at its end."""
+    store, base = day.model.stores[role.index], day.base_kw
+    levels = day.policy.values[role.index].levels[t]
+    floor, ceiling = base * float(levels[0]), base * float(levels[-1])
+    if store.kind == "heat_pump":
+        # The policy provides for the forecast, and this for the demand that has been learned.
+        extra = max(device.extra_drain_kw, 0.0) * day.interval_s / 3600.0
+        demand = HEAT_RESERVE_FACTOR * (extra - base * store.source[t + 1 :])
+        supply = base * (store.charge_gain * day.model.upper[store.charge])[t + 1 :]
+        deficit = float(np.cumsum(demand - supply).max(initial=0.0))
+        drain_kw = max(device.drain_kw, 0.25 * role.gain(role.high_kw))
+        reserve = min(HEAT_RESERVE_HOURS * drain_kw, HEAT_RESERVE_FRACTION * role.full)
+        floor = max(floor, deficit + reserve)
+    elif store.keeps_up_with_plan:
+        floor = max(floor, planned)
+    if not store.has_window:
+        return Needs(min(floor, ceiling), ceiling)
+    end, needed = roles.departure(role.index, t)
+    return Needs(min(floor, ceiling), ceiling, day.start_s + end * day.interval_s, needed)
+
+
+def find_leeway(
+    device: DeviceState, role: StoreRole, needs: Needs, energy: float, now_s: float, hours: float
+) -> Leeway:
+    """Return a store's leeway in the remaining hours, and tell the owner of a need that is unmet."""
+    idle, name = role.idle(energy, hours, device.drain_kw), device.name
+    low = min(max(role.power_for(needs.floor - idle, hours), role.low_kw), role.high_kw)
+    high = min(max(role.power_for(needs.ceiling - idle, hours), low), role.high_kw)
+    if device.settings.kind == "heat_pump":
+        if energy <= 0.01 * role.full and device.power > 0.9 * role.high_kw:
+            text = f"The thermal store of {name} is empty although it runs at full power."
+            device.notices["heat_short"] = Notice(name, "heat_short", text)
+        elif energy > 0.1 * role.full:
+            device.notices.pop("heat_short", None)
+    if needs.departure_s is None:
+        return Leeway(low, high, idle)
+    missing, rate = needs.departure_kwh - energy, role.gain(role.high_kw) / 3600.0
+    spare = rate * (needs.departure_s - now_s) - missing
+    if spare < -_SHORTFALL_KWH:
+        cause = "is not plugged in" if device.is_plugged is False else "has too little time"
+        text = f"{name} {cause}, and will be at least {-spare:.1f} kWh short at its departure."
+        device.notices["car_short"] = Notice(name, "car_short", text)
+    elif spare >= 0.0:
+        device.notices.pop("car_short", None)
+    if device.is_plugged is False:
+        return Leeway(0.0, 0.0, idle)
+    reserve_s = DEPARTURE_LATENCIES * device.latency_s
+    if reserve_s and missing > 1e-3 and spare < rate * reserve_s:
+        return Leeway(role.high_kw, role.high_kw, idle, is_pressing=True)
+    return Leeway(low, high, idle)
