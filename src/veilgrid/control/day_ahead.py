@@ -69,6 +69,19 @@ class SiteErrors(NamedTuple):
     reactive: Floats
 
 
+class _Continued(NamedTuple):
+    """A site beyond its day, with one device for each session.
+
+    ``index`` holds the interval of the day that each interval repeats.
+    """
+
+    outlook: Scenario
+    index: Integers
+    model: SiteModel
+    plan: Floats
+    devices: dict[str, Device]
+
+
 @dataclass(frozen=True, kw_only=True)
 class PlannedSite:
     """One site after the joint plan of a day.
@@ -124,8 +137,14 @@ class PlannedSite:
 
     def contribution(self) -> Floats:
         """Return the site's summand of the day-ahead sums, (row, interval), per-unit."""
-        hours = self.forecast.horizon.hours
-        return day_ahead_contribution(self.model, self.plan, self.errors.net, hours)
+        horizon, (_, index, model, plan, _) = self.forecast.horizon, self.continued
+        rows = day_ahead_contribution(model, plan, self.errors.net[:, index], horizon.hours)
+        return rows[:, : horizon.interval_count]
+
+    @cached_property
+    def continued(self) -> _Continued:
+        """The site until the next noon. Only in this form is a stay across midnight a store."""
+        return _continue(self, LOOK_AHEAD_HOURS)
 
     @cached_property
     def _safety_factor(self) -> float:
@@ -136,7 +155,9 @@ class PlannedSite:
     @cached_property
     def paths(self) -> Floats:
         """The site's :func:`~veilgrid.control.envelope.site_paths`."""
-        paths = site_paths(self.model, self.plan, self.errors.net, self._safety_factor)
+        _, index, model, plan, _ = self.continued
+        paths = site_paths(model, plan, self.errors.net[:, index], self._safety_factor)
+        paths = paths[..., : self.forecast.horizon.interval_count]
         return np.asarray(np.clip(paths, -self.power_max, self.power_max))
 
     def pooled_errors(self) -> Floats:
@@ -212,8 +233,9 @@ def schedule_site(
         Whether nothing follows the day, as at the end of a backtest.
     """
     horizon, base = site.forecast.horizon, site.forecast.network.base_mva
-    outlook, index = _outlook(site, next_day, 0 if is_last_day else LOOK_AHEAD_HOURS)
-    model, plan, devices = _continued_model(site, outlook, index)
+    outlook, index, model, plan, devices = _continue(site, 0) if is_last_day else site.continued
+    if next_day is not None:
+        outlook = _with_next_prices(outlook, horizon.interval_count, next_day)
     unit = horizon.hours * base
     terms = SiteTerms.of(
         outlook.buy * unit,
@@ -258,8 +280,8 @@ def _network_limits(site: PlannedSite, envelope: Envelope | None) -> Envelope:
 def _share_of_exchange(site: PlannedSite, sums: Floats | None, exchange: ExchangeLimits) -> Floats:
     """Return bounds, (lower or upper, interval), with an equal share of what the plan leaves free.
 
-    Without the sums that headroom is unknown. The site may then use its plan or an equal share of
-    the whole limit.
+    No site is obliged to feed in or to consume. Without the sums the headroom is unknown, and the
+    site may use its plan or an equal share of the whole limit.
     """
     planned, signs = site.model.net_demand(site.plan)[0], np.array([[-1.0], [1.0]])
     limits = np.array([exchange.export_max, exchange.import_max])
@@ -270,9 +292,25 @@ def _share_of_exchange(site: PlannedSite, sums: Floats | None, exchange: Exchang
     return np.asarray(signs * np.maximum(signs * planned + headroom / count, 0.0))
 
 
-def _outlook(
-    site: PlannedSite, next_day: Scenario | None, look_ahead_hours: float
-) -> tuple[Scenario, Integers]:
+def _with_next_prices(outlook: Scenario, count: int, next_day: Scenario) -> Scenario:
+    """Replace the prices after the first ``count`` intervals by those of the next day."""
+
+    def continued(record: Any, following: Any) -> Any:
+        changes = {}
+        for name in _CONTRACT_PRICES:
+            prices, published = getattr(record, name, None), getattr(following, name, None)
+            if prices is not None and published is not None:
+                joined = [prices[:count], published, prices[count + len(published) :]]
+                changes[name] = np.concatenate(joined)[: len(prices)]
+        return replace(record, **changes)
+
+    following = {contract.bus: contract for contract in next_day.contracts}
+    contracts = tuple(continued(item, following.get(item.bus)) for item in outlook.contracts)
+    outlook = continued(outlook, next_day)
+    return replace(outlook, contracts=contracts)
+
+
+def _outlook(site: PlannedSite, look_ahead_hours: float) -> tuple[Scenario, Integers]:
     """Return the site's scenario beyond its day, and the day's interval that each one repeats."""
     own = site.forecast.own_part([site.name])
     horizon, count = own.horizon, own.horizon.interval_count
@@ -286,27 +324,12 @@ def _outlook(
     ends = [getattr(device, "window_end", None) or 0 for device in devices]
     index = repeating_intervals(horizon, max([count + look_ahead, *ends]))
     outlook = take_intervals(replace(own, devices=tuple(devices)), index)
-    if next_day is None:
-        return outlook, index
-
-    def with_next_prices(record: Any, following: Any) -> Any:
-        changes = {}
-        for name in _CONTRACT_PRICES:
-            prices, published = getattr(record, name, None), getattr(following, name, None)
-            if prices is not None and published is not None:
-                joined = [prices[:count], published, prices[count + len(published) :]]
-                changes[name] = np.concatenate(joined)[: len(index)]
-        return replace(record, **changes)
-
-    following = next((item for item in next_day.contracts if item.bus == site.name), None)
-    contracts = tuple(with_next_prices(contract, following) for contract in outlook.contracts)
-    return replace(with_next_prices(outlook, next_day), contracts=contracts), index
+    return outlook, index
 
 
-def _continued_model(
-    site: PlannedSite, outlook: Scenario, index: Integers
-) -> tuple[SiteModel, Floats, dict[str, Device]]:
-    """Return the model of an outlook, the plan repeated along it, and its devices by name."""
+def _continue(site: PlannedSite, look_ahead_hours: float) -> _Continued:
+    """Build the model of a site beyond its day, and repeat the plan along it."""
+    outlook, index = _outlook(site, look_ahead_hours)
     network, day = outlook.network, site.forecast.horizon
     bus = [str(bus.name) for bus in network.buses].index(site.name)
     originals: dict[str, Any] = {device.name: device for device in outlook.devices}
@@ -333,7 +356,7 @@ def _continued_model(
     missing = site.model.net_demand(site.plan)[0][index] - model.net_demand(plan)[0]
     missing[: day.interval_count] = 0.0
     model = replace(model, stores=tuple(stores), load_p=model.load_p + missing)
-    return model, plan, {device.name: device for device in devices}
+    return _Continued(outlook, index, model, plan, {device.name: device for device in devices})
 
 
 def _from_midnight(device: Any, horizon: Horizon) -> Any:
