@@ -76,7 +76,7 @@ class Household:
             )
         }
         self._hardware, self._late_s = hardware, late_s or {}
-        self._random, self._generator = random.Random(seed), np.random.default_rng(seed)
+        self._random, self._generator = random.Random(seed), np.random.default_rng(seed)  # noqa: S311
         self.time_s, self.writes_per_day_max = -math.inf, 0
         self._sensors: list[_Sensor] = []
         self._outbox: list[Reading] = []
@@ -122,7 +122,7 @@ class Household:
         self._loads = self._vary_load(base_kw * model.load_p).tolist()
         self._clouds = self._vary_generation().tolist() if model.renewable else []
         if not self._sensors:
-            periods = [(None, hardware.grid_period_s, False)] + [
+            periods: list[tuple[Appliance | None, float, bool]] = [
                 (appliance, hardware.device_period_s, is_level)
                 for appliance in self.appliances.values()
                 for is_level in (True, False)
@@ -130,7 +130,7 @@ class Household:
             ]
             self._sensors = [
                 _Sensor(device, period_s, start_s + self._random.random() * period_s, is_level)
-                for device, period_s, is_level in [*periods[1:], periods[0]]
+                for device, period_s, is_level in [*periods, (None, hardware.grid_period_s, False)]
             ]
 
     def send(self, command: Command) -> None:

@@ -100,6 +100,7 @@ class Operation:
         count: int,
         limits: tuple[Floats, Floats] | None = None,
         passive_demand: Mapping[int, Floats] | None = None,
+        outside: Collection[int] = (),
     ) -> dict[int, Floats]:
         """Run the first intervals of a horizon; return each site's true set-points, per-unit.
 
@@ -115,6 +116,8 @@ class Operation:
             The community's highest import and export.
         passive_demand : (interval,) by bus, per-unit
             The forecast of each passive member.
+        outside
+            The sites that are not members on this day. They make no offers and get no signal.
         """
         start_s, interval_s = actual.horizon.local_time(0).timestamp(), 3600 * actual.horizon.hours
         base_kw, is_ideal = 1e3 * actual.network.base_mva, self._hardware.is_ideal
@@ -129,7 +132,9 @@ class Operation:
             rules = SignalRules(
                 noise=self._noise_kw, interval_s=interval_s, min_group_size=self._min_group_size
             )
-            self._signal = LiveSignal(tuple(measured), rules, self._seed)
+            self._signal = LiveSignal((), rules, self._seed)
+        if self._signal is not None:
+            self._signal.roster = tuple(bus for bus in measured if bus not in outside)
         limits_kw = base_kw * np.array(np.full((2, count), np.inf) if limits is None else limits)
         for t in range(count):
             offers = {
@@ -176,11 +181,12 @@ class Operation:
         remaining: float,
         elapsed_s: float,
     ) -> None:
+        roster = () if self._signal is None else self._signal.roster
         for bus, controller in self.controllers.items():
             self._deliver(bus, now_s)
             for reading in self.households[bus].read_now() if self._hardware.is_ideal else ():
                 controller.read(reading)
-            if self._signal is not None:
+            if bus in roster:
                 offers[bus] = controller.offer(now_s)
         position = None
         if self._signal is not None:
@@ -189,7 +195,7 @@ class Operation:
                 offers, import_max, export_max, remaining=remaining, elapsed_s=elapsed_s
             )
         for bus, controller in self.controllers.items():
-            if position is not None:
+            if position is not None and bus in roster:
                 controller.on_signal(position, now_s)
             for command in controller.step(now_s):
                 self.households[bus].send(command)
