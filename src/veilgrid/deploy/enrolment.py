@@ -63,6 +63,7 @@ _SHARED_FILES: Final = (
     PUBLIC_PARAMETERS_FILE,
     QUERIES_FILE,
     "shares.csv",
+    "members.csv",
 )
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
