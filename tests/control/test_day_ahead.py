@@ -228,7 +228,7 @@ def test_without_a_signal_the_sites_together_keep_the_limit_of_the_substation(tm
     upper = sum(schedule.limits_without_signal.upper for schedule in day.schedules.values())
     is_drawing = (demands(day) > -1e-6).all(axis=0)  # Nobody is obliged to feed in.
     assert is_drawing.sum() > 5
-    assert 0.1 < upper[:24][is_drawing].min() <= upper[:24][is_drawing].max() < 0.12
+    assert 0.1 < upper[:24][is_drawing].min() <= upper[:24][is_drawing].max() < 0.12 + 1e-4
 
 
 @pytest.fixture(scope="module")

@@ -278,18 +278,22 @@ def _network_limits(site: PlannedSite, envelope: Envelope | None) -> Envelope:
 
 
 def _share_of_exchange(site: PlannedSite, sums: Floats | None, exchange: ExchangeLimits) -> Floats:
-    """Return bounds, (lower or upper, interval), with an equal share of what the plan leaves free.
+    """Return bounds, (lower or upper, interval), with an equal share of the expected headroom.
 
-    No site is obliged to feed in or to consume. Without the sums the headroom is unknown, and the
-    site may use its plan or an equal share of the whole limit.
+    Where there is none, the site keeps to its plan. No site is obliged to feed in or to consume.
+    Without the sums the headroom is unknown, and the site may use its plan or an equal share of the
+    whole limit.
     """
     planned, signs = site.model.net_demand(site.plan)[0], np.array([[-1.0], [1.0]])
     limits = np.array([exchange.export_max, exchange.import_max])
     count = max(sum(bus.kind == "customer" for bus in site.forecast.network.buses), 1)
     if sums is None:
         return np.asarray(signs * np.maximum(signs * planned, limits / count))
-    headroom = np.maximum(limits - signs * sums[0], 0.0)
-    return np.asarray(signs * np.maximum(signs * planned + headroom / count, 0.0))
+    headroom = limits - signs * sums[0]
+    shares = np.where(
+        headroom >= 0.0, signs * site.contribution()[0] + headroom / count, signs * planned
+    )
+    return np.asarray(signs * np.maximum(shares, 0.0))
 
 
 def _with_next_prices(outlook: Scenario, count: int, next_day: Scenario) -> Scenario:
