@@ -14,7 +14,6 @@ from typing import Any, Final, Protocol
 
 import numpy as np
 
-from veilgrid.backtesting.operation import operate_standalone
 from veilgrid.control.bid import convex_bid, standalone_plan, with_sharing_rules
 from veilgrid.control.day_ahead import (
     PlannedSite,
@@ -42,6 +41,7 @@ from veilgrid.control.envelope import (
 )
 from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.policy import Policy, day_ahead_contribution, make_policy
+from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.sums import Aggregator
 from veilgrid.control.terms import SharingRules, site_terms
 from veilgrid.coordination.baselines import plan_central
