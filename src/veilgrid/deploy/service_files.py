@@ -165,7 +165,9 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
         settings.file.http.token_file if settings.file.http else "",
     ]
     readable += [posixpath.normpath(posixpath.join("nodes", path)) for path in configured if path]
-    readable += [f"sites/{node}", f"sites/{node}.offered", "shares.csv"]
+    readable += [f"sites/{node}", f"sites/{node}.offered", "shares.csv", "members.csv"]
+    # The sites of members without a computer are forecast from the grid operator's meter files.
+    readable += ["inputs/meters"] if node.removeprefix("site-").isdecimal() else []
     readable += [] if deployment.public_parameters_file else [deployment.scenario]
     if settings.me.role == "operator" and deployment.daily_inputs_port:
         writable += [DEPLOYMENT_FILE, REQUESTS_FOLDER]
