@@ -11,12 +11,12 @@ from scipy.optimize import linprog
 
 import veilgrid
 from tests.support.recorded_days import BATTERY, add_devices, community_tables, write_community
-from veilgrid.backtesting.bills import compensation
 from veilgrid.cli import cli
 
 FIRST, LAST = "2024-05-04", "2024-05-05"
 PERIOD = slice(72, 120)
-HOMES = Path(__file__).parents[3] / "shared" / "homes"
+ROUNDING = 0.01
+"""A member's cost is its statement's total, which is in whole cents."""
 
 
 def powers(result, column="p_kw") -> pd.DataFrame:
@@ -81,7 +81,7 @@ def test_the_cost_follows_from_the_written_devices_and_the_meters(tmp_path) -> N
     load = tables["load_p_kw"].iloc[PERIOD].sum(axis=1).to_numpy()
     net = load - devices.groupby("interval")["p_kw"].sum().to_numpy()
     buy, sell = tables["tariff"].iloc[PERIOD].to_numpy().T
-    assert answer["cost"] == pytest.approx(np.where(net > 0, buy, sell) @ net, abs=1e-4)
+    assert answer["cost"] == pytest.approx(np.where(net > 0, buy, sell) @ net, abs=3 * ROUNDING)
     assert sum(site["cost"] for site in answer["sites"]) == pytest.approx(answer["cost"])
     assert all(site["cost"] < site["cost_alone"] for site in answer["sites"])
     assert answer["cost_perfect"] <= answer["cost"] < answer["cost_alone"]
@@ -98,7 +98,7 @@ def test_the_cost_follows_from_the_written_devices_and_the_meters(tmp_path) -> N
             )
             stored += charge * (0.95 if charge > 0 else 1 / 0.95)
             alone += (demand + charge) * prices[int(demand + charge > 0)]
-    assert answer["cost_alone"] == pytest.approx(alone)
+    assert answer["cost_alone"] == pytest.approx(alone, abs=3 * ROUNDING)
 
     one, cumulative = np.eye(48), np.tril(np.ones((48, 48)))
     stored = np.kron(np.eye(3), np.hstack([0.95 * cumulative, -cumulative / 0.95]))
@@ -161,7 +161,7 @@ def test_contracts_and_device_costs_are_billed(mixed) -> None:
     exchange = net.sum(axis=1).to_numpy()
     expected = np.where(exchange > 0, buy, sell) @ exchange + 0.28 * powers(result)["chp"].sum()
     expected += 0.04 * net["home-1"].clip(lower=0).sum() + 0.3 * net["home-3"].max()
-    assert result.cost == pytest.approx(expected, abs=1e-4)
+    assert result.cost == pytest.approx(expected, abs=4 * ROUNDING)
     assert result.saving_share > 0.7
 
 
@@ -172,18 +172,20 @@ def test_perfect_foresight_stays_ahead_when_selling_pays_more_than_buying(tmp_pa
     assert result.cost_perfect <= result.cost < result.cost_alone
 
 
-def test_envelopes_keep_the_limits_that_forecast_errors_break(tmp_path) -> None:
+@pytest.mark.parametrize("ratings", [[18, None, None, None], [None, 7, 9, None]])
+def test_control_keeps_the_limits_that_forecast_errors_break(tmp_path, ratings) -> None:
     tables = community_tables(days=10)
     tables["available_kw"] *= 4
     tables["available_kw"].iloc[-48:] *= 1.5
-    tables["branches"]["rating_kva"] = [18, None, None, None]
+    tables["branches"]["rating_kva"] = ratings
     result = veilgrid.backtest(write_community(tmp_path / "in", tables), "2024-05-09", risk=0.01)
-    assert result.violations.intervals == 0 < result.violations_without_risk.intervals
+    assert result.violations.intervals == result.violations_without_risk.intervals == 0
+    assert result.violations_alone.intervals > 0
     assert result.summary()["margin_cost"] == pytest.approx(result.cost - result.cost_without_risk)
-    meters = result.tables()["meters"]
-    assert (-meters["net_demand_kw"] <= meters["export_max_kw"] + 1e-5)[
-        meters["export_max_kw"] > 0
-    ].all()
+    if ratings[1]:  # The clearing holds the substation's rating, and envelopes those of the lines.
+        meters = result.tables()["meters"].query("export_max_kw > 0")
+        assert len(meters) > 0
+        assert (-meters["net_demand_kw"] <= meters["export_max_kw"] + 1e-5).all()
 
 
 @pytest.mark.slow
@@ -195,21 +197,20 @@ def test_sealed_costs_the_same_as_the_default_scheme(tmp_path) -> None:
     assert sealed.cost == pytest.approx(clear.cost, rel=0.01)
 
 
-def test_too_small_a_community_falls_back_to_self_consumption(tmp_path) -> None:
-    result = veilgrid.backtest(write_community(tmp_path / "in", community_tables(homes=2)), LAST)
+def test_the_sites_of_too_small_a_community_serve_their_own_tariff(tmp_path) -> None:
+    tables = community_tables(homes=1)
+    tables["available_kw"] *= 0
+    tables["tariff"].iloc[:, 0] = np.where(tables["tariff"].index.hour < 5, 0.10, 0.35)
+    result = veilgrid.backtest(write_community(tmp_path / "in", tables), FIRST)
     assert any("sums need at least 3" in warning.problem for warning in result.warnings)
-    net = result.tables()["meters"].query("site == 'home-1'")["net_demand_kw"].to_numpy()
-    assert (net * powers(result)["battery-1"] >= -1e-9).all()
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_compensation_is_balanced_and_leaves_nobody_worse_off(seed) -> None:
-    random = np.random.default_rng(seed)
-    saving, energy = random.normal(2, 3, 6), random.uniform(1, 9, 6)
-    payments = compensation(saving, energy)
-    assert payments.sum() == pytest.approx(0, abs=1e-12)
-    assert (np.sign(saving + payments) == np.sign(saving.sum())).all()
-    assert not compensation(energy, energy).any()
+    # The battery of 4 kWh is filled in each of the two nights, and emptied by day.
+    saving = 2 * 4 * (0.95 * 0.35 - 0.10 / 0.95)
+    expected = {"sharing": 0, "own_control": saving, "coordination": 0}
+    assert result.saving_parts == pytest.approx(expected, abs=2 * ROUNDING)
+    batteries = result.summary()["batteries"]
+    assert batteries["saving"] == pytest.approx(saving, abs=2 * ROUNDING)
+    assert batteries["cycles"] == {"battery-1": pytest.approx(2, abs=0.01)}
+    assert batteries["cycles_alone"] == {"battery-1": 0}
 
 
 @pytest.mark.parametrize(
@@ -254,11 +255,3 @@ def test_results_never_replace_other_files(tmp_path) -> None:
     folder = write_community(tmp_path / "in", community_tables())
     error = CliRunner().invoke(cli, ["backtest", str(folder), "--out", str(folder)]).exception
     assert "did not write" in str(error)
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not HOMES.is_dir(), reason="the measured homes are not beside the checkout")
-def test_real_homes_keep_nine_tenths_of_the_possible_saving() -> None:
-    result = veilgrid.backtest(HOMES, "2016-08-15", "2016-08-18")
-    assert result.saving_share >= 0.9
-    assert all(site.saving > 0 for site in result.sites)

@@ -8,23 +8,20 @@ optimisation problem of one horizon, which may span several days.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from veilgrid.backtesting.flows import FlowRecord
-from veilgrid.backtesting.operation import operate_standalone
 from veilgrid.backtesting.planning import site_models, without_network_limits
-from veilgrid.control.terms import site_terms
+from veilgrid.control.bid import with_sharing_rules
+from veilgrid.control.standalone import operate_standalone
+from veilgrid.control.terms import SharingRules, site_terms
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.errors import InputError
 from veilgrid.forecast.rolling import has_window, horizon_end, relax_unreachable, slice_scenario
-from veilgrid.grid.contract import charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import with_full_ratings
-from veilgrid.grid.network import Floats
-from veilgrid.plan.integer_choices import DecisionStage, coordinate_with_decisions
+from veilgrid.plan.own_tariffs import BoundedPlan, solve_with_tariffs
 from veilgrid.scenario.scenario import Scenario
 
 CHUNK_DAYS: Final = 7
@@ -98,63 +95,50 @@ def run_standalone(
         report_progress(end - start)
 
 
+class Optimum(NamedTuple):
+    """The starts of the chunks that must violate a limit, and the gap of the cost in currency."""
+
+    infeasible_starts: list[int]
+    gap: float
+
+
 def run_perfect_foresight(
-    period: Period, record: FlowRecord, report_progress: Callable[[int], None]
-) -> list[int]:
-    """Record the optimum for the real data; return the starts of chunks that violate a limit.
+    period: Period, rules: SharingRules, record: FlowRecord, report_progress: Callable[[int], None]
+) -> Optimum:
+    """Record the optimum for the real data, with the fee and as much sharing as there can be.
 
-    On/off decisions are relaxed, so with them the result is a lower bound on the cost. A week in
-    which selling pays more than buying costs has no useful relaxation. It is planned day by day
-    with the integer decisions of the central planner's heuristic, which are close to optimal.
+    On/off decisions are relaxed, so with them the result is a lower bound on the cost. Where
+    members have tariffs of their own, it can lie above the optimum by the gap
+    (:mod:`veilgrid.plan.own_tariffs`).
     """
-    infeasible_starts = []
-    for start, end, overlap_hours in _perfect_foresight_chunks(period):
-        chunk = relax_unreachable(period.horizon(start, end, overlap_hours, record))[0]
-        day, is_relaxed = chunk.day(), not _is_sell_above_buy(chunk)
-        solution = _optimum(day, is_relaxed)
-        if not solution:
-            infeasible_starts.append(start)
-            solution = _optimum(without_network_limits(day), is_relaxed)
-        if not solution:
-            day = replace(chunk, contracts=()).day()
-            solution = _optimum(without_network_limits(day), is_relaxed) or day.uncontrolled
-        models = site_models(chunk, day, period.members)
-        setpoints = {bus: models[bus].by_group(solution[bus])[:, : end - start] for bus in models}
-        record.add(chunk, start, models, setpoints)
-        report_progress(end - start)
-    return infeasible_starts
-
-
-def _is_sell_above_buy(chunk: Scenario) -> bool:
-    """Return whether some meter earns more for export than it pays for import at some time."""
-    names = [str(bus.name) for bus in chunk.network.buses]
-    charges = charges_of(chunk.contracts, names, chunk.buy, chunk.sell)
-    return any(fees and (fees.import_price + fees.export_price < 0.0).any() for fees in charges)
-
-
-def _perfect_foresight_chunks(period: Period) -> Iterator[tuple[int, int, int]]:
-    """Yield the start, the end and the hours of overlap of each optimisation."""
+    infeasible_starts, gap, rules = [], 0.0, replace(rules, key="pro-rata")
+    names = [str(period.sessions.network.buses[bus].name) for bus in period.members]
     for start, end in period.chunks(CHUNK_DAYS):
-        stop = min(horizon_end(period.sessions, end, OVERLAP_HOURS), period.day_boundaries[-1])
-        if _is_sell_above_buy(slice_scenario(period.sessions, start, stop)):
-            days = [bound for bound in period.day_boundaries if start <= bound <= end]
-            yield from ((first, last, OVERLAP_HOURS // 2) for first, last in pairwise(days))
-        else:
-            yield start, end, OVERLAP_HOURS
+        chunk = rules.restrict_storage(period.horizon(start, end, OVERLAP_HOURS, record))
+        chunk = relax_unreachable(chunk)[0]
+        day = with_sharing_rules(chunk, rules, names).day()
+        solution = _optimum(day)
+        if not solution.setpoints:
+            infeasible_starts.append(start)
+            solution = _optimum(without_network_limits(day))
+        if not solution.setpoints:
+            day = with_sharing_rules(replace(chunk, contracts=()), rules, names).day()
+            solution = _optimum(without_network_limits(day))
+        models, vectors = site_models(chunk, day, period.members), solution.setpoints
+        setpoints = {
+            bus: model.by_group((vectors or day.uncontrolled)[bus])[:, : end - start]
+            for bus, model in models.items()
+        }
+        record.add(chunk, start, models, setpoints)
+        gap += solution.gap
+        report_progress(end - start)
+    return Optimum(infeasible_starts, gap)
 
 
-def _optimum(day: Day, is_relaxed: bool) -> list[Floats]:
-    """Return the optimal set-points, or an empty list if the limits cannot be met."""
+def _optimum(day: Day) -> BoundedPlan:
+    """Return the optimal set-points, which are empty if the limits cannot be met."""
     limits = with_full_ratings(Limits.of(day.network, margin_pu=0.0))
-
-    def run(chunk: Day, _start: object) -> CoordinationResult:
-        return plan_central(chunk, limits)
-
     try:
-        if is_relaxed:
-            return run(day, None).setpoints
-        return coordinate_with_decisions(
-            run, day, limits, None, DecisionStage.CENTRAL_AFTER_RUN, day.uncontrolled
-        ).setpoints
+        return solve_with_tariffs(day, lambda convex: plan_central(convex, limits).setpoints)
     except InputError:
-        return []
+        return BoundedPlan([])

@@ -1,60 +1,187 @@
-"""Bill the metered flows, and compensate members whom community control would leave worse off.
+"""The members' costs in a backtest: their bills from :mod:`veilgrid.billing`, and what is outside.
 
-A *member* is a participant of the energy community, with one meter at one bus.
+A backtest has no rule for money of its own. A member's cost is the total of its statement, plus the
+charges of its contract with its supplier and the operating cost of its devices.
 """
 
-from typing import Final
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
+from numpy.typing import NDArray
 
-from veilgrid.billing.sharing import allocate, price_allocation
-from veilgrid.grid.contract import capped_sell_price, charges_of
+from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.billing.costs import member_costs
+from veilgrid.billing.inputs.members import read_contracts
+from veilgrid.billing.rates import price_warnings
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.control.terms import SharingRules
+from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.scenario import Scenario
-
-GUARANTEED_FRACTION: Final = 0.1
-"""The fraction of the community's saving that is guaranteed to members, by metered energy."""
+from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 
-def member_costs(
-    period: Scenario, net_mw: Floats, community_price: Floats | float | None, *, is_shared: bool
-) -> Floats:
-    """Return what each meter costs in each interval, (bus, interval), without device costs.
+class Costs(NamedTuple):
+    """The costs of a period in currency.
 
-    With ``is_shared``, feed-in is allocated pro rata and paid at ``community_price`` (currency/MWh;
-    by default the mean of ``buy`` and ``sell``). The costs then add up to the bill for the net flow
-    at the substation, plus the sites' own contract charges. A peak charge is paid once for the
-    period and is booked in the intervals in which the peak grows.
+    Attributes
+    ----------
+    bill : (member,)
+        The total of each statement, in whole cents.
+    contract, devices : (member,)
+        The charges of each member's own contract beyond the common tariff, and its device costs.
+    by_interval : (interval,)
+        The sum of all three over the members. The last interval holds the bills' rounding.
     """
-    buy, sell, hours = period.buy, capped_sell_price(period.buy, period.sell), period.horizon.hours
-    price = (buy + sell) / 2.0 if community_price is None else community_price
-    net_kwh = 1e3 * hours * net_mw
-    charges = price_allocation(net_kwh, allocate(net_kwh), buy / 1e3, sell / 1e3, price / 1e3)
-    costs = np.array(charges.total if is_shared else charges.stand_alone)
-    names = [str(bus.name) for bus in period.network.buses]
-    for bus, fees in enumerate(charges_of(period.contracts, names, period.buy, period.sell)):
-        if fees is not None:
-            import_mw, export_mw = np.maximum(net_mw[bus], 0.0), np.maximum(-net_mw[bus], 0.0)
-            peak = np.maximum.accumulate(np.maximum(import_mw - fees.peak_reached_mw, 0.0))
-            costs[bus] += hours * (fees.import_price * import_mw + fees.export_price * export_mw)
-            costs[bus] += fees.peak_price * np.diff(peak, prepend=0.0)
+
+    bill: Floats
+    contract: Floats
+    devices: Floats
+    by_interval: Floats
+
+    @property
+    def total(self) -> Floats:
+        """Each member's whole cost, (member,)."""
+        return self.bill + self.contract + self.devices
+
+
+@dataclass(frozen=True)
+class Billing:
+    """The billing terms of a backtest's period, and the bus of each of their connections."""
+
+    period: Scenario
+    terms: BillingTerms
+    buses: tuple[int, ...]
+    warnings: tuple[Finding, ...] = ()
+
+    @cached_property
+    def is_member(self) -> NDArray[np.bool_]:
+        """Whether each bus belongs to the community, (bus, interval)."""
+        mask = np.zeros(self.period.load_p_mw.shape, bool)
+        np.logical_or.at(mask, list(self.buses), self.terms.connection_mask())
+        return mask
+
+    def by_member(self, values: Floats) -> Floats:
+        """Add up values of the connections, (connection,), for each member."""
+        members = [connection.member for connection in self.terms.connections()]
+        return np.bincount(members, values, len(self.terms.members)).astype(np.float64)
+
+    def costs(self, flows: FlowRecord, *, is_shared: bool) -> Costs:
+        """Bill recorded flows, either with sharing or each member alone at the tariff."""
+        billed = member_costs(self.terms, self._readings_kwh(flows))
+        bill = billed.total if is_shared else billed.alone
+        by_interval = (billed.by_interval if is_shared else billed.alone_by_interval).sum(axis=0)
+        by_interval[-1] += bill.sum() - by_interval.sum()
+        contract, devices = self._other_costs(flows)
+        return Costs(
+            bill,
+            self.by_member(contract.sum(axis=1)),
+            self.by_member(devices.sum(axis=1)),
+            by_interval + (contract + devices).sum(axis=0),
+        )
+
+    def lowest_costs(self, flows: FlowRecord) -> Floats:
+        """Return the unrounded cost of flows, (interval,), if every possible kWh is shared."""
+        terms = replace(self.terms, key="pro-rata", share_total=None)
+        bills = member_costs(terms, self._readings_kwh(flows)).by_interval
+        return np.asarray(bills.sum(axis=0) + np.sum(self._other_costs(flows), axis=(0, 1)))
+
+    def _readings_kwh(self, flows: FlowRecord) -> Floats:
+        """Return the readings with the resolution that ``meters.csv`` has."""
+        return np.round(1e3 * flows.net_p_mw[list(self.buses)], 6) * self.period.horizon.hours
+
+    def _other_costs(self, flows: FlowRecord) -> tuple[Floats, Floats]:
+        """Return the contract charges and the device costs, each (connection, interval)."""
+        rows, is_billed = list(self.buses), self.terms.connection_mask()
+        contract = _contract_costs(self.period, flows.net_p_mw)
+        return contract[rows] * is_billed, flows.device_cost[rows] * is_billed
+
+
+def open_billing(
+    period: Scenario, sites: Sequence[int], rules: SharingRules, members: str | Path | None
+) -> Billing:
+    """Return the terms that ``veilgrid bill`` would have for the same options.
+
+    Raises
+    ------
+    InputError
+        The table of members is invalid, or names a meter that the scenario lacks.
+    """
+    names = {str(period.network.buses[bus].name): bus for bus in sites}
+    diagnostics, share_total = Diagnostics(), None
+    listed = tuple(Member(name, 1.0, 0, period.horizon.interval_count) for name in names)
+    if members is not None:
+        try:
+            file = InputFile(Path(members).name, Path(members).read_bytes())
+        except OSError as error:
+            raise InputError([Finding(str(members), f"cannot be read: {error.strerror}")]) from None
+        contracts = read_contracts(file, period.horizon, rules.key, diagnostics, period.currency)
+        listed, share_total = contracts.members, contracts.share_total
+    buy, sell = (np.round(prices / 1e3, PRICE_DECIMALS) for prices in (period.buy, period.sell))
+    price, price_rule = (0.0, rules.price) if isinstance(rules.price, str) else (rules.price, None)
+    terms = BillingTerms(
+        community=period.name,
+        currency=period.currency,
+        horizon=period.horizon,
+        key=rules.key,
+        members=listed,
+        share_total=share_total,
+        buy=tuple(buy.tolist()),
+        sell=tuple(sell.tolist()),
+        community_price=price,
+        price_rule=price_rule,
+        network_fee=rules.network_fee,
+    )
+    meters = [connection.meter for connection in terms.connections()]
+    if not meters:
+        raise InputError([Finding(str(members), "lists no member for the period")])
+    if unknown := [meter for meter in meters if meter not in names]:
+        problem = "is no bus with a load or a device in the scenario"
+        raise InputError(
+            Finding(f"{members}: {meter}", problem, suggest_name(meter, names)) for meter in unknown
+        )
+    if outside := [name for name in names if name not in meters]:
+        problem = f"does not list {format_names(outside)}; they count only in the power flow"
+        diagnostics.add_warning(str(members), problem)
+    if any(_has_own_prices(member) for member in listed):
+        problem = "has prices of single members; the bills use them, but control does not"
+        diagnostics.add_warning(str(members), problem)
+    warnings = price_warnings(buy, sell, price, price_rule, rules.network_fee, period.currency)
+    buses = tuple(names[meter] for meter in meters)
+    return Billing(period, terms, buses, (*diagnostics.warnings, *warnings))
+
+
+def _has_own_prices(member: Member) -> bool:
+    return any(
+        price is not None
+        for own in member.assignments
+        for price in (own.price, own.credit_price, own.network_fee, own.buy, own.sell)
+    )
+
+
+def _contract_costs(period: Scenario, net_mw: Floats) -> Floats:
+    """Return what the sites' contracts add to the common tariff, (bus, interval).
+
+    A peak charge is paid once for the period. It is booked whenever the peak grows.
+    """
+    costs, names = np.zeros_like(net_mw), [str(bus.name) for bus in period.network.buses]
+    for contract in period.contracts:
+        bus = names.index(str(contract.bus))
+        import_mw, export_mw = np.maximum(net_mw[bus], 0.0), np.maximum(-net_mw[bus], 0.0)
+        for energy_mw, sign, own, common in (
+            (import_mw, 1.0, contract.buy, period.buy),
+            (export_mw, -1.0, contract.sell, period.sell),
+            (import_mw, 1.0, contract.import_fee, 0.0),
+            (export_mw, 1.0, contract.export_fee, 0.0),
+        ):
+            if own is not None:
+                costs[bus] += period.horizon.hours * sign * (own - common) * energy_mw
+        peak = np.maximum.accumulate(np.maximum(import_mw - contract.peak_reached_mw, 0.0))
+        costs[bus] += contract.peak_price * np.diff(peak, prepend=0.0)
     return costs
-
-
-def compensation(saving: Floats, energy: Floats) -> Floats:
-    """Return the payment to each member, (member,); the payments add up to zero.
-
-    ``saving`` is each member's stand-alone cost minus its cost in the community, and ``energy`` the
-    energy that passed its meter in either direction. Each member is guaranteed a part, in
-    proportion to that energy, of :data:`GUARANTEED_FRACTION` of the total saving, and is paid any
-    shortfall. The others pay for that in proportion to what they save beyond their own guarantee.
-    If the community as a whole loses, all members share the loss by their energy.
-    """
-    total = float(saving.sum())
-    if not energy.any():
-        return np.zeros_like(saving)
-    guarantee = energy / energy.sum() * (GUARANTEED_FRACTION * total if total > 0.0 else total)
-    shortfall, surplus = np.maximum(guarantee - saving, 0.0), np.maximum(saving - guarantee, 0.0)
-    if not surplus.any():
-        return np.zeros_like(saving)
-    return np.asarray(shortfall - surplus * (shortfall.sum() / surplus.sum()))

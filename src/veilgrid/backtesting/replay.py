@@ -1,44 +1,43 @@
 """Backtest a community: for each day forecast, plan, control, check the network and bill.
 
-The result is compared with stand-alone operation (``alone``) and with the optimum under perfect
-foresight (``perfect``).
-
-A scenario is a community's input data: its network, devices, tariff and time series. A site, or
-member, is the load and devices of one bus. A window is the range of intervals in which a car is
-plugged in or an appliance may run.
+The result is compared with stand-alone operation (``alone``), with the steps between that and
+coordination, with having no batteries, and with the optimum under perfect foresight (``perfect``).
 """
 
-from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection
+from dataclasses import replace
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
 from veilgrid.backtesting.baselines import Period, run_perfect_foresight, run_standalone
-from veilgrid.backtesting.bills import compensation, member_costs
+from veilgrid.backtesting.bills import Billing, Costs, open_billing
+from veilgrid.backtesting.days import (
+    CommunityRun,
+    RunOptions,
+    has_signal,
+    net_load_mw,
+    run_community,
+)
 from veilgrid.backtesting.flows import FlowRecord
-from veilgrid.backtesting.operation import operate
-from veilgrid.backtesting.planning import DEFAULT_SCHEME, prepare_day, site_models
-from veilgrid.backtesting.result import Backtest, ForecastQuality, NetworkResult, SiteResult
-from veilgrid.billing.terms_input import parse_amount
-from veilgrid.control.sums import MIN_GROUP_SIZE, Aggregator, CleartextAggregator
+from veilgrid.backtesting.hardware import HARDWARE
+from veilgrid.backtesting.network_check import check_network
+from veilgrid.backtesting.planning import DEFAULT_SCHEME
+from veilgrid.backtesting.result import Backtest, BatteryResult, ForecastQuality, SiteResult
+from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
+from veilgrid.billing.terms_input import parse_amount, parse_community_price
+from veilgrid.control.model import RENEWABLE_KINDS
+from veilgrid.control.sums import MIN_GROUP_SIZE
+from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
-from veilgrid.forecast.profiles import HISTORY_DAYS, Forecast
-from veilgrid.forecast.rolling import (
-    LOOK_AHEAD_HOURS,
-    expand_sessions,
-    has_daily_windows,
-    has_window,
-    relax_unreachable,
-    slice_scenario,
-)
-from veilgrid.forecast.scenario_forecast import ScenarioForecast, forecast_scenario
-from veilgrid.grid.ac_power_flow import LIMIT_TOLERANCE_PU, ac_flow
+from veilgrid.forecast.profiles import HISTORY_DAYS
+from veilgrid.forecast.rolling import expand_sessions, has_daily_windows, has_window, slice_scenario
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.network import Floats, Network
+from veilgrid.grid.network import Floats
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import format_names, suggest_name
@@ -46,30 +45,8 @@ from veilgrid.tables.reader import format_names, suggest_name
 RISK_HISTORY_DAYS: Final = 3
 """Margins need the forecast errors of at least this many days."""
 
-_POWER_FLOW_BATCH: Final = 2000
-"""The AC power flow handles this many intervals at a time."""
-
 Progress = Callable[[str, float], None]
 """Receives the name of a stage and the fraction of it that is done."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class _Options:
-    scheme: str
-    risk: float | None
-    estimate_prices: bool
-    min_group_size: int
-
-
-@dataclass
-class _ReplayResult:
-    """The results of the day-by-day replay; ``fallback_dates`` lists the dates of each fallback."""
-
-    flows: FlowRecord
-    forecast_mw: Floats
-    quantiles_mw: Floats
-    envelopes_mw: Floats | None = None
-    fallback_dates: dict[str, list[str]] = field(default_factory=dict)
 
 
 def backtest(
@@ -80,6 +57,14 @@ def backtest(
     risk: float | None = None,
     *,
     community_price: str | None = None,
+    network_fee: str = "",
+    key: SharingKey = "pro-rata",
+    members: str | Path | None = None,
+    battery_wear: str = "",
+    share_grid_energy: bool = True,
+    hardware: str = "ideal",
+    passive: Collection[str] = (),
+    seed: int | None = None,
     forecasts: str | Path | None = None,
     estimate_prices: bool = False,
     min_group_size: int = MIN_GROUP_SIZE,
@@ -99,12 +84,21 @@ def backtest(
         The coordination method of the day-ahead plan. Under ``sealed``, which plans with secure
         multi-party computation, all community sums are also computed on secret shares.
     risk : in (0, 0.5)
-        The accepted fraction of intervals that violate a network limit. It enables margins and
-        operating envelopes; the period is then replayed a second time without them, to report their
-        cost.
-    community_price
-        The price of shared energy, such as ``"0.18 EUR/kWh"``; by default the mean of the tariff's
-        import and export prices.
+        The accepted fraction of intervals that violate a network limit. It sets the margins of
+        the operating envelopes; the period is then replayed a second time with the default margins,
+        to report the difference.
+    community_price, network_fee, key, members
+        As for :func:`veilgrid.bill`. The default price is ``"dynamic"``.
+    battery_wear
+        The cost of each discharged kWh, such as ``"3 ct/kWh"``, for batteries that state none.
+    share_grid_energy
+        Whether batteries may feed in energy that they have charged from the grid.
+    hardware
+        The simulated sensors and devices: ``ideal``, ``typical`` or ``modes``.
+    passive
+        The sites that have no live meter and no control.
+    seed
+        The seed of the simulated hardware and of the signal's noise; 0 by default.
     forecasts
         A folder of external forecasts, named like the measured tables.
     estimate_prices
@@ -120,11 +114,18 @@ def backtest(
         The scenario is invalid, the dates are outside its tables, the period has gaps, or the
         history is too short.
     """
-    options = _Options(
-        scheme=scheme, risk=risk, estimate_prices=estimate_prices, min_group_size=min_group_size
-    )
-    _check_options(options)
+    _check_options(scheme, risk, key, hardware, min_group_size)
     history = open_history(scenario, forecasts)
+    currency = history.scenario.currency
+    price, price_rule = parse_community_price(community_price or "dynamic", currency)
+    rules = SharingRules(
+        price=price_rule or price,
+        network_fee=parse_amount(network_fee, "--network-fee", currency, per_kwh=True),
+        key=key,
+        may_share_grid_energy=share_grid_energy,
+    )
+    wear = parse_amount(battery_wear, "--battery-wear", currency, per_kwh=True)
+    history = replace(history, scenario=_with_battery_wear(history.scenario, 1e3 * wear))
     first, last = _resolve_dates(history, first_day, last_day)
     subject = "the first day of the backtest" if first_day is None else "--from"
     warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, subject)
@@ -136,10 +137,20 @@ def backtest(
         warnings.insert(0, Finding("the tables", problem, "--from chooses another first day"))
     period = _build_period(history, first, last)
     recorded, start, stop = history.scenario, period.day_boundaries[0], period.day_boundaries[-1]
-    price = None
-    if community_price:
-        option = "--community-price"
-        price = 1e3 * parse_amount(community_price, option, recorded.currency, per_kwh=True)
+    actual = replace(
+        slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
+    )
+    billing = open_billing(actual, period.members, rules, members)
+    options = RunOptions(
+        scheme=scheme,
+        risk=risk,
+        rules=rules,
+        hardware=hardware,
+        passive=_passive_buses(period, passive),
+        estimate_prices=estimate_prices,
+        min_group_size=min_group_size,
+        seed=seed or 0,
+    )
     if risk is not None and Limits.of(recorded.network).are_absent:
         warnings.append(Finding("--risk", "has no effect, because the network has no limits"))
         options = replace(options, risk=None)
@@ -156,107 +167,147 @@ def backtest(
         advance(0)
         return advance
 
-    run = _replay(history, period, options, stage("forecast, plan and control"))
+    progress_of_run = stage("forecast, plan and control")
+    run = run_community(
+        history, period, options, billing.is_member, progress_of_run, with_own_control=True
+    )
     alone, perfect = period.new_record(recorded), period.new_record(recorded)
     run_standalone(period, alone, stage("alone"))
-    if infeasible_starts := run_perfect_foresight(period, perfect, stage("perfect foresight")):
-        days = [
-            f"{recorded.horizon.local_time(interval):%Y-%m-%d}" for interval in infeasible_starts
-        ]
-        problem = f"ignores limits that no control can meet in the week from {format_names(days)}"
-        warnings.append(Finding("cost_perfect", problem))
-    actual = replace(
-        slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
-    )
-    is_shared = scheme != "alone"
+    optimum = run_perfect_foresight(period, rules, perfect, stage("perfect foresight"))
+    warnings += _infeasibility_warnings(recorded, optimum.infeasible_starts)
+    is_shared = SCHEMES[scheme].is_joint
 
-    def costs_of(flows: FlowRecord, is_shared: bool) -> Floats:
-        bills = member_costs(actual, flows.net_p_mw, price, is_shared=is_shared)
-        return bills + flows.device_cost
+    def cost_of(flows: FlowRecord) -> float:
+        return float(billing.costs(flows, is_shared=is_shared).total.sum())
 
-    costs, costs_alone = costs_of(run.flows, is_shared), costs_of(alone, is_shared=False)
-    net_mw = _net_load_mw(recorded)
-    site_errors = 1e3 * np.abs(run.forecast_mw - net_mw[:, start:stop]).mean(axis=1)
-    yesterday = np.maximum(np.arange(start, stop) - round(24 / recorded.horizon.hours), 0)
+    costs = billing.costs(run.flows, is_shared=is_shared)
+    costs_alone, batteries = billing.costs(alone, is_shared=False), None
+    if any(map(_is_stationary_battery, recorded.devices)):
+        flows = _run_without_batteries(history, period, options, billing, stage("no batteries"))
+        batteries = BatteryResult(
+            cost_without=cost_of(flows),
+            cycles=_battery_cycles(actual, run.flows),
+            cycles_alone=_battery_cycles(actual, alone),
+        )
+    errors_mw = run.forecast_mw - net_load_mw(recorded)[:, start:stop]
+    warnings += [*billing.warnings, *_warnings(history, period, options, run)]
     result = Backtest(
         period=actual,
         first_day=first,
         last_day=last,
         scheme=scheme,
         risk=risk,
-        sites=_site_results(period, run.flows, costs, costs_alone, site_errors, is_shared),
+        rules=rules,
+        hardware=hardware,
+        passive=tuple(passive),
+        buses=period.members,
+        sites=_site_results(billing, costs, costs_alone, 1e3 * np.abs(errors_mw).mean(axis=1)),
         flows=run.flows,
-        costs=costs.sum(axis=0),
-        costs_alone=costs_alone.sum(axis=0),
-        costs_perfect=costs_of(perfect, is_shared=True).sum(axis=0),
-        forecast=ForecastQuality(
-            actual_kw=1e3 * net_mw[:, start:stop].sum(axis=0),
-            mean_kw=1e3 * run.forecast_mw.sum(axis=0),
-            low_kw=1e3 * run.quantiles_mw[0],
-            high_kw=1e3 * run.quantiles_mw[1],
-            persistence_kw=1e3 * net_mw[:, yesterday].sum(axis=0),
-        ),
+        costs=costs.by_interval,
+        costs_alone=costs_alone.by_interval,
+        costs_perfect=billing.lowest_costs(perfect),
+        cost_sharing_only=cost_of(alone),
+        cost_own_control=cost_of(run.own_flows),
+        batteries=batteries,
+        devices=run.devices,
+        plan_gap=run.plan_gap,
+        perfect_gap=optimum.gap,
+        forecast=_forecast_quality(recorded, start, stop, run),
         violations=check_network(actual, run.flows),
         violations_alone=check_network(actual, alone),
         envelopes_mw=run.envelopes_mw,
-        warnings=(*recorded.remarks, *warnings, *_warnings(history, period, options, run)),
+        warnings=(*recorded.remarks, *warnings),
     )
     if options.risk is None:
         return result
-    run_without_risk = _replay(
-        history, period, replace(options, risk=None), stage("the same without --risk")
-    )
+    options, progress_of_run = replace(options, risk=None), stage("the same without --risk")
+    flows = run_community(history, period, options, billing.is_member, progress_of_run).flows
     return replace(
         result,
-        cost_without_risk=float(costs_of(run_without_risk.flows, is_shared).sum()),
-        violations_without_risk=check_network(actual, run_without_risk.flows),
+        cost_without_risk=cost_of(flows),
+        violations_without_risk=check_network(actual, flows),
     )
 
 
-def check_network(period: Scenario, flows: FlowRecord) -> NetworkResult:
-    """Run the AC power flow on recorded flows and compare it with the network's own limits."""
-    count = flows.net_p_mw.shape[1]
-    parts = [
-        _power_flow(period.network, flows, slice(first, first + _POWER_FLOW_BATCH))
-        for first in range(0, count, _POWER_FLOW_BATCH)
-    ]
-    is_violated, lowest, highest, loading, losses = np.concatenate(parts, axis=1)
-    return NetworkResult(
-        is_violated=is_violated > 0.0,
-        voltage_min_pu=lowest,
-        voltage_max_pu=highest,
-        loading_max=loading,
-        losses_kwh=float(np.nansum(losses)) * 1e3 * period.network.base_mva * period.horizon.hours,
-    )
-
-
-def _power_flow(network: Network, flows: FlowRecord, intervals: slice) -> Floats:
-    base = network.base_mva
-    state = ac_flow(
-        network.tree, flows.net_p_mw[:, intervals] / base, flows.net_q_mvar[:, intervals] / base
-    )
-    voltage, loading = state.magnitude, state.loading.max(axis=0)
-    is_violated = ~state.is_converged | (loading > 1.0 + LIMIT_TOLERANCE_PU)
-    for sign, limits in zip((-1.0, 1.0), network.voltage_limits_pu, strict=True):
-        if limits is not None:
-            is_violated |= (sign * (voltage - limits[:, np.newaxis]) > LIMIT_TOLERANCE_PU).any(0)
-    values = [voltage.min(axis=0), voltage.max(axis=0), loading, state.losses]
-    return np.vstack([is_violated, np.where(state.is_converged, values, np.nan)])
-
-
-def _check_options(options: _Options) -> None:
+def _check_options(
+    scheme: str, risk: float | None, key: str, hardware: str, min_group_size: int
+) -> None:
     errors = []
-    if options.scheme not in SCHEMES:
-        advice = suggest_name(options.scheme, SCHEMES) or f"choose one of {', '.join(SCHEMES)}"
-        errors.append(Finding("--scheme", f"{options.scheme!r} is not a scheme", advice))
-    if options.risk is not None and not 0.0 < options.risk < 0.5:
-        problem = f"is {options.risk:g}, but must be above 0 and below 0.5"
+    for option, value, kind, choices in (
+        ("--scheme", scheme, "scheme", tuple(SCHEMES)),
+        ("--key", key, "sharing key", SHARING_KEYS),
+        ("--hardware", hardware, "kind of hardware", tuple(HARDWARE)),
+    ):
+        if value not in choices:
+            advice = suggest_name(value, choices) or f"choose one of {', '.join(choices)}"
+            errors.append(Finding(option, f"{value!r} is not a {kind}", advice))
+    if risk is not None and not 0.0 < risk < 0.5:
+        problem = f"is {risk:g}, but must be above 0 and below 0.5"
         errors.append(Finding("--risk", problem, "0.01 stands for 1 % of the intervals"))
-    if options.min_group_size < MIN_GROUP_SIZE:
-        problem = f"is {options.min_group_size}, but must be at least {MIN_GROUP_SIZE}"
-        errors.append(Finding("--min-group-size", problem))
+    if min_group_size < MIN_GROUP_SIZE:
+        problem = f"is {min_group_size}, but must be at least {MIN_GROUP_SIZE}"
+        advice = "leave it out: the sites of a smaller community optimise against their own tariff"
+        errors.append(Finding("--min-group-size", problem, advice))
     if errors:
         raise InputError(errors)
+
+
+def _passive_buses(period: Period, passive: Collection[str]) -> tuple[int, ...]:
+    buses = {str(period.sessions.network.buses[bus].name): bus for bus in period.members}
+    if unknown := [name for name in passive if name not in buses]:
+        everybody = f"the sites are {format_names(list(buses))}"
+        raise InputError(
+            Finding("--passive", f"{name!r} is not a site", suggest_name(name, buses) or everybody)
+            for name in unknown
+        )
+    return tuple(buses[name] for name in dict.fromkeys(passive))
+
+
+def _is_stationary_battery(device: Any) -> bool:
+    return isinstance(device, Battery) and not has_window(device)
+
+
+def _with_battery_wear(scenario: Scenario, cost_per_mwh: float) -> Scenario:
+    devices: list[Any] = [
+        replace(device, cost_linear=cost_per_mwh)
+        if isinstance(device, Battery) and not device.cost_linear
+        else device
+        for device in scenario.devices
+    ]
+    return replace(scenario, devices=tuple(devices))
+
+
+def _battery_cycles(period: Scenario, flows: FlowRecord) -> dict[str, float]:
+    """Return the full cycles of each stationary battery: its discharge over its capacity."""
+    discharged = period.horizon.hours * np.maximum(flows.p_mw, 0.0).sum(axis=1)
+    return {
+        device.name: float(mwh / device.discharge_efficiency / device.energy_max_mwh)
+        for device, mwh in zip(period.devices, discharged, strict=True)
+        if isinstance(device, Battery) and not has_window(device) and device.energy_max_mwh
+    }
+
+
+def _run_without_batteries(
+    history: History,
+    period: Period,
+    options: RunOptions,
+    billing: Billing,
+    report_progress: Callable[[int], None],
+) -> FlowRecord:
+    """Return the flows of the same community without its stationary batteries."""
+
+    def without_batteries(scenario: Scenario) -> Scenario:
+        devices = tuple(item for item in scenario.devices if not _is_stationary_battery(item))
+        return replace(scenario, devices=devices)
+
+    history = replace(history, scenario=without_batteries(history.scenario))
+    period = replace(period, sessions=without_batteries(period.sessions))
+    is_inflexible = all(device.kind in RENEWABLE_KINDS for device in period.sessions.devices)
+    if is_inflexible and billing.period.sell.min() >= 0.0:  # Nothing is left to control.
+        flows = period.new_record(history.scenario)
+        run_standalone(period, flows, report_progress)
+        return flows
+    return run_community(history, period, options, billing.is_member, report_progress).flows
 
 
 def _resolve_dates(
@@ -316,110 +367,54 @@ def _without_windows(recorded: Scenario, start: int, stop: int) -> tuple:  # typ
     )
 
 
-def _aggregator(options: _Options, members: tuple[int, ...]) -> Aggregator:
-    if not SCHEMES[options.scheme].uses_mpc:
-        return CleartextAggregator(options.min_group_size)
-    from veilgrid.control.secure_sums import SecureAggregator
-
-    return SecureAggregator(members, options.min_group_size)
-
-
-def _replay(
-    history: History, period: Period, options: _Options, report_progress: Callable[[int], None]
-) -> _ReplayResult:
-    """Forecast, plan and control day by day."""
-    recorded, origin = history.scenario, period.day_boundaries[0]
-    flows, base = period.new_record(recorded), recorded.network.base_mva
-    run = _ReplayResult(
-        flows, np.zeros_like(flows.net_p_mw), np.zeros((2, flows.net_p_mw.shape[1]))
+def _forecast_quality(
+    recorded: Scenario, start: int, stop: int, run: CommunityRun
+) -> ForecastQuality:
+    net_kw = 1e3 * net_load_mw(recorded).sum(axis=0)
+    yesterday = np.maximum(np.arange(start, stop) - round(24 / recorded.horizon.hours), 0)
+    return ForecastQuality(
+        actual_kw=net_kw[start:stop],
+        mean_kw=1e3 * run.forecast_mw.sum(axis=0),
+        low_kw=1e3 * run.quantiles_mw[0],
+        high_kw=1e3 * run.quantiles_mw[1],
+        persistence_kw=net_kw[yesterday],
     )
-    aggregator = _aggregator(options, period.members)
-    for start, end in period.chunks(1):
-        actual, count = period.horizon(start, end, LOOK_AHEAD_HOURS, flows), end - start
-        forecast = forecast_scenario(
-            recorded,
-            start,
-            start + actual.horizon.interval_count,
-            horizon_scenario=actual,
-            external=history.external,
-            prices_until=end if options.estimate_prices else None,
-        )
-        expected, relaxed = relax_unreachable(forecast.scenario)
-        history_days = min(round(start * recorded.horizon.hours / 24), HISTORY_DAYS)
-        prepared = prepare_day(
-            replace(forecast, scenario=expected),
-            *(period.members, options.scheme, aggregator, options.risk, history_days),
-        )
-        measured = site_models(actual, actual.day(), period.members)
-        realtime_aggregator = None if options.scheme == "alone" else aggregator
-        operation = operate(prepared.policies, measured, count, realtime_aggregator)
-        flows.add(actual, start, measured, operation.setpoints)
-        intervals = slice(start - origin, end - origin)
-        _record_forecast(run, forecast, intervals)
-        for bus, envelope in prepared.envelopes.items():
-            if run.envelopes_mw is None:
-                run.envelopes_mw = np.full((2, *flows.net_p_mw.shape), np.nan)
-            run.envelopes_mw[:, bus, intervals] = base * np.array(envelope)[:, :count]
-        fallbacks = [*prepared.fallbacks]
-        fallbacks += [f"device {name} could not reach its target" for name in relaxed]
-        fallbacks += ["a store ran empty and left demand unserved"] * (operation.unserved > 1e-9)
-        for fallback in dict.fromkeys(fallbacks):
-            run.fallback_dates.setdefault(fallback, []).append(actual.horizon.start[:10])
-        report_progress(count)
-    return run
-
-
-def _net_load_mw(scenario: Scenario) -> Floats:
-    """Return each bus's load minus its available generation, (bus, interval)."""
-    names, net = [bus.name for bus in scenario.network.buses], scenario.load_p_mw.copy()
-    for device in scenario.devices:
-        net[names.index(device.bus)] -= getattr(device, "available_mw", 0.0)
-    return net
-
-
-def _record_forecast(run: _ReplayResult, forecast: ScenarioForecast, intervals: slice) -> None:
-    count, net = intervals.stop - intervals.start, _net_load_mw(forecast.scenario)
-    errors = forecast.net_errors.sum(axis=0) * forecast.scenario.network.base_mva
-    run.forecast_mw[:, intervals] = net[:, :count]
-    run.quantiles_mw[:, intervals] = Forecast(net.sum(axis=0), errors).quantiles([0.1, 0.9])[
-        :, :count
-    ]
 
 
 def _site_results(
-    period: Period,
-    flows: FlowRecord,
-    costs: Floats,
-    costs_alone: Floats,
-    errors_kw: Floats,
-    is_shared: bool,
+    billing: Billing, costs: Costs, costs_alone: Costs, errors_kw: Floats
 ) -> tuple[SiteResult, ...]:
-    shared, alone = costs.sum(axis=1), costs_alone.sum(axis=1)
-    payments = is_shared * compensation(alone - shared, np.abs(flows.net_p_mw).sum(axis=1))
+    errors_kw = billing.by_member(errors_kw[list(billing.buses)])
     return tuple(
         SiteResult(
-            site=str(period.sessions.network.buses[bus].name),
-            cost=float(shared[bus] - payments[bus]),
-            cost_alone=float(alone[bus]),
-            compensation=float(payments[bus]) + 0.0,
-            forecast_error_kw=float(errors_kw[bus]),
+            site=member.name,
+            cost=float(costs.total[index]),
+            cost_alone=float(costs_alone.total[index]),
+            forecast_error_kw=float(errors_kw[index]),
+            bill=float(costs.bill[index]),
+            contract_cost=float(costs.contract[index]),
+            device_cost=float(costs.devices[index]),
         )
-        for bus in period.members
+        for index, member in enumerate(billing.terms.members)
     )
 
 
+def _infeasibility_warnings(recorded: Scenario, starts: list[int]) -> list[Finding]:
+    days = [f"{recorded.horizon.local_time(start):%Y-%m-%d}" for start in starts]
+    problem = "ignores limits that no control can meet in the week from"
+    return [Finding("cost_perfect", f"{problem} {format_names(days)}")] if days else []
+
+
 def _warnings(
-    history: History, period: Period, options: _Options, run: _ReplayResult
+    history: History, period: Period, options: RunOptions, run: CommunityRun
 ) -> list[Finding]:
     """Report every assumption and fallback of the replay."""
-    warnings = [
-        Finding(format_names(days), problem) for problem, days in run.fallback_dates.items()
-    ]
-    if len(period.members) < options.min_group_size and options.scheme != "alone":
+    warnings = [Finding(format_names(days), problem) for problem, days in run.event_dates.items()]
+    if SCHEMES[options.scheme].is_joint and not has_signal(options, period):
+        count = len(period.members)
         problem = (
-            f"the community has {len(period.members)} sites, but sums need at least "
-            f"{options.min_group_size}; no sums or envelopes were computed, and batteries "
-            "followed their own meter"
+            f"the community has {count} site{'s' * (count != 1)}, but sums need at least "
+            f"{options.min_group_size}; each site was controlled against its own tariff"
         )
         warnings.append(Finding("--min-group-size", problem))
     if has_daily_windows(history.scenario):

@@ -15,6 +15,8 @@ import pandas as pd
 from numpy.typing import NDArray
 
 from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.backtesting.operation import DeviceReport
+from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats
 from veilgrid.plan.tables import interval_starts
@@ -28,23 +30,49 @@ class SiteResult:
     Attributes
     ----------
     cost
-        Its bill and its device costs, after compensation.
+        The sum of ``bill``, ``contract_cost`` and ``device_cost``.
+    cost_alone
+        The same if its batteries follow its own meter and nothing is shared.
     compensation
-        The payment from the other members; negative if it pays.
+        Always zero: nothing is paid outside the bills.
     forecast_error_kw
         Mean absolute error of the day-ahead forecast of its load minus its generation.
+    bill
+        The total of its statement, as ``veilgrid bill`` computes it from the same meters.
+    contract_cost, device_cost
+        What its own contract adds to the common tariff, and its devices' wear and fuel.
     """
 
     site: str
     cost: float
     cost_alone: float
-    compensation: float
+    compensation: float = 0.0
     forecast_error_kw: float
+    bill: float
+    contract_cost: float
+    device_cost: float
 
     @property
     def saving(self) -> float:
         """The member's stand-alone cost minus its cost in the community."""
         return self.cost_alone - self.cost
+
+
+@dataclass(frozen=True, kw_only=True)
+class BatteryResult:
+    """The stationary batteries over the period.
+
+    Attributes
+    ----------
+    cost_without : currency
+        The cost of the same community without them.
+    cycles, cycles_alone
+        Each battery's discharged energy over its capacity: as controlled, and on its own meter.
+    """
+
+    cost_without: float
+    cycles: dict[str, float]
+    cycles_alone: dict[str, float]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -118,10 +146,17 @@ class Backtest:
         The input data of the backtested days.
     costs, costs_alone, costs_perfect : (interval,), currency
         All members together: as controlled, each on its own, and with perfect foresight.
+    cost_sharing_only, cost_own_control : currency
+        The cost with sharing, if the devices run as alone, or serve their own site's tariff.
+    buses
+        The indices of the buses that have a load or a device.
+    plan_gap, perfect_gap : currency
+        How far the plans and ``cost_perfect`` can be above their optima, because members have
+        tariffs of their own.
     violations, violations_alone
         The AC power flow checks of the controlled and of the stand-alone operation.
     cost_without_risk, violations_without_risk
-        The same backtest without margins and envelopes; None unless ``risk`` is set.
+        The same backtest with the default margins; None unless ``risk`` is set.
     envelopes_mw : (lower or upper, bus, interval)
         Bounds on each site's net demand; None without envelopes.
     """
@@ -131,11 +166,21 @@ class Backtest:
     last_day: date
     scheme: str
     risk: float | None
+    rules: SharingRules
+    hardware: str
+    passive: tuple[str, ...]
+    buses: tuple[int, ...] = field(repr=False)
     sites: tuple[SiteResult, ...] = field(repr=False)
     flows: FlowRecord = field(repr=False)
     costs: Floats = field(repr=False)
     costs_alone: Floats = field(repr=False)
     costs_perfect: Floats = field(repr=False)
+    cost_sharing_only: float
+    cost_own_control: float
+    batteries: BatteryResult | None = field(repr=False)
+    devices: DeviceReport
+    plan_gap: float
+    perfect_gap: float
     forecast: ForecastQuality = field(repr=False)
     violations: NetworkResult = field(repr=False)
     violations_alone: NetworkResult = field(repr=False)
@@ -146,7 +191,7 @@ class Backtest:
 
     @property
     def cost(self) -> float:
-        """The bill for the metered flows plus device costs."""
+        """The members' bills, contract charges and device costs."""
         return float(self.costs.sum())
 
     @property
@@ -166,9 +211,20 @@ class Backtest:
         is_possible = possible > 1e-6 * max(abs(self.cost_alone), 1e-6)
         return (self.cost_alone - self.cost) / possible if is_possible else None
 
+    @property
+    def saving_parts(self) -> dict[str, float]:
+        """The saving against ``cost_alone``, by the step that brings it."""
+        return {
+            "sharing": self.cost_alone - self.cost_sharing_only,
+            "own_control": self.cost_sharing_only - self.cost_own_control,
+            "coordination": self.cost_own_control - self.cost,
+        }
+
     def summary(self) -> dict[str, Any]:
         """Return the JSON object of ``veilgrid backtest --json``."""
-        without_risk = None
+        without_risk = batteries = None
+        if self.batteries is not None:
+            batteries = vars(self.batteries) | {"saving": self.batteries.cost_without - self.cost}
         if self.cost_without_risk is not None and self.violations_without_risk is not None:
             violations = self.violations_without_risk.summary()
             without_risk = {"cost": self.cost_without_risk, "violations": violations}
@@ -179,10 +235,19 @@ class Backtest:
             "scheme": self.scheme,
             "risk": self.risk,
             "currency": self.period.currency,
+            "hardware": self.hardware,
+            "passive": list(self.passive),
+            "community_price": self.rules.price,
+            "network_fee": self.rules.network_fee,
+            "key": self.rules.key,
             "cost": self.cost,
             "cost_alone": self.cost_alone,
             "cost_perfect": self.cost_perfect,
             "saving_share": self.saving_share,
+            "saving_parts": self.saving_parts,
+            "batteries": batteries,
+            "devices": self.devices._asdict(),
+            "gap": {"plans": self.plan_gap, "cost_perfect": self.perfect_gap},
             "sites": [vars(site) | {"saving": site.saving} for site in self.sites],
             "violations": self.violations.summary(),
             "violations_alone": self.violations_alone.summary(),
@@ -216,7 +281,7 @@ def _result_tables(result: Backtest) -> dict[str, pd.DataFrame]:
 
     devices, unknown = period.devices, np.full(count, np.nan)
     names = [str(bus.name) for bus in period.network.buses]
-    members = [names.index(site.site) for site in result.sites]
+    members = list(result.buses)
     limits = {}
     if result.envelopes_mw is not None:
         lower, upper = np.where(np.isfinite(result.envelopes_mw), result.envelopes_mw, np.nan)
@@ -235,7 +300,7 @@ def _result_tables(result: Backtest) -> dict[str, pd.DataFrame]:
             available_kw=np.array([getattr(device, "available_mw", unknown) for device in devices]),
         ),
         "meters": by_interval(
-            {"site": [site.site for site in result.sites]},
+            {"site": [names[bus] for bus in members]},
             load_kw=period.load_p_mw[members],
             net_demand_kw=flows.net_p_mw[members],
             net_demand_kvar=flows.net_q_mvar[members],

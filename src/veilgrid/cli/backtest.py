@@ -18,12 +18,14 @@ from rich.table import Table
 from rich.text import Text
 
 from veilgrid.backtesting import replay
+from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.planning import DEFAULT_SCHEME
 from veilgrid.backtesting.result import Backtest
+from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.report.backtest_page import check_folder, facts, headline, write_backtest
+from veilgrid.report.backtest_page import assumptions, check_folder, facts, headline, write_backtest
 from veilgrid.report.plots.style import format_fixed
 
 BUNDLED_STREET = "street"
@@ -50,14 +52,63 @@ PRINTED_MEMBERS_MAX = 20
 @click.option(
     "--risk",
     type=float,
-    help="Accepted fraction of intervals that violate a network limit, e.g. 0.01; enables planning "
-    "margins and operating envelopes.",
+    help="Accepted fraction of intervals that violate a network limit, e.g. 0.01. It sets the "
+    "margins of the operating envelopes; limits are protected without it too.",
 )
 @click.option(
     "--community-price",
     metavar="PRICE",
-    help='Price of shared energy, e.g. "0.18 EUR/kWh". '
-    "Default: the mean of the grid's buy and sell prices.",
+    default="dynamic",
+    show_default=True,
+    help='Price of shared energy: an amount such as "0.18 EUR/kWh", dynamic (it follows the '
+    "ratio of the members' demand to their feed-in) or mean (of the grid's buy and sell prices).",
+)
+@click.option(
+    "--network-fee",
+    default="",
+    metavar="PRICE",
+    help='Network fee on the shared energy that a member receives, such as "6 ct/kWh".',
+)
+@click.option(
+    "--key",
+    type=click.Choice(SHARING_KEYS),
+    default="pro-rata",
+    show_default=True,
+    help="Rule by which the feed-in is allocated; `veilgrid bill --help` describes the keys.",
+)
+@click.option(
+    "--members",
+    type=click.Path(path_type=Path),
+    help="Table of members with their shares and their first and last days, as for `veilgrid "
+    "bill`. Default: every site, with equal shares.",
+)
+@click.option(
+    "--battery-wear",
+    default="",
+    metavar="PRICE",
+    help='Cost of each discharged kWh, such as "3 ct/kWh", for batteries without a cost_linear.',
+)
+@click.option(
+    "--grid-energy-sharing/--no-grid-energy-sharing",
+    "share_grid_energy",
+    default=True,
+    show_default=True,
+    help="Whether batteries may feed in energy that they have charged from the grid.",
+)
+@click.option(
+    "--hardware",
+    type=click.Choice(list(HARDWARE)),
+    default="ideal",
+    show_default=True,
+    help="Simulated equipment: exact and immediate (ideal); slow, late sensors and devices with a "
+    "write budget (typical); or the same with batteries that take only normal, hold and charge "
+    "(modes).",
+)
+@click.option(
+    "--passive",
+    default="",
+    metavar="SITE,SITE",
+    help="Members without a live meter and without control. Their readings arrive a day late.",
 )
 @click.option(
     "--forecasts",
@@ -79,7 +130,9 @@ PRINTED_MEMBERS_MAX = 20
 @click.option(
     "--out", type=click.Path(path_type=Path), help="Folder for the report and the tables."
 )
-@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
+@click.option(
+    "--seed", type=int, help="Seed of the simulated hardware and of the signal's noise. Default: 0."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> None:
     """Replay the recorded days of SCENARIO without knowledge of the future.
@@ -88,7 +141,7 @@ def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> 
     checked by AC power flow and billed. The default SCENARIO is the bundled `street`.
     `veilgrid run --help` describes the schemes.
     """
-    del options["seed"]
+    options["passive"] = [name.strip() for name in options["passive"].split(",") if name.strip()]
     if out is not None:
         check_folder(out)
     with _progress_bars() as progress:
@@ -125,11 +178,12 @@ def _print_result(result: Backtest) -> None:
     console = Console(highlight=False, markup=False)
     console.print(f"{result.period.name}, {result.first_day} to {result.last_day}: {result.scheme}")
     console.print(f"{headline(result)}.", style="bold")
+    console.print(assumptions(result), style="dim")
     key_results = Table(box=None, show_header=False)
     for fact in facts(result):
         key_results.add_row(fact.label, Text(fact.value), Text(fact.detail, style="dim"))
     members = Table("member", box=None)
-    for title in ("cost", "alone", "saving"):
+    for title in ("cost", "alone", "saving against alone"):
         members.add_column(title, justify="right")
     for site in result.sites[:PRINTED_MEMBERS_MAX]:
         members.add_row(

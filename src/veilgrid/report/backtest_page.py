@@ -16,6 +16,7 @@ import numpy as np
 
 from veilgrid.backtesting.result import Backtest
 from veilgrid.errors import Finding, InputError
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.report.page import render_page
@@ -33,6 +34,7 @@ from veilgrid.report.results import REPORT_FILE, check_target, replacing_folder
 from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.report.text import Fact
 from veilgrid.tables.cells import escape_formula
+from veilgrid.tables.reader import format_names
 
 SUMMARY_FILE: Final = "backtest.json"
 RESULT_FILES: Final = (
@@ -45,6 +47,18 @@ RESULT_FILES: Final = (
 )
 FORECAST_DAYS: Final = 7
 """The number of days at the end of the period that the forecast chart shows."""
+
+
+_HARDWARE_TEXTS: Final = {
+    "ideal": "ideal hardware, with exact readings and devices that follow at once",
+    "typical": "typical hardware, with slow sensors and devices that respond late",
+    "modes": "typical hardware, with batteries that take only modes",
+}
+_SAVING_PARTS: Final = {
+    "sharing": ("Saved by sharing", "against alone; it needs no control"),
+    "own_control": ("Saved by own control", "in addition, if each site serves its own tariff"),
+    "coordination": ("Saved by coordination", "in addition, if devices follow the community"),
+}
 
 
 def check_folder(path: Path) -> None:
@@ -82,24 +96,68 @@ def headline(result: Backtest) -> str:
     text = (
         f"The community {'saves' if saving >= 0.0 else 'loses'} "
         f"{_format_money(result, abs(saving))} "
-        f"in {days} day{'s' * (days > 1)}"
+        f"in {days} day{'s' * (days > 1)} against its members staying alone"
     )
     if saving < 0.0 or result.saving_share is None:
         return text
     return f"{text}, {100 * result.saving_share:.1f} % of what perfect foresight would save"
 
 
+def assumptions(result: Backtest) -> str:
+    """Return what the costs assume about hardware, prices and wear."""
+    rules, currency = result.rules, result.period.currency
+    price = rules.price
+    price = f"the {price} price" if isinstance(price, str) else f"{price:g} {currency}/kWh"
+    fee = f"a network fee of {rules.network_fee:g} {currency}/kWh"
+    fee = fee if rules.network_fee else "no network fee"
+    parts = [
+        _HARDWARE_TEXTS[result.hardware],
+        f"sharing by the {rules.key} key at {price} with {fee}",
+    ]
+    wear = [
+        device.cost_linear / 1e3 for device in result.period.devices if isinstance(device, Battery)
+    ]
+    if wear:
+        costs = " to ".join(dict.fromkeys(f"{cost:g}" for cost in (min(wear), max(wear))))
+        parts.append(f"battery wear of {costs} {currency}/kWh" if any(wear) else "no battery wear")
+    if not rules.may_share_grid_energy:
+        parts.append("no sharing of energy that was charged from the grid")
+    if result.passive:
+        parts.append(f"no live meter at {format_names(result.passive)}")
+    return f"This assumes {'; '.join(parts)}."
+
+
 def facts(result: Backtest) -> list[Fact]:
     """Return the key results, for the report and the terminal."""
     forecast, violations = result.forecast.summary(), result.violations
-    gaining_count = sum(site.saving > 0.0 for site in result.sites)
+    gaining_count = sum(site.saving > 0.005 for site in result.sites)
+    losing = [site.site for site in result.sites if site.saving < -0.005]
+    gaps = f"the optimum is at most {_format_money(result, result.perfect_gap)} lower"
     items = [
-        Fact("Cost", _format_money(result, result.cost), "metered flows and device costs"),
-        Fact("Alone", _format_money(result, result.cost_alone), "batteries follow their own meter"),
         Fact(
-            "Perfect foresight", _format_money(result, result.cost_perfect), "within network limits"
+            "Cost", _format_money(result, result.cost), "bills, contract charges and device costs"
         ),
-        Fact("Better off than alone", f"{gaining_count} of {len(result.sites)}", "members"),
+        Fact(
+            "Alone",
+            _format_money(result, result.cost_alone),
+            "batteries follow their own meter, and nothing is shared",
+        ),
+        Fact(
+            "Perfect foresight",
+            _format_money(result, result.cost_perfect),
+            gaps if result.perfect_gap >= 0.005 else "within network limits",
+        ),
+        *(
+            Fact(label, _format_money(result, result.saving_parts[part]), detail)
+            for part, (label, detail) in _SAVING_PARTS.items()
+        ),
+        Fact(
+            "Better off than alone",
+            f"{gaining_count} of {len(result.sites)}",
+            f"members; worse off: {format_names(losing)}" if losing else "members",
+            "bad" if losing else "",
+        ),
+        *_device_facts(result),
         Fact(
             "Forecast error",
             f"{forecast['mae_kw']:,.1f} kW",
@@ -123,6 +181,27 @@ def facts(result: Backtest) -> list[Fact]:
     return items
 
 
+def _device_facts(result: Backtest) -> list[Fact]:
+    """Return what the batteries are worth, and how control has treated the devices."""
+    items, devices = [], result.devices
+    if (batteries := result.batteries) is not None and batteries.cycles:
+        saving = _format_money(result, batteries.cost_without - result.cost)
+        without = _format_money(result, batteries.cost_without)
+        cycles, alone = (np.mean([*c.values()]) for c in (batteries.cycles, batteries.cycles_alone))
+        items += [
+            Fact("Saved by the batteries", saving, f"against having none, which costs {without}"),
+            Fact("Battery cycles", f"{cycles:,.1f}", f"mean of all batteries; {alone:,.1f} alone"),
+        ]
+    if result.hardware != "ideal":
+        starts = f"; at most {devices.starts_per_hour_max} starts an hour"
+        detail = "most for one device" + starts * bool(devices.starts_per_hour_max)
+        items.append(Fact("Commands a day", f"{devices.writes_per_day_max:,}", detail))
+    if devices.unmet_kwh >= 0.05:
+        detail = "heat and charge that were not delivered"
+        items.append(Fact("Unmet needs", f"{devices.unmet_kwh:,.1f} kWh", detail, "bad"))
+    return items
+
+
 def render_backtest(result: Backtest) -> str:
     """Render the report as one self-contained page."""
     period = result.period
@@ -134,6 +213,7 @@ def render_backtest(result: Backtest) -> str:
         overline=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
         + ("" if result.risk is None else f" · risk {result.risk:g}"),
         headline=headline(result),
+        assumptions=assumptions(result),
         facts=facts(result),
         warnings=[str(warning) for warning in result.warnings],
         sites=sorted(result.sites, key=lambda site: -site.saving),
@@ -187,7 +267,9 @@ def plot_cumulative_saving(result: Backtest) -> Chart:
     ]
     caption = "Each day was planned and controlled without any knowledge of later readings."
     unit = axis(f"saving ({escape_label(result.period.currency)})")
-    return _make_chart("saving", "Cumulative saving", caption, data, yaxis=unit)
+    return _make_chart(
+        "saving", "Cumulative saving against staying alone", caption, data, yaxis=unit
+    )
 
 
 def _plot_member_savings(result: Backtest) -> Chart:
@@ -202,8 +284,8 @@ def _plot_member_savings(result: Backtest) -> Chart:
     }
     return _make_chart(
         "members",
-        "Saving of each member",
-        "Shared energy is allocated pro rata; compensation is included.",
+        "Saving of each member against staying alone",
+        "Each member's cost alone, less its bill and its other costs in the community.",
         [bars],
         hovermode="closest",
         xaxis=names_axis("member", [site.site for site in sites]),

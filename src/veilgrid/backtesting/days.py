@@ -1,0 +1,178 @@
+"""Run a community through the days of a period: plan each day, then control it.
+
+The same plans drive up to two communities: the real one, and one without the live signal, in which
+each site serves only its own tariff. Their difference is what coordination is worth.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.backtesting.baselines import Period
+from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.backtesting.operation import DeviceReport, Operation
+from veilgrid.backtesting.planning import CommunityDay, Planner, site_models
+from veilgrid.control.sums import Aggregator, CleartextAggregator
+from veilgrid.control.terms import SharingRules
+from veilgrid.forecast.history import History
+from veilgrid.forecast.profiles import Forecast
+from veilgrid.forecast.rolling import LOOK_AHEAD_HOURS
+from veilgrid.forecast.scenario_forecast import ScenarioForecast
+from veilgrid.grid.network import Floats
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.scenario.scenario import Scenario
+
+QUANTILES: Final = (0.1, 0.9)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunOptions:
+    """How the community is run; :func:`~veilgrid.backtesting.replay.backtest` has the meanings."""
+
+    scheme: str
+    risk: float | None
+    rules: SharingRules
+    hardware: str
+    passive: Collection[int]
+    estimate_prices: bool
+    min_group_size: int
+    seed: int
+
+
+@dataclass
+class CommunityRun:
+    """The record of a run.
+
+    Attributes
+    ----------
+    flows, own_flows
+        The flows with the live signal, and with each site's own control only.
+    forecast_mw : (bus, interval)
+    quantiles_mw : (quantile, interval)
+        The day-ahead forecast of the load minus the generation, and of its sum.
+    envelopes_mw : (lower or upper, bus, interval)
+    event_dates
+        The dates of each fallback and of each notice to an owner, by its text.
+    plan_gap : currency
+        The sum of the plans' :attr:`~veilgrid.backtesting.planning.CommunityDay.gap`.
+    """
+
+    flows: FlowRecord
+    own_flows: FlowRecord
+    forecast_mw: Floats
+    quantiles_mw: Floats
+    devices: DeviceReport = field(default_factory=lambda: DeviceReport(0, 0, 0.0))
+    envelopes_mw: Floats | None = None
+    event_dates: dict[str, list[str]] = field(default_factory=dict)
+    plan_gap: float = 0.0
+
+
+def has_signal(options: RunOptions, period: Period) -> bool:
+    """Return whether the sites get a live signal."""
+    return SCHEMES[options.scheme].is_joint and len(period.members) >= options.min_group_size
+
+
+def run_community(
+    history: History,
+    period: Period,
+    options: RunOptions,
+    is_member: NDArray[np.bool_],
+    report_progress: Callable[[int], None],
+    *,
+    with_own_control: bool = False,
+) -> CommunityRun:
+    """Forecast, plan and control day by day.
+
+    ``is_member`` (bus, interval) says who belongs to the community; the others get no signal.
+    Without ``with_own_control``, the result's ``own_flows`` are its ``flows``.
+    """
+    recorded, origin = history.scenario, period.day_boundaries[0]
+    planner = Planner(
+        history,
+        period,
+        _aggregator(options, period.members),
+        scheme=options.scheme,
+        risk=options.risk,
+        rules=options.rules,
+        passive=options.passive,
+        estimate_prices=options.estimate_prices,
+    )
+    is_signalled = has_signal(options, period)
+    signals = (True, False) if is_signalled and with_own_control else (is_signalled,)
+    records = [period.new_record(recorded) for _ in signals]
+    operations = [
+        Operation(
+            options.rules.restrict_storage(recorded).devices,
+            options.hardware,
+            options.passive,
+            options.seed,
+            min_group_size=options.min_group_size,
+            has_signal=signal,
+        )
+        for signal in signals
+    ]
+    shape = records[0].net_p_mw.shape
+    run = CommunityRun(records[0], records[-1], np.zeros(shape), np.zeros((2, shape[1])))
+    for start, end in period.chunks(1):
+        planned = planner.plan_day(start, end, run.flows.peak_mw)
+        intervals = slice(start - origin, end - origin)
+        outside = [bus for bus in period.members if not is_member[bus, intervals].any()]
+        for flows, operation, signal in zip(records, operations, signals, strict=True):
+            actual = period.horizon(start, end, LOOK_AHEAD_HOURS, flows)
+            actual = options.rules.restrict_storage(actual)
+            measured = site_models(actual, actual.day(), period.members)
+            schedules = planned.schedules if flows is run.flows else planned.standalone_schedules()
+            if signal and outside:
+                alone = planned.standalone_schedules()
+                schedules = {bus: (alone if bus in outside else schedules)[bus] for bus in alone}
+            setpoints = operation.run_day(
+                *(actual, schedules, measured, end - start),
+                limits=(planned.exchange_limits.import_max, planned.exchange_limits.export_max),
+                passive_demand=planned.passive_demand,
+                outside=outside,
+            )
+            flows.add(actual, start, measured, setpoints)
+        _record_plan(run, planned, intervals)
+        report_progress(end - start)
+    run.devices = operations[0].report()
+    for day, notice in operations[0].notices:
+        run.event_dates.setdefault(notice.text.rstrip("."), []).append(day)
+    return run
+
+
+def net_load_mw(scenario: Scenario) -> Floats:
+    """Return each bus's load minus its available generation, (bus, interval)."""
+    names, net = [bus.name for bus in scenario.network.buses], scenario.load_p_mw.copy()
+    for device in scenario.devices:
+        net[names.index(device.bus)] -= getattr(device, "available_mw", 0.0)
+    return net
+
+
+def _aggregator(options: RunOptions, members: tuple[int, ...]) -> Aggregator:
+    if not SCHEMES[options.scheme].uses_mpc:
+        return CleartextAggregator(options.min_group_size)
+    from veilgrid.control.secure_sums import SecureAggregator
+
+    return SecureAggregator(members, options.min_group_size)
+
+
+def _record_plan(run: CommunityRun, planned: CommunityDay, intervals: slice) -> None:
+    scenario = planned.forecast.scenario
+    _record_forecast(run, planned.forecast, intervals)
+    for bus, envelope in planned.envelopes.items():
+        if run.envelopes_mw is None:
+            run.envelopes_mw = np.full((2, *run.flows.net_p_mw.shape), np.nan)
+        run.envelopes_mw[:, bus, intervals] = scenario.network.base_mva * np.array(envelope)
+    for fallback in dict.fromkeys(planned.fallbacks):
+        run.event_dates.setdefault(fallback, []).append(scenario.horizon.start[:10])
+    run.plan_gap += planned.gap
+
+
+def _record_forecast(run: CommunityRun, forecast: ScenarioForecast, intervals: slice) -> None:
+    net = net_load_mw(forecast.scenario)
+    errors = forecast.net_errors.sum(axis=0) * forecast.scenario.network.base_mva
+    run.forecast_mw[:, intervals] = net
+    run.quantiles_mw[:, intervals] = Forecast(net.sum(axis=0), errors).quantiles(QUANTILES)

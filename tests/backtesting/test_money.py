@@ -1,0 +1,143 @@
+"""A backtest's costs are the members' bills, and no member loses by taking part."""
+
+import json
+from pathlib import Path
+
+import pandas as pd
+import pytest
+from click.testing import CliRunner
+
+import veilgrid
+from tests.support.recorded_days import community_tables, write_community
+from veilgrid.cli import cli
+
+FIRST = "2024-05-08"
+HOMES = Path(__file__).parents[3] / "shared" / "homes"
+MEMBERS = "member,share,start\nhome-1,1,\nhome-2,2,\nhome-3,3,\nhome-4,4,2024-05-09\nhome-5,5,\n"
+
+
+def mixed_tables(days=9):
+    """Return three homes with PV and a battery, one with only a battery, and a consumer."""
+    tables = community_tables(days=days, homes=5)
+    tables["devices"] = tables["devices"].drop(["pv-4", "pv-5", "battery-5"])
+    tables["available_kw"] = 2 * tables["available_kw"].drop(columns=["pv-4", "pv-5"])
+    return tables
+
+
+@pytest.fixture(scope="module")
+def community(tmp_path_factory) -> Path:
+    tables = mixed_tables()
+    tables["tariff"].iloc[-12, 0] = -0.02  # In this hour, selling pays more than buying costs.
+    tables["contracts"] = pd.DataFrame({"import_fee": [30]}, pd.Index(["home-2"], name="bus"))
+    folder = write_community(tmp_path_factory.mktemp("money") / "in", tables)
+    (folder.parent / "members.csv").write_text(MEMBERS)
+    return folder
+
+
+def run(*arguments) -> dict:
+    result = CliRunner().invoke(cli, [*map(str, arguments), "--json"], catch_exceptions=False)
+    return json.loads(result.stdout)
+
+
+@pytest.mark.parametrize(
+    ("key", "price"),
+    [
+        ("pro-rata", "dynamic"),
+        ("static", "0.12 EUR/kWh"),
+        ("hybrid", "mean"),
+        ("repeated", "dynamic"),
+    ],
+)
+def test_each_member_costs_what_bill_charges_for_the_same_meters(community, tmp_path, key, price):
+    options = ["--key", key, "--community-price", price, "--network-fee", "4 ct/kWh"]
+    options += ["--members", community.parent / "members.csv"] * (key != "pro-rata")
+    wear = ["--battery-wear", "2 ct/kWh"]
+    result = run("backtest", community, "--from", FIRST, *options, *wear, "--out", tmp_path / "out")
+    meters = pd.read_csv(tmp_path / "out" / "meters.csv")
+    readings = meters.pivot(index="start", columns="site", values="net_demand_kw")
+    readings.to_csv(tmp_path / "readings_kw.csv", index_label="time")
+    tariff = ["--tariff", community / "tariff.csv"]
+    bill = run("bill", tmp_path / "readings_kw.csv", *tariff, *options, "--out", tmp_path / "bills")
+    totals = {member["member"]: member["total"] for member in bill["members"]}
+    devices = pd.read_csv(tmp_path / "out" / "devices.csv").query("kind == 'battery' and p_kw > 0")
+    discharged_kwh = devices.groupby("bus")["p_kw"].sum()
+    assert len(result["sites"]) == len(totals) == 5
+    for site in result["sites"]:
+        name = site["site"]
+        assert site["bill"] == totals[name]
+        assert site["cost"] == pytest.approx(
+            totals[name] + site["contract_cost"] + site["device_cost"]
+        )
+        assert site["compensation"] == 0
+        imported_kwh = readings[name].clip(lower=0).sum()
+        assert site["contract_cost"] == pytest.approx(
+            0.03 * imported_kwh * (name == "home-2"), abs=1e-5
+        )
+        if name != "home-4":
+            assert site["device_cost"] == pytest.approx(
+                0.02 * discharged_kwh.get(name, 0), abs=1e-5
+            )
+    assert sum(site["cost"] for site in result["sites"]) == pytest.approx(result["cost"])
+    saving = result["cost_alone"] - result["cost"]
+    assert sum(result["saving_parts"].values()) == pytest.approx(saving)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"network_fee": "13 ct/kWh"},
+        {"community_price": "0.08 EUR/kWh"},
+        {"community_price": "0.12 EUR/kWh", "key": "static"},
+    ],
+    ids=["dynamic", "fee", "low price", "static"],
+)
+def test_nobody_pays_more_than_alone_and_control_beats_sharing_without_it(tmp_path, options):
+    result = veilgrid.backtest(write_community(tmp_path / "in", mixed_tables(12)), FIRST, **options)
+    assert min(site.saving for site in result.sites) >= 0
+    assert result.cost_perfect <= result.cost <= result.cost_sharing_only < result.cost_alone
+
+
+def test_a_battery_that_may_share_no_grid_energy_never_charges_while_its_site_imports(community):
+    def grid_charge_kwh(**options) -> float:
+        tables = veilgrid.backtest(community, FIRST, **options).tables()
+        rows = (
+            tables["devices"]
+            .query("kind == 'battery'")
+            .merge(tables["meters"], left_on=["bus", "interval"], right_on=["site", "interval"])
+        )
+        return -rows.query("p_kw < 0 and net_demand_kw > 1e-5")["p_kw"].sum()
+
+    assert grid_charge_kwh(share_grid_energy=False) < 1e-4 < 1 < grid_charge_kwh()
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"passive": ["home-9"]}, "--passive.*'home-9' is not a site"),
+        ({"hardware": "typcal"}, "--hardware.*typical"),
+        ({"network_fee": "6"}, "--network-fee.*unit"),
+        ({"community_price": "dynamisch"}, "dynamic or mean"),
+        ({"members": "absent.csv"}, "absent.csv.*cannot be read"),
+    ],
+)
+def test_wrong_options_are_named(community, options, words) -> None:
+    with pytest.raises(veilgrid.InputError, match=words):
+        veilgrid.backtest(community, FIRST, **options)
+
+
+def test_a_price_or_a_fee_that_makes_members_lose_is_reported(tmp_path) -> None:
+    folder = write_community(tmp_path / "in", mixed_tables(days=3))
+    result = veilgrid.backtest(folder, "2024-05-03", community_price="0.02 EUR/kWh")
+    assert any(warning.where == "--community-price" for warning in result.warnings)
+    result = veilgrid.backtest(folder, "2024-05-03", network_fee="30 ct/kWh")
+    assert any(warning.where == "--network-fee" for warning in result.warnings)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not HOMES.is_dir(), reason="the measured homes are not beside the checkout")
+@pytest.mark.parametrize(("fee", "share"), [("", 0.9), ("0.15 USD/kWh", 0.8)])
+def test_real_homes_keep_most_of_the_possible_saving(fee, share) -> None:
+    result = veilgrid.backtest(HOMES, "2016-08-15", "2016-08-18", network_fee=fee)
+    assert result.saving_share >= share
+    assert all(site.saving > 0 for site in result.sites)
