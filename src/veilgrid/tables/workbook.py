@@ -31,12 +31,17 @@ def is_workbook(data: bytes) -> bool:
     return data.startswith(b"PK\x03\x04")
 
 
+def is_legacy_workbook(data: bytes) -> bool:
+    """Return whether the bytes are a compound file, as a workbook of Excel 97 is."""
+    return data.startswith(b"\xd0\xcf\x11\xe0")
+
+
 def read_sheets(file: str, data: bytes, diagnostics: Diagnostics) -> list[Sheet]:
     """Read the sheets of a workbook that are neither hidden nor empty."""
     from python_calamine import CalamineError, CalamineWorkbook, SheetVisibleEnum
 
     try:
-        details = _inspect(file, data, diagnostics)
+        details = {} if is_legacy_workbook(data) else _inspect(file, data, diagnostics)
         if details is None:
             return []
         workbook = CalamineWorkbook.from_filelike(io.BytesIO(data))
@@ -50,9 +55,11 @@ def read_sheets(file: str, data: bytes, diagnostics: Diagnostics) -> list[Sheet]
                 rows = _rows(cells, first_column, details.get(entry.name, SheetDetails()))
                 sheets.append(Sheet(entry.name, "", rows))
     except (CalamineError, *_READ_ERRORS):
-        diagnostics.add_error(
-            file, "is a zip archive, but not a readable workbook", SAVE_AS_CSV_ADVICE
+        kind = "a zip archive" if is_workbook(data) else "damaged or has a password"
+        problem = (
+            f"is {kind}, {'but' if is_workbook(data) else 'and so is'} not a readable workbook"
         )
+        diagnostics.add_error(file, problem, SAVE_AS_CSV_ADVICE)
         return []
     if not any(sheet.rows for sheet in sheets):
         diagnostics.add_error(file, "is empty")

@@ -1,0 +1,334 @@
+"""Make a meter from its channels: decide the directions, and check the readings."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters import faults
+from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
+from veilgrid.scenario.meters.naming import name_of_file
+from veilgrid.scenario.meters.resampling import Series, combine
+from veilgrid.scenario.meters.settings import FileSettings, advise
+from veilgrid.scenario.meters.times import DAY, wall_times
+from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
+from veilgrid.tables.encoding import fold_name
+
+SUBSTATION: Final = "substation"
+_MAIN_METER: Final = re.compile(
+    r"(main|grid|netz|haupt|summen|gesamt|total|sum|community|pcc|hausanschluss|netzanschluss|trafo|"
+    r"transformer|building)(meter|zähler|zaehler|connection|total)?"
+)
+_HOUSEHOLD_KW: Final = (0.005, 50.0)
+"""A meter whose average power lies outside this range gets a warning."""
+
+
+@dataclass
+class Assembler:
+    """The builder of the meters on one horizon."""
+
+    horizon: Horizon
+    options: MeterOptions
+    diagnostics: Diagnostics
+
+    def __post_init__(self) -> None:
+        """Find the local hour of each interval."""
+        horizon = self.horizon
+        start = horizon.local_time(0).timestamp() / 60
+        begins = start + horizon.interval_minutes * np.arange(horizon.interval_count)
+        self._hours = (wall_times(begins, horizon.zone) % DAY // 60).astype(np.int64)
+
+    def build(self, name: str, channels: Sequence[Channel]) -> Meter:
+        """Return the meter that has these channels. Errors go to the diagnostics."""
+        by_role: dict[str, list[Channel]] = {}
+        for channel in channels:
+            by_role.setdefault(self._role(channel, channels), []).append(channel)
+        series = {
+            role: self._checked(combine(own, self.horizon, self.diagnostics), name)
+            for role, own in by_role.items()
+        }
+        generation, load = series.get("generation"), series.get("consumption")
+        is_load_known = load is not None and ("import" in series or generation is not None)
+        flows = self._flows(series)
+        first = next(iter(flows.values()))
+        quality = np.max([own.quality for own in flows.values()], axis=0)
+        zero = np.where(quality == Quality.MISSING, np.nan, 0.0)
+        if "net" in flows:
+            drawn, fed_in = (np.maximum(sign * first.kwh, 0.0) + 0.0 for sign in (1, -1))
+        else:
+            drawn, fed_in = (
+                zero + flows[role].kwh if role in flows else zero for role in ("import", "export")
+            )
+        if first.channel.settings.outliers != "keep":
+            self._mark_dead_spans(first, drawn + fed_in, quality, is_plant=not np.nansum(drawn))
+        labels = [channel.label for channel in channels]
+        aliases = [label.identifier for label in labels]
+        aliases += [
+            c.label.text if c.is_table else name_of_file(c.file) * (not c.label.name)
+            for c in channels
+        ]
+        units = [f"{label.unit}{' register' * label.is_register}" for label in labels]
+        return Meter(
+            name=name,
+            import_kwh=drawn,
+            export_kwh=fed_in,
+            quality=quality,
+            directions=tuple(flows),
+            aliases=tuple(alias for alias in dict.fromkeys(aliases) if alias not in ("", name)),
+            owner=labels[0].owner,
+            generation_kwh=np.abs(generation.kwh) if generation else None,
+            load_kwh=load.kwh if load and is_load_known else None,
+            files=tuple(dict.fromkeys(channel.file for channel in channels)),
+            reading=" and ".join(dict.fromkeys(units)),
+            locations=(first.channel.file, first.channel.column),
+            lines=first.lines,
+        )
+
+    def _role(self, channel: Channel, siblings: Sequence[Channel]) -> str:
+        """Apply the option for the direction to a channel whose file leaves it open."""
+        roles = {other.label.role for other in siblings if other.file == channel.file}
+        is_open = roles in ({""}, {"generation"})
+        if (
+            is_open
+            and self.options.direction
+            and not (channel.is_table and self.options.direction == "export" and roles == {""})
+        ):
+            return self.options.direction
+        return channel.label.role
+
+    def _checked(self, series: Series, name: str) -> Series:
+        """Reject impossible readings, drop glitches, and apply the rule for empty cells."""
+        channel, hours = series.channel, self.horizon.hours
+        power_kw, limit_kw = series.kwh / hours, self.options.power_max_kw
+        is_glitch = faults.find_glitches(power_kw) & (channel.settings.outliers != "keep")
+        too_large = np.flatnonzero(
+            (np.abs(power_kw) > limit_kw) & ~(is_glitch & channel.label.is_register)
+        )
+        if len(too_large) and name.casefold() != SUBSTATION:
+            first = int(too_large[0])
+            problem = (
+                f"is read as {series.kwh[first]:g} kWh, an average of {abs(power_kw[first]):g} kW, "
+                f"but at most {limit_kw:g} kW is plausible{format_more_rows(len(too_large) - 1)}"
+            )
+            advice = (
+                f"if the numbers are not in {channel.label.unit}, replace that unit: {UNIT_ADVICE}, "
+                f"or state this column's unit in the header, as in {name} [Wh]"
+            )
+            self.diagnostics.add_error(series.location(first), problem, advice)
+        if channel.is_empty_zero:
+            series = self._with_zeros(series)
+        if is_glitch.any():
+            first = int(is_glitch.argmax())
+            problem = (
+                f"is {series.kwh[first]:g} kWh, an average of {abs(power_kw[first]):.0f} kW and far "
+                f"above its other readings, so it counts as missing{format_more_rows(int(is_glitch.sum()) - 1)}"
+            )
+            advice = "correct it; if it is true, " + advise(channel.file, 'outliers = "keep"')
+            self.diagnostics.add_warning(series.location(first), problem, advice)
+            series.kwh[is_glitch], series.quality[is_glitch] = np.nan, Quality.MISSING
+        return series
+
+    def _with_zeros(self, series: Series) -> Series:
+        """Count empty cells as zero. Those between two readings are marked as estimated."""
+        is_empty = np.isnan(series.kwh)
+        if is_empty.any():
+            file = series.channel.file
+            advice = "to have them estimated, " + advise(file, 'missing = "estimate"')
+            self.diagnostics.add_warning(file, "has empty cells, which count as 0", advice)
+        is_inside = np.maximum.accumulate(~is_empty) & np.maximum.accumulate(~is_empty[::-1])[::-1]
+        quality = np.where(is_empty, is_inside, series.quality).astype(np.uint8)
+        return replace(series, kwh=np.nan_to_num(series.kwh), quality=quality)
+
+    def _flows(self, series: Mapping[str, Series]) -> dict[str, Series]:
+        """Return the import, the export or both, or else the net demand."""
+        drawn, fed_in = series.get("import"), series.get("export")
+        load, generation = series.get("consumption"), series.get("generation")
+        plain = series.get("net") or series.get("")
+        if (
+            generation
+            and not fed_in
+            and not (generation.kwh > 0).any()
+            and (generation.kwh < 0).any()
+        ):
+            fed_in, generation = generation, None
+        if fed_in:
+            fed_in = self._without_sign(fed_in)
+        if plain and (drawn or load or ("net" in series and fed_in)):
+            if fed_in:  # It is the balance of the other two.
+                self.diagnostics.add_warning(plain.location(), "is not read: import and export are")
+            else:
+                self._reject_direction(plain, "may be the import, the export or their balance")
+            plain = None
+        if generation and not fed_in:
+            if drawn or not (load or plain):
+                self._reject_direction(
+                    generation, "is generation, of which only a part may have been fed in"
+                )
+                return {"export": generation}
+            load = load or plain
+        if load and generation and not drawn:
+            net = load.kwh - generation.kwh
+            balance = replace(load, kwh=net, quality=np.maximum(load.quality, generation.quality))
+            if not fed_in:
+                problem = f"minus {generation.channel.column} is read as the net demand"
+                self.diagnostics.add_warning(load.location(), problem)
+                return {"net": balance}
+            if np.nansum((net + fed_in.kwh).clip(max=0)) > -0.01 * np.nansum(load.kwh):
+                drawn = replace(balance, kwh=(net + fed_in.kwh).clip(min=0))
+        if drawn is None and (drawn := load or plain):
+            self._check_not_solar(drawn, is_alone=not fed_in)
+        if drawn and drawn.channel.label.is_residual:
+            problem = "is only what remains after a community's energy has been allocated"
+            self.diagnostics.add_warning(drawn.location(), problem, "prefer the total consumption")
+        if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
+            if drawn is not plain:
+                problem = "has negative values, which are read as feed-in"
+                self.diagnostics.add_warning(drawn.location(int(np.nanargmin(drawn.kwh))), problem)
+            return {"net": drawn}
+        if drawn and (drawn.kwh < 0).any():
+            self._reject_sign(drawn, drawn.kwh < 0)
+        flows = {"import": drawn, "export": fed_in}
+        return {role: own for role, own in flows.items() if own}
+
+    def _without_sign(self, series: Series) -> Series:
+        """Return a feed-in as positive numbers, whichever sign the file gives it."""
+        signs = sorted((series.kwh < 0, series.kwh > 0), key=np.count_nonzero)
+        if signs[0].any():
+            self._reject_sign(series, signs[0])
+        return replace(series, kwh=np.abs(series.kwh))
+
+    def _reject_sign(self, series: Series, is_odd: NDArray[np.bool_]) -> None:
+        problem = "has another sign than the rest of a column that counts one direction"
+        advice = "correct it; if the column is import minus export, " + _direction_setting(
+            series, "net"
+        )
+        more = format_more_rows(int(is_odd.sum()) - 1)
+        self.diagnostics.add_error(series.location(int(is_odd.argmax())), problem + more, advice)
+
+    def _reject_direction(self, series: Series, problem: str) -> None:
+        channel, setting = series.channel, _direction_setting(series, "export")
+        advice = f'if it is the feed-in, {setting}; otherwise "import" or "net"'
+        if channel.is_table:
+            advice = f"add import or export to the header; or, {advice}"
+        elif channel.label.role in ("", "generation"):
+            advice = f"pass --direction; or, {advice}"
+        self.diagnostics.add_error(series.location(), problem, advice)
+
+    def _check_not_solar(self, series: Series, *, is_alone: bool) -> None:
+        """Reject a series without a clear direction that looks like feed-in, and warn of others."""
+        channel = series.channel
+        if (
+            channel.label.role == "net"
+            or self.options.direction
+            or not is_alone
+            or (series.kwh < 0).any()
+        ):
+            return
+        days = np.count_nonzero(~np.isnan(series.kwh)) * self.horizon.hours / 24
+        if days >= (3 if channel.is_table else 1) and faults.looks_solar(series.kwh, self._hours):
+            problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
+            self._reject_direction(series, problem)
+        elif (
+            not (channel.label.role or channel.is_table)
+            and channel.label.name in ("", channel.label.identifier)
+            and np.nansum(series.kwh)
+        ):
+            problem = "states no direction and is read as consumption"
+            self.diagnostics.add_warning(
+                series.location(),
+                problem,
+                "if it is feed-in, " + _direction_setting(series, "export"),
+            )
+
+    def _mark_dead_spans(
+        self, series: Series, activity: Floats, quality: NDArray[np.uint8], *, is_plant: bool
+    ) -> None:
+        if series.channel.is_empty_zero:
+            return
+        is_dead = faults.find_dead_spans(activity, self.horizon.hours, is_plant=is_plant)
+        if is_dead.any():
+            first = int(is_dead.argmax())
+            problem = (
+                f"stays at {activity[first]:g} kWh from {self.horizon.local_time(first):%Y-%m-%d %H:%M}"
+                f" on, for {is_dead.sum() * self.horizon.hours:g} hours in all, as a dead sensor does"
+            )
+            advice = "empty the cells if they are wrong; if they are true, " + advise(
+                series.channel.file, 'outliers = "keep"'
+            )
+            self.diagnostics.add_warning(series.location(first), problem, advice)
+            quality[is_dead] = Quality.SUSPECT
+
+
+def _direction_setting(series: Series, direction: str) -> str:
+    return advise(series.channel.file, f'columns = {{ "{series.channel.column}" = "{direction}" }}')
+
+
+def find_main_meters(
+    meters: Mapping[str, Meter],
+    settings: Mapping[str, FileSettings],
+    options: MeterOptions,
+    diagnostics: Diagnostics,
+) -> list[str]:
+    """Return the meters that are the sum of the others, and reject those that may be."""
+    known = {fold_name(name) for name in (*options.names, SUBSTATION)}
+    candidates = {name: meter for name, meter in meters.items() if fold_name(name) != SUBSTATION}
+    if len(candidates) < 3:
+        return []
+    total = np.zeros(len(next(iter(meters.values())).quality))
+    for meter in candidates.values():
+        total += np.nan_to_num(meter.net_kwh)
+    main = []
+    for name, meter in candidates.items():
+        file, column = meter.locations
+        if fold_name(name) in known or column in settings[name].columns or not meter.has_readings:
+            continue
+        net = np.nan_to_num(meter.net_kwh)
+        size, difference = np.abs(net).sum(), np.abs(total - 2 * net).sum()
+        is_named = _MAIN_METER.fullmatch(fold_name(name))
+        is_sum = difference < 0.005 * size and len(np.unique(net)) > 10
+        advice = (
+            f"to compare the others with it, call it {SUBSTATION}; if it is a member's, "
+            + advise(file, f'columns = {{ "{column}" = "net" }}')
+        )
+        if is_named and difference < 0.15 * size:
+            main.append(name)
+            problem = "is not read because it is the sum of the other meters"
+            diagnostics.add_warning(meter.location(), problem, advice)
+        elif is_sum and len(candidates) > 3:
+            problem = "is the sum of the other meters, as a main meter is"
+            diagnostics.add_error(meter.location(), problem, advice)
+        elif is_sum or is_named:
+            problem = "may be a main meter, but is read as a member's"
+            diagnostics.add_warning(meter.location(), problem, advice)
+    return main
+
+
+def warn_of_unusual_size(
+    meters: Sequence[Meter], source: str, hours: float, diagnostics: Diagnostics
+) -> None:
+    """Warn of meters that are far larger or smaller than a household's; once if most of them are."""
+    means_kw = {
+        meter.name: float(np.nanmean(meter.import_kwh + meter.export_kwh)) / hours
+        for meter in meters
+        if np.nansum(meter.import_kwh + meter.export_kwh) and meter.name.casefold() != SUBSTATION
+    }
+    low, high = _HOUSEHOLD_KW
+    typical_kw = float(np.median(list(means_kw.values()) or [low]))
+    if not low <= typical_kw <= high:
+        problem = f"gives the median meter an average power of {typical_kw:.3g} kW"
+        diagnostics.add_warning(source, problem, "check that the unit is right")
+        return
+    for meter in meters:
+        if not low <= means_kw.get(meter.name, low) <= high:
+            problem = (
+                f"has an average power of {means_kw[meter.name]:.3g} kW, while the median meter has "
+                f"{typical_kw:.3g} kW"
+            )
+            advice = f"if it has another unit, state that in the header, as in {meter.name} [Wh]"
+            diagnostics.add_warning(meter.location(), problem, advice)

@@ -1,0 +1,460 @@
+"""Read the channels of a table: the series of one meter and role, in kWh, with their own times."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.downloads.uneven import durations
+from veilgrid.scenario.meters import registers
+from veilgrid.scenario.meters.axis import Context, RowTimes
+from veilgrid.scenario.meters.columns import Columns, RowGroup
+from veilgrid.scenario.meters.labels import Label, meter_unit
+from veilgrid.scenario.meters.model import Quality
+from veilgrid.scenario.meters.settings import FileSettings, advise
+from veilgrid.scenario.meters.shapes import Grid
+from veilgrid.scenario.meters.times import DAY, Axis, Fault, wall_times
+from veilgrid.tables.diagnostics import format_more_rows, format_names, quote_text
+from veilgrid.tables.numbers import NO_READING, Numbers, parse_columns
+from veilgrid.tables.units import unit_of, unit_symbol
+
+UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
+_STRIDES_MIN: Final = 3
+"""This many equal distances in a row between a column's values show a longer interval."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Channel:
+    """The readings of one meter and role in one file.
+
+    Attributes
+    ----------
+    column
+        The header in the file.
+    label
+        Its meaning, with the unit that was applied.
+    begins, ends
+        The instants between which each energy was measured.
+    kwh
+        NaN where a row has no reading.
+    step
+        The usual length of a row of the file, in minutes.
+    is_table
+        True if the headers of the file name its meters.
+    is_empty_zero
+        True if an interval without a reading has no energy.
+    """
+
+    file: str
+    column: str
+    label: Label
+    settings: FileSettings
+    begins: Floats = field(repr=False)
+    ends: Floats = field(repr=False)
+    kwh: Floats = field(repr=False)
+    is_estimated: NDArray[np.bool_] = field(repr=False)
+    lines: NDArray[np.int32] = field(repr=False)
+    step: float
+    is_table: bool = False
+    is_empty_zero: bool = False
+
+    @property
+    def quality(self) -> NDArray[np.uint8]:
+        """The quality of each row."""
+        return np.where(np.isnan(self.kwh), Quality.MISSING, self.is_estimated).astype(np.uint8)
+
+
+@dataclass(frozen=True, slots=True)
+class _Candidate:
+    """A column within a group of rows. ``values`` are in kWh or kW, in the order of ``axis``."""
+
+    position: int
+    label: Label
+    axis: Axis
+    values: Floats
+    register: registers.RegisterKind | None
+
+    @property
+    def is_power(self) -> bool:
+        return not self.label.unit.endswith("h")
+
+    @property
+    def is_register(self) -> bool:
+        return self.register is not None or self.label.is_register
+
+
+def unit_of_file(file: InputFile) -> str:
+    """Return the unit that a file's name contains, or else the one that its caller gave it."""
+    name = re.sub(r"(?i)(?<![\d_.-])[ _-]?\d{1,3}([.,]\d)? ?kw\b", "", file.name.rpartition("/")[2])
+    parts = re.split(r"[\W_]+", name)[1:]
+    units = {meter_unit(part) for part in parts if part != "W"} - {""}
+    return units.pop() if len(units) == 1 else meter_unit(file.unit)
+
+
+class TableReader:
+    """The reader of the channels of one table."""
+
+    def __init__(
+        self, grid: Grid, file_unit: str, settings: FileSettings, context: Context
+    ) -> None:
+        if not grid.rows:
+            raise InputError([Finding(grid.file, "has no rows of readings")])
+        self._grid, self._settings, self._context = grid, settings, context
+        self._file_unit, self._diagnostics = file_unit, context.diagnostics
+        width, rows = len(grid.header), [cells for _, cells in grid.rows]
+        ragged = [row for row, cells in enumerate(rows) if len(cells) != width]
+        for row in ragged:
+            rows[row] = [*rows[row], *[""] * width][:width]
+        self._cells = [[cells[position] for cells in rows] for position in range(width)]
+        self._lines = np.array([line for line, _ in grid.rows], np.int32)
+        self._times = RowTimes(grid, self._cells, settings, context)
+        self._columns = Columns(grid, self._cells, self._times, settings, context)
+        needed = 1 + max(self._columns.labels) if self._columns.is_table else 0
+        self._ragged = [
+            row
+            for row in ragged
+            if any(grid.rows[row][1][width:]) or len(grid.rows[row][1]) < needed
+        ]
+
+    def channels(self) -> list[Channel]:
+        """Return the channels that are needed; a total replaces its parts, for example."""
+        grid, columns = self._grid, self._columns
+        groups = columns.groups()
+        texts = [self._cells[position] for position in columns.labels]
+        for position, cells in zip(columns.labels, texts, strict=True):
+            if "ersatzwert" in "".join(grid.header[position + 1 : position + 2]).casefold():
+                substitutes = self._cells[position + 1]
+                cells[:] = [
+                    a or b * b[:1].isdigit() for a, b in zip(cells, substitutes, strict=True)
+                ]
+        parsed = parse_columns(grid.file, texts, grid.separator, self._diagnostics)
+        numbers = dict(zip(columns.labels, parsed, strict=True))
+        is_blank = np.logical_and.reduce([np.nan_to_num(column.values) == 0 for column in parsed])
+        is_strict = columns.is_table and len(groups) == 1
+        self._marks = {position: columns.marked(position) for position in numbers}
+        scaled = {position: self._scaled(position, column) for position, column in numbers.items()}
+        candidates = []
+        for group in groups:
+            axis = self._times.axis(group.rows, is_blank, is_strict=is_strict)
+            self._report_bad_cells(axis, numbers)
+            for position, (values, units) in scaled.items():
+                candidates.append(self._candidate(position, group, axis, values, units))
+        chosen = self._choose(candidates)
+        self._check_registers(chosen)
+        includes_own_row = self._settings.times == "start" or any(
+            registers.includes_own_row(own.values, wall_times(own.axis.instants, own.axis.zone))
+            for own in chosen
+            if own.register and own.register.kind == "daily"
+        )
+        has_registers = any(own.is_register for own in chosen)
+        return [
+            self._from_register(own, includes_own_row=includes_own_row)
+            if own.is_register or (has_registers and _is_constant(own.values))
+            else self._from_intervals(own, is_strict=is_strict)
+            for own in chosen
+        ]
+
+    def _report_bad_cells(self, axis: Axis, numbers: dict[int, Numbers]) -> None:
+        grid, faults = self._grid, self._context.faults
+        shift = axis.step * (axis.edge == "end")
+        for index in np.flatnonzero(np.isin(axis.rows, self._ragged))[:1000]:
+            line, cells = grid.rows[axis.rows[index]]
+            problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+            advice = "give every column one cell, and put a cell with a separator in quotes"
+            faults.append(
+                Fault(axis.instants[index] - shift, f"{grid.file} row {line}", problem, advice)
+            )
+        for position, column in numbers.items():
+            for index in (
+                np.flatnonzero(np.isnan(column.values[axis.rows])) if column.problems else ()
+            ):
+                row = axis.rows[index]
+                if problem := column.problems.get(self._cells[position][row]):
+                    where = grid.location(position, int(self._lines[row]))
+                    advice = "leave the cell empty if the reading is missing"
+                    faults.append(Fault(axis.instants[index] - shift, where, problem, advice))
+
+    def _scaled(self, position: int, numbers: Numbers) -> tuple[Floats, Sequence[str] | str]:
+        """Return a column in kWh or kW, and its unit or that of each row."""
+        label, settings = self._columns.labels[position], self._settings
+        values = np.where(self._marks[position][1] & np.isnan(numbers.values), 0.0, numbers.values)
+        if numbers.unit and not meter_unit(unit_symbol(numbers.unit)):
+            problem = "has cells in a unit that is not one of energy or power"
+            advice = advise(self._grid.file, f'ignore = ["{self._grid.header[position]}"]')
+            raise InputError([Finding(self._grid.location(position), problem, advice)])
+        unit = unit_symbol(numbers.unit) or meter_unit(settings.unit) or label.unit
+        cells = None if unit else self._columns.units(position)
+        if cells is None:
+            unit = unit or self._default_unit(
+                position, has_values=bool(np.nan_to_num(values).any())
+            )
+            return _in_kilo(values, unit), unit
+        texts, scaled = np.array(cells), np.full(len(values), np.nan)
+        stated = [text for text in dict.fromkeys(cells) if not NO_READING.fullmatch(text)]
+        units = {text: meter_unit(text) for text in stated}
+        units |= dict.fromkeys({*cells} - {*stated}, units[stated[0]] if len(stated) == 1 else "")
+        for text, symbol in units.items():
+            scaled[texts == text] = _in_kilo(values[texts == text], symbol or "kWh")
+        return scaled, [units[text] or f"?{text}" for text in cells]
+
+    def _default_unit(self, position: int, *, has_values: bool) -> str:
+        """Return the unit of a column whose header, cells and rows state none."""
+        grid, options, labels = self._grid, self._context.options, self._columns.labels
+        unit = self._columns.title.unit or grid.layout.unit or self._file_unit
+        unit = unit or meter_unit(options.unit)
+        if size_unit := labels[position].size_unit:
+            is_common = all(size_unit in (own.size_unit, own.unit) for own in labels.values())
+            if unit and unit != size_unit and not (is_common and len(labels) > 1):
+                problem = f"may be in {size_unit}, or in {unit} with a size in its name"
+                advice = f"add [{size_unit}] or [{unit}] to the header"
+                raise InputError([Finding(grid.location(position), problem, advice)])
+            return size_unit
+        if not unit and options.default_unit:
+            problem = f"states no unit and is read in {options.default_unit}"
+            self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
+        elif not unit and has_values:
+            advice = f"{UNIT_ADVICE}, or pass --unit"
+            raise InputError([Finding(grid.file, "does not state its unit", advice)])
+        return unit or options.default_unit or "kWh"
+
+    def _candidate(
+        self, position: int, group: RowGroup, axis: Axis, values: Floats, units: Sequence[str] | str
+    ) -> _Candidate:
+        label, title, own = self._columns.labels[position], self._columns.title, values[axis.rows]
+        known = np.flatnonzero(~np.isnan(own))
+        if not isinstance(units, str):
+            stated = list(dict.fromkeys(units[row] for row in axis.rows[known])) or ["kWh"]
+            if len({unit.endswith("h") for unit in stated}) > 1 or min(stated).startswith("?"):
+                listed = format_names(quote_text(unit.lstrip("?")) for unit in stated)
+                problem = f"is in {listed}; either energy or power is needed"
+                raise InputError([Finding(self._grid.location(position), problem)])
+            units = stated[0]
+        role = label.role
+        if role not in ("import", "export", "net"):
+            is_stated = bool(title.text) or not (role or label.name)
+            role = group.role or (title.role if is_stated else "") or role
+        if group.name and label.name and len(self._columns.labels) > 1:
+            group = replace(group, name=f"{group.name} {label.name}")
+        label = replace(
+            label,
+            name=group.name or label.name,
+            identifier=label.identifier or group.identifier or title.identifier * (not label.name),
+            role=role,
+            part=group.part or label.part,
+            unit=units,
+        )
+        register = None
+        if self._settings.cumulative is False or not units.endswith("h"):
+            label = replace(label, is_register=False)
+        elif len(known):
+            register = _find_register(own[known], axis, known)
+            label = replace(label, is_register=label.is_register or bool(self._settings.cumulative))
+        return _Candidate(position, label, axis, own, register)
+
+    def _choose(self, candidates: list[_Candidate]) -> list[_Candidate]:
+        """Choose among the columns that describe the same energy."""
+        alternatives: dict[tuple[str, str, bool], list[_Candidate]] = {}
+        for own in candidates:
+            key = own.label.name, own.label.role, own.label.is_residual
+            alternatives.setdefault(key, []).append(own)
+        chosen = []
+        for group in alternatives.values():
+            if len(group) == 1 or self._grid.labels:
+                chosen += group
+                continue
+            counts = {id(own): int((~np.isnan(own.values)).sum()) for own in group}
+            options = [own for own in group if counts[id(own)]] or group[:1]
+            active = [own for own in options if np.nan_to_num(own.values).any()] or options
+            if not self._columns.is_table:
+                most = max(counts[id(own)] for own in active)
+                active = [own for own in active if own.label.part or 2 * counts[id(own)] >= most]
+                best = min((own.is_register, own.is_power) for own in active)
+                active = [own for own in active if (own.is_register, own.is_power) == best]
+            options = [own for own in active if not own.label.part] or active
+            parts = [own.label.part for own in options]
+            if len(set(parts)) < len(parts) or (
+                self._columns.is_table
+                and "" in parts
+                and len(group) > 1
+                and not any(own.label.part for own in group)
+            ):
+                headers = format_names(self._grid.header[own.position] for own in group)
+                problem = f"has several columns for the same energy: {headers}"
+                advice = f"keep one of them, or {advise(self._grid.file, 'ignore = [...]')}"
+                where = f"{self._grid.file} row {self._grid.header_line}"
+                raise InputError([Finding(where, problem, advice)])
+            chosen += options
+        return chosen
+
+    def _check_registers(self, chosen: list[_Candidate]) -> None:
+        """Reject what only looks like a register: a net one, or one among interval values."""
+        has_intervals = any(
+            not own.is_register and not own.is_power and not _is_constant(own.values)
+            for own in chosen
+        )
+        for own in chosen:
+            if own.register is None or own.label.is_register:
+                continue
+            if own.register.kind == "net" or (has_intervals and self._columns.is_table):
+                file, header = self._grid.file, self._grid.header[own.position]
+                row = own.axis.rows[np.flatnonzero(~np.isnan(own.values))[own.register.index]]
+                advice = (
+                    f"if they are, add the word cumulative to the header or "
+                    f"{advise(file, 'cumulative = true')}; if they are interval values, write "
+                    f"cumulative = false there, or give them as power in a column {header} [kW]"
+                )
+                where = self._grid.location(own.position, int(self._lines[row]))
+                self._context.faults.append(Fault(np.nan, where, own.register.reason, advice))
+
+    def _channel(
+        self, own: _Candidate, rows: NDArray[np.int64], spans: tuple[Floats, Floats], kwh: Floats
+    ) -> Channel:
+        is_zero = self._grid.layout.is_empty_zero and self._settings.missing != "estimate"
+        return Channel(
+            file=self._grid.file,
+            column=self._grid.header[own.position],
+            label=own.label,
+            settings=self._settings,
+            begins=spans[0],
+            ends=spans[1],
+            kwh=kwh,
+            is_estimated=self._marks[own.position][0][rows],
+            lines=self._lines[rows],
+            step=own.axis.step,
+            is_table=self._columns.is_table,
+            is_empty_zero=is_zero or self._settings.missing == "zero",
+        )
+
+    def _from_intervals(self, own: _Candidate, *, is_strict: bool) -> Channel:
+        axis, values, rows = own.axis, own.values, own.axis.rows
+        is_end, instants = axis.edge == "end", axis.instants
+        lengths = np.full(len(instants), axis.step)
+        if len(instants) > 1 and (np.diff(instants) != axis.step).any():
+            if is_strict and not self._context.options.allows_gaps:
+                self._require_even_rows(own)
+            lengths = durations(-instants[::-1])[::-1] if is_end else durations(instants)
+            lengths = np.where(lengths >= DAY - 60, axis.step, lengths)
+        is_exclusive = bool(own.label.part)  # A tariff register is empty outside its hours.
+        if np.isnan(values).any() and not is_exclusive:
+            keep, lengths = _with_longer_rows(instants, lengths, values, is_end=is_end)
+            instants, values, rows = instants[keep], values[keep], rows[keep]
+        spans = (instants - lengths, instants) if is_end else (instants, instants + lengths)
+        return self._channel(own, rows, spans, values * (lengths / 60) if own.is_power else values)
+
+    def _require_even_rows(self, own: _Candidate) -> None:
+        """Reject the gaps of a prepared table, in which a missing row is probably a mistake."""
+        axis, steps = own.axis, np.diff(own.axis.instants)
+        if self._settings.missing or own.position != min(self._columns.labels):
+            return
+        shift = axis.step * (axis.edge == "end")
+        for index in np.flatnonzero(steps != axis.step)[:1000]:
+            self._context.faults.append(self._times.uneven_rows(axis, int(index), shift))
+
+    def _from_register(self, own: _Candidate, *, includes_own_row: bool) -> Channel:
+        """Take the differences of a register's readings."""
+        axis, known = own.axis, np.flatnonzero(~np.isnan(own.values))
+        kind = own.register.kind if own.register else "rising"
+        values = own.values[known] if kind == "net" else np.abs(own.values[known])
+        if kind == "rising" and len(known) > 2:
+            is_false = registers.find_false_readings(values)
+            self._warn(
+                own, known[is_false], "is out of line with the readings around it and is not used"
+            )
+            known, values = known[~is_false], values[~is_false]
+            is_stalled = registers.find_stalled_readings(values, axis.instants[known])
+            problem = "stands still until the register catches up, so that energy is spread"
+            self._warn(own, known[is_stalled], problem)
+            known, values = known[~is_stalled], values[~is_stalled]
+        instants = axis.instants[known]
+        if len(known) < 2:
+            own = replace(own, values=np.full(len(own.values), np.nan))
+            return self._from_intervals(own, is_strict=False)
+        kwh = np.diff(values).round(9)
+        if kind == "daily":
+            walls = wall_times(instants, axis.zone)
+            if includes_own_row:
+                instants, kwh = np.append(instants[0], instants + axis.step), np.append(np.nan, kwh)
+                is_first = (
+                    np.diff(walls // DAY, prepend=walls[0] // DAY - (walls[0] % DAY == 0)) > 0
+                )
+                kwh[is_first], known = values[is_first], np.append(known[0], known)
+            else:  # After a restart, the reading is the energy since midnight.
+                is_first = (kwh < 0) & (walls[:-1] % DAY == 0)
+                kwh[is_first] = values[1:][is_first]
+        if kind != "net":
+            problem = "is lower than the reading before it, so the energy in between is missing"
+            self._warn(own, known[1:][kwh < 0], problem, "was the meter replaced or restarted?")
+            kwh[kwh < 0] = np.nan
+            kwh *= -1.0 if np.nanmax(own.values) <= 0 else 1.0
+        if own.register and not own.label.is_register:
+            problem = "is read as a meter register, and its differences are used"
+            advice = f"otherwise {advise(self._grid.file, 'cumulative = false')}"
+            self._diagnostics.add_warning(self._grid.location(own.position), problem, advice)
+        own = replace(own, label=replace(own.label, is_register=True))
+        return self._channel(own, axis.rows[known[1:]], (instants[:-1], instants[1:]), kwh)
+
+    def _warn(
+        self, own: _Candidate, indices: NDArray[np.int64], problem: str, advice: str = ""
+    ) -> None:
+        if len(indices):
+            where = self._grid.location(own.position, int(self._lines[own.axis.rows[indices[0]]]))
+            self._diagnostics.add_warning(
+                where, problem + format_more_rows(len(indices) - 1), advice
+            )
+
+
+def _find_register(
+    values: Floats, axis: Axis, known: NDArray[np.int64]
+) -> registers.RegisterKind | None:
+    changes = np.diff(values)
+    if (
+        len(values) > 100
+        and values.max() < 10
+        and (changes < 0).sum() > 0.3 * np.count_nonzero(changes)
+    ):
+        return None  # This spares most series the conversion of their times.
+    return registers.find_register(values, wall_times(axis.instants[known], axis.zone))
+
+
+def _is_constant(values: Floats) -> bool:
+    """Return whether a column is empty, or barely moves as the register of an idle meter does."""
+    changes = np.diff(values[~np.isnan(values)])
+    return not (changes < 0).any()
+
+
+def _in_kilo(values: Floats, symbol: str) -> Floats:
+    unit = unit_of(symbol)
+    factor = float(unit.size * 1000) if unit else 1.0
+    return values * factor if factor >= 1 else values / round(1 / factor)
+
+
+def _with_longer_rows(
+    instants: Floats, lengths: Floats, values: Floats, *, is_end: bool
+) -> tuple[NDArray[np.bool_], Floats]:
+    """Let values that recur at a longer, regular distance cover the empty rows between them.
+
+    Return the rows that remain, and their lengths.
+    """
+    if is_end:
+        keep, longer = _with_longer_rows(-instants[::-1], lengths[::-1], values[::-1], is_end=False)
+        return keep[::-1], longer[::-1]
+    known, keep = np.flatnonzero(~np.isnan(values)), np.ones(len(values), bool)
+    strides, lengths = np.diff(instants[known]), lengths.copy()
+    starts = np.flatnonzero(np.diff(strides, prepend=np.nan) != 0)
+    counts = np.diff(starts, append=len(strides))
+    is_run = (counts >= _STRIDES_MIN) & (strides[starts] > lengths[known[starts]])
+    for start, count in zip(starts[is_run], counts[is_run], strict=True):
+        stride, own = strides[start], known[start : start + count + 1]
+        if DAY % stride:
+            continue
+        if start + count < len(strides) and strides[start + count] < stride:
+            own = own[:-1]
+        keep[own[0] : np.searchsorted(instants, instants[own[-1]] + stride)] = False
+        keep[own], lengths[own] = True, stride
+    return keep, lengths[keep]

@@ -1,0 +1,357 @@
+"""Decide what each column of a table holds, and which rows belong to one series.
+
+In *long form*, text columns name the meter, the direction or the unit of each row.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.network import Integers
+from veilgrid.scenario.downloads import headers
+from veilgrid.scenario.downloads.time_columns import split_words
+from veilgrid.scenario.meters import labels
+from veilgrid.scenario.meters.axis import Context, RowTimes
+from veilgrid.scenario.meters.labels import METERING_POINT, Label
+from veilgrid.scenario.meters.settings import FileSettings, advise
+from veilgrid.scenario.meters.shapes import Grid
+from veilgrid.tables.diagnostics import format_names, suggest_name
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.numbers import NO_READING
+from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
+
+_IDENTIFIER: Final = re.compile(
+    rf"{headers.IDENTIFIER.pattern}|\b(z(ä|ae)hl\w*|metering ?point\w*|meternummer|cups|cpe|prm|pod|"
+    r"nmi|contador|anlage\w*|kunde\w*|mitglied|teilnehmer|account|contract|serial|tenant|flat)\b"
+)
+_SERIAL_NUMBER: Final = re.compile(r"meter|zähler(nummer)?|contador|serial.*")
+_PERSON: Final = re.compile(r"\b(member|bus|site|name|customer|household|mitglied|teilnehmer)\b")
+_QUALITY: Final = re.compile(r"status|qualit|ersatzwert|validat|estado|^messwert |geschat|estimat")
+_ESTIMATED: Final = re.compile(
+    r"\bL[23]\b|^E(ST)?$|ersatz|gesch(at|ätzt)|estim|fraglich|interpol|rechnerisch|substitut", re.I
+)
+_DIRECTION_TITLE: Final = re.compile(r"richtung|direction|grandeur metier|kennzahl|^daten 1\b")
+_COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class RowGroup:
+    """The rows of one series in long form, with what their cells say about it."""
+
+    rows: Integers = field(repr=False)
+    name: str = ""
+    identifier: str = ""
+    role: str = ""
+    part: str = ""
+
+
+class Columns:
+    """The columns of a table by their purpose.
+
+    Attributes
+    ----------
+    labels
+        The meaning of each column of readings, by position.
+    is_table
+        True if headers name the meters, as in a table that a person has prepared.
+    title
+        What the rows above the header say about all columns.
+    """
+
+    def __init__(
+        self,
+        grid: Grid,
+        cells: Sequence[Sequence[str]],
+        times: RowTimes,
+        settings: FileSettings,
+        context: Context,
+    ) -> None:
+        self._grid, self._cells, self._times, self._context = grid, cells, times, context
+        self._known = {fold_name(name): name for name in context.options.names}
+        self._rows = np.flatnonzero(times.is_dated)
+        self._repeats = times.repeats(self._rows)
+        self._texts: dict[int, list[str]] = {}
+        self.labels: dict[int, Label] = {}
+        self.title = _read_titles(grid)
+        for header in [*settings.ignore, *settings.columns]:
+            if header not in grid.header and settings.file == grid.file:
+                advice = suggest_name(header, grid.header)
+                raise InputError([Finding(grid.file, f"has no column {header}", advice)])
+        unread = [
+            header
+            for position, header in enumerate(grid.header)
+            if position not in times.positions and header not in settings.ignore
+            if not self._classify(position, settings)
+        ]
+        unread += self._settle_names(settings)
+        if unread:
+            problem = f"has columns that are not read: {format_names(unread)}"
+            context.diagnostics.add_warning(f"{grid.file} row {grid.header_line}", problem)
+        if not self.labels:
+            advice = advise(grid.file, 'columns = { "HEADER" = "import" }')
+            problem = "has no column of electric energy or power"
+            raise InputError([Finding(f"{grid.file} row {grid.header_line}", problem, advice)])
+        self.is_table = not grid.labels and any(
+            label.name and not label.identifier for label in self.labels.values()
+        )
+
+    def _classify(self, position: int, settings: FileSettings) -> bool:
+        """Note a column as one of readings or of texts; return False if it is left unread."""
+        grid, header = self._grid, self._grid.header[position]
+        words = split_words(header)
+        filled = [cell for cell in dict.fromkeys(self._cells[position]) if cell]
+        label = grid.labels.get(position) or labels.parse_label(header, grid.layout)
+        plain = labels.split_unit(header)
+        known = self._known.get(fold_name(header)) or self._known.get(fold_name(plain.text))
+        if known and position not in grid.labels:
+            is_own_unit = fold_name(header) != fold_name(known)
+            unit = (plain.unit or plain.size_unit) if is_own_unit else ""
+            label = Label(
+                known, known, label.role.replace("ignore", "") if label.name else "", unit
+            )
+        if header in settings.columns:
+            label = replace(label, role=settings.columns[header], part=header)
+        sample = [
+            cell for cell in filled[:: len(filled) // 40 + 1] if not NO_READING.fullmatch(cell)
+        ]
+        is_numeric = 2 * sum(not np.isnan(parse_quantity(c)[0]) for c in sample) >= len(sample)
+        is_key = (
+            (_IDENTIFIER.search(words) or headers.UNIT_COLUMN.fullmatch(words))
+            and not (known or label.unit)
+            and all(map(str.isdecimal, filled))
+            and (self._repeats or all(len(cell) > 4 for cell in filled))
+            and len(filled) <= max(2, len(self._rows) // 2)
+            and (
+                bool(filled) or not label.name or len(words.split()) == 1 or "gemeinschaft" in words
+            )
+        )
+        is_counter = filled in (
+            [*map(str, range(n, n + len(self._rows)))]
+            for n in (0, 1)
+            if len(filled) == len(self._rows) > 3
+        )
+        if not header and filled and is_numeric and not is_counter and any(grid.header[position:]):
+            where = f"{grid.file} row {grid.header_line}"
+            raise InputError([Finding(where, f"column {position + 1} has no name", "name it")])
+        if not header or (is_counter and not known):
+            return True
+        if (label.role == "ignore" and _QUALITY.search(words)) or is_key or not is_numeric:
+            if (
+                not is_numeric
+                and label.role != "ignore"
+                and (known or label.unit)
+                and not self._repeats
+            ):
+                self.labels[position] = label  # Its cells are reported as invalid.
+            else:
+                self._texts[position] = filled
+            return True
+        if TOTALS_LABEL.fullmatch(label.text) and not known and len(grid.header) > 2:
+            problem = "is not read because it holds totals"
+            self._context.diagnostics.add_warning(grid.location(position), problem)
+        elif label.role != "ignore":
+            unit = labels.meter_unit("".join(grid.units[position : position + 1]))
+            self.labels[position] = replace(label, unit=unit or label.unit)
+        else:
+            return not filled and not any(other.name for other in self.labels.values())
+        return True
+
+    def _settle_names(self, settings: FileSettings) -> list[str]:
+        """Resolve headers that name a meter in one table and a quantity in another."""
+        grid, own = self._grid, self.labels
+        directed = {label.name for label in own.values() if label.role}
+        for position, label in own.items():
+            owner = re.sub(r"[\W_]*(pv|solar)$", "", label.name, flags=re.IGNORECASE)
+            owner = "" if labels.is_plant(label.text) else owner
+            if not label.role and owner != label.name and owner in directed:
+                own[position] = replace(label, name=owner, role="generation")
+        named = [position for position, label in own.items() if label.name]
+        unnamed = [position for position in own if position not in named]
+        is_export = any(
+            own[p].role in ("import", "consumption") or own[p].unit or self._has_unit_column()
+            for p in unnamed
+        )
+        if (
+            named
+            and (is_export or self.title.identifier or grid.layout.signature)
+            and not grid.labels
+        ):
+            if len(own) == 1 and not own[named[0]].identifier and not self._known:
+                own[named[0]] = replace(own[named[0]], name="")
+                return []
+            strays = [p for p in named if not own[p].unit and not own[p].identifier]
+            is_empty = {p: not any(self._cells[p]) for p in named}
+            if unnamed and all(
+                is_empty[p] or (p in strays and any(own[u].unit for u in unnamed)) for p in named
+            ):
+                return [grid.header[p] for p in named if own.pop(p) and not is_empty[p]]
+            if any(own[p].role in ("import", "consumption") for p in unnamed):
+                others = format_names(grid.header[p] for p in named)
+                problem = f"names no meter, while these columns may name meters: {others}"
+                advice = f"add the meter's name to it, or {advise(grid.file, 'ignore = [...]')}"
+                raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
+        names = [label.name for label in own.values()]
+        for position, label in own.items() if named else ():
+            if not label.name or (label.name.isdigit() and names.count(label.name) == 1):
+                own[position] = replace(label, name=label.text or grid.header[position])
+        if self._context.options.only_names and any(fold_name(n) in self._known for n in names):
+            self.labels = {
+                p: label for p, label in own.items() if fold_name(label.name) in self._known
+            }
+        if settings.direction:
+            for position, label in self.labels.items():
+                if (
+                    label.role not in ("import", "export")
+                    and grid.header[position] not in settings.columns
+                ):
+                    self.labels[position] = replace(label, role=settings.direction)
+        return []
+
+    def _has_unit_column(self) -> bool:
+        return any(all(map(labels.meter_unit, texts)) for texts in self._texts.values() if texts)
+
+    def units(self, position: int) -> Sequence[str] | None:
+        """Return the cells of the column that holds the unit of a column's rows, if any."""
+        candidates = [
+            other
+            for other, texts in self._texts.items()
+            if any(map(labels.meter_unit, texts[:9]))
+            or (texts and headers.UNIT_COLUMN.fullmatch(split_words(self._grid.header[other])))
+        ]
+        following = [other for other in candidates if other > position]
+        return self._cells[(following or candidates)[0]] if candidates else None
+
+    def marked(self, position: int) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
+        """Return the rows that a quality column marks as estimated, and as without consumption."""
+        header, count = self._grid.header, len(self._grid.rows)
+        flags = [other for other in self._texts if _QUALITY.search(split_words(header[other]))]
+        if len(self.labels) > 1 and (len(flags) > 1 or self._grid.labels):
+            flags = [other for other in flags if other == position + 1]
+        is_estimated, is_zero = np.zeros(count, bool), np.zeros(count, bool)
+        for other in flags:
+            texts, is_substitute = self._texts[other], "ersatzwert" in header[other].casefold()
+            estimated = {text for text in texts if is_substitute or _ESTIMATED.search(text)}
+            zero = set(filter(headers.NO_CONSUMPTION.fullmatch, texts))
+            for mask, chosen in ((is_estimated, estimated), (is_zero, zero)):
+                if chosen:
+                    mask |= np.fromiter(map(chosen.__contains__, self._cells[other]), bool, count)
+        return is_estimated, is_zero
+
+    def groups(self) -> list[RowGroup]:
+        """Split the rows by meter and direction."""
+        rows = self._electricity_rows()
+        header, texts = self._grid.header, self._texts
+        flags = [p for p in texts if _QUALITY.search(split_words(header[p]))]
+        registers = [
+            position
+            for position in texts
+            if position not in flags and len(texts[position]) <= 50 and not self.is_table
+            if not _PERSON.search(split_words(header[position]))
+            if any(map(labels.role_of, texts[position]))
+        ]
+        register = max(registers, key=lambda p: len({*map(labels.role_of, texts[p])}), default=None)
+        keys = [
+            p
+            for p in texts
+            if p != register and texts[p] and _IDENTIFIER.search(split_words(header[p]))
+        ]
+        constant = [position for position in keys if len(texts[position]) == 1]
+        varying = [
+            position
+            for position in keys
+            if position not in constant
+            if not (constant and _SERIAL_NUMBER.fullmatch(split_words(header[position])))
+        ]
+        if not varying and register is None and self._times.repeats(rows):
+            varying = [p for p in texts if p not in flags and 1 < len(texts[p]) < len(rows)][:1]
+        points = [texts[p][0] for p in constant if METERING_POINT.fullmatch(texts[p][0])]
+        people = [texts[p][0] for p in constant if _PERSON.search(split_words(header[p]))]
+        key = max(varying, key=lambda position: len(texts[position]), default=None)
+        groups = []
+        for name, own in self._split(rows, key).items():
+            if key is not None and not name:
+                where = self._grid.location(key, self._grid.rows[own[0]][0])
+                raise InputError([Finding(where, "is empty", "name the meter of every row")])
+            identifier = "" if name else "".join(points[:1])
+            group = RowGroup(own, name or "".join(people[:1]), identifier)
+            groups += [group] if register is None else self._split_by_role(group, register)
+        return groups
+
+    def _split(self, rows: Integers, position: int | None) -> dict[str, Integers]:
+        if position is None:
+            return {"": rows}
+        cells = self._cells[position]
+        groups: dict[str, list[int]] = {}
+        for row in rows.tolist():
+            groups.setdefault(cells[row], []).append(row)
+        return {cell: np.array(own) for cell, own in groups.items()}
+
+    def _split_by_role(self, group: RowGroup, position: int) -> list[RowGroup]:
+        """Split the rows of a meter by direction, and by tariff register if their times repeat."""
+        by_cell = self._split(group.rows, position)
+        roles = {cell: labels.role_of(cell) for cell in by_cell}
+        groups = []
+        for role in dict.fromkeys(roles.values()):
+            parts = {cell: rows for cell, rows in by_cell.items() if roles[cell] == role}
+            rows = np.sort(np.concatenate(list(parts.values())))
+            if not role and {"import", "consumption"} & {*roles.values()}:
+                problem = f"has rows of {format_names(parts)}, which are not read"
+                self._context.diagnostics.add_warning(self._grid.location(position), problem)
+            elif len(parts) > 1 and self._times.repeats(rows):
+                groups += [
+                    replace(group, rows=own, role=role, part=labels.part_of(cell))
+                    for cell, own in parts.items()
+                ]
+            else:
+                groups.append(replace(group, rows=rows, role=role))
+        return groups
+
+    def _electricity_rows(self) -> Integers:
+        """Leave out the rows of gas and water, and all rows of a meter that counts volume."""
+        rows = self._rows
+        for position, texts in self._texts.items():
+            others = set(filter(_COMMODITIES.fullmatch, texts[:50]))
+            if not others or _PERSON.search(split_words(self._grid.header[position])):
+                continue
+            is_other = np.array([self._cells[position][row] in others for row in rows], bool)
+            for key in self._texts if others & {"m3", "m³"} else ():
+                if re.search(r"\bean\b", split_words(self._grid.header[key])):
+                    meters = np.array(self._cells[key])[rows]
+                    is_other |= np.isin(meters, np.unique(meters[is_other]))
+            where, problem = (
+                self._grid.location(position),
+                f"has rows of {format_names(sorted(others))}",
+            )
+            if is_other.all():
+                raise InputError([Finding(where, f"{problem}, and none of electricity")])
+            self._context.diagnostics.add_warning(where, f"{problem}, which are not read")
+            rows = rows[~is_other]
+        for position in self._texts:
+            if len(rows) < len(self._rows):
+                texts = dict.fromkeys(self._cells[position][row] for row in rows)
+                self._texts[position] = list(filter(None, texts))
+        return rows
+
+
+def _read_titles(grid: Grid) -> Label:
+    """Return the metering point, the direction and the unit that stand above the header."""
+    rows = [cells for _, cells in grid.titles]
+    phrases = [" ".join(cells) for cells in rows if sum(map(bool, cells)) <= 2]
+    for keys, values in zip(rows, rows[1:], strict=False):
+        if sum(map(bool, keys)) > 2:  # A row of keys has its values below it.
+            phrases += [f"{key} {value}" for key, value in zip(keys, values, strict=False)]
+    directions = [text for text in phrases if _DIRECTION_TITLE.search(split_words(text))]
+    roles = {labels.role_of(text) for text in directions or phrases} - {""}
+    units = {labels.unit_within(text) for text in phrases if not re.search(r"\d\s*kW", text)} - {""}
+    point = METERING_POINT.search(" ".join(phrases))
+    return Label(
+        " ".join(directions),
+        role=roles.pop() if len(roles) == 1 else "",
+        unit=units.pop() if len(units) == 1 else "",
+        identifier=point[0] if point else "",
+    )

@@ -1,0 +1,57 @@
+"""Find readings that are probably not true: glitches, and sensors that are dead or stuck."""
+
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.grid.network import Floats
+
+GLITCH_KW_MIN: Final = 45.0
+"""A household's connection of 3 x 63 A delivers less than this, so a charger is no glitch."""
+_GLITCH_FACTOR: Final = 10.0
+_GLITCH_SHARE_MAX: Final = 0.002
+_READINGS_MIN: Final = 20
+_DEAD_HOURS_MIN: Final = 24.0
+_DARK_HOURS_MIN: Final = 96.0
+"""A plant that yields nothing for this long counts as dead."""
+_IDLE_SHARE_MAX: Final = 0.05
+
+
+def find_glitches(power_kw: Floats) -> NDArray[np.bool_]:
+    """Mark a few readings that are far above all others, and above any household's power."""
+    sizes = np.nan_to_num(np.abs(power_kw))
+    if sizes.max(initial=0.0) <= GLITCH_KW_MIN or np.count_nonzero(sizes) < _READINGS_MIN:
+        return np.zeros(len(sizes), bool)
+    rare = max(4, int(_GLITCH_SHARE_MAX * len(sizes)))
+    usual = np.sort(sizes)[-min(rare, np.count_nonzero(sizes) // 4) - 1]
+    return np.asarray(sizes > max(GLITCH_KW_MIN, _GLITCH_FACTOR * usual))
+
+
+def find_dead_spans(activity: Floats, hours: float, *, is_plant: bool) -> NDArray[np.bool_]:
+    """Mark long runs of one value in a series that otherwise moves; ``hours`` is the interval.
+
+    ``activity`` is a meter's import plus its export. A load is hardly ever exactly zero or
+    constant for a day. A plant is zero every night, but seldom for days.
+    """
+    starts = np.flatnonzero(np.diff(activity, prepend=np.nan) != 0)
+    lengths = np.diff(starts, append=len(activity))
+    needed = np.where((activity[starts] == 0) & is_plant, _DARK_HOURS_MIN, _DEAD_HOURS_MIN)
+    is_dead = np.repeat(lengths * hours >= needed, lengths)
+    is_other = ~is_dead & ~np.isnan(activity)
+    if not is_dead.any() or is_other.sum() * hours < 2 * _DEAD_HOURS_MIN:
+        return np.zeros(len(activity), bool)
+    # A meter that often rests for hours, such as that of a charger, may also rest for days.
+    rests = np.repeat(lengths * hours >= (20 if is_plant else 4), lengths)
+    return np.asarray(is_dead & (rests[is_other].mean() <= _IDLE_SHARE_MAX))
+
+
+def looks_solar(kwh: Floats, hour_of_day: NDArray[np.int64]) -> bool:
+    """Return whether a series has no energy at night, and rises and falls with the sun."""
+    counts = np.bincount(hour_of_day[~np.isnan(kwh)], minlength=24)
+    profile = np.bincount(hour_of_day, np.nan_to_num(kwh), 24) / counts.clip(min=1)
+    peak, lit = int(profile.argmax()), np.flatnonzero(profile > 0.005 * profile.max())
+    if not counts.all() or not 9 <= peak <= 15 or not 5 <= len(lit) <= 18:
+        return False
+    is_one_arc = lit[-1] - lit[0] + 1 == len(lit) and lit[0] >= 3 and lit[-1] <= 21
+    return bool(is_one_arc and profile[lit[[0, -1]]].max() < 0.5 * profile[peak])

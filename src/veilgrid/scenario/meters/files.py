@@ -1,0 +1,78 @@
+"""Find the meter files among the paths that a user gives."""
+
+import re
+from collections.abc import Iterator, Sequence
+from os import PathLike
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters.settings import SETTINGS_FILE
+from veilgrid.tables.diagnostics import Diagnostics, format_names
+
+MeterSource: TypeAlias = "str | PathLike[str] | InputFile"
+_NOT_READINGS: Final = re.compile(
+    r"(tariffs?|prices|members|shares|addresses|readme)\.\w+|.*\.(pdf|md|toml|png|jpe?g|html?|docx?)",
+    re.IGNORECASE,
+)
+
+
+class MeterFiles:
+    """The files of some sources. They are loaded one at a time, because they may be many.
+
+    Attributes
+    ----------
+    settings
+        The files ``meters.toml`` in the given folders and beside the given files.
+    """
+
+    def __init__(
+        self, sources: "MeterSource | Sequence[MeterSource]", diagnostics: Diagnostics
+    ) -> None:
+        self._entries: dict[Path | InputFile, str] = {}
+        self.settings: list[InputFile] = []
+        folders: dict[Path, None] = {}
+        for source in [sources] if isinstance(sources, str | PathLike | InputFile) else sources:
+            if isinstance(source, InputFile) and source.name == SETTINGS_FILE:
+                self.settings.append(source)
+            elif isinstance(source, InputFile):
+                self._entries[source] = source.name
+            elif (path := Path(source).absolute()).is_dir():
+                self._entries |= _files_in(path, diagnostics)
+                folders[path] = None
+            else:
+                if path.name != SETTINGS_FILE:
+                    self._entries[path] = path.name
+                folders[path.parent] = None
+        names = list(self._entries.values())
+        for entry, name in self._entries.items():
+            if isinstance(entry, Path) and names.count(name) > 1:
+                self._entries[entry] = f"{entry.parent.name}/{entry.name}"
+        paths = [folder / SETTINGS_FILE for folder in folders]
+        self.settings += [_load(path, SETTINGS_FILE) for path in paths if path.is_file()]
+        if not self._entries:
+            where = format_names(folders) or "the readings"
+            raise InputError([Finding(where, "holds no meter file", "add CSV files or workbooks")])
+
+    def __iter__(self) -> Iterator[InputFile]:
+        for entry, name in self._entries.items():
+            yield entry if isinstance(entry, InputFile) else _load(entry, name)
+
+
+def _files_in(folder: Path, diagnostics: Diagnostics) -> dict[Path | InputFile, str]:
+    """Return the meter files in a folder and in its direct subfolders, with their names."""
+    paths = sorted([*folder.glob("[!.~]*"), *folder.glob("[!.~]*/[!.~]*")])
+    names = {path: path.relative_to(folder).as_posix() for path in paths if path.is_file()}
+    others = [path for path in names if _NOT_READINGS.fullmatch(path.name)]
+    if skipped := [names[path] for path in others if names[path] != SETTINGS_FILE]:
+        problem = f"has files that are not read as meter files: {format_names(skipped)}"
+        diagnostics.add_warning(folder.name, problem)
+    return {path: name for path, name in names.items() if path not in others}
+
+
+def _load(path: Path, name: str) -> InputFile:
+    try:
+        return InputFile(name, path.read_bytes())
+    except OSError as error:
+        raise InputError([Finding(name, f"cannot be read: {error.strerror}")]) from None

@@ -1,0 +1,231 @@
+"""What a header says about its column: the meter, the direction and the unit.
+
+The *role* of a column is one of the directions, or else ``consumption`` or ``generation``, which
+may have been measured behind the meter; ``ignore``; or empty if the header does not say. A *part*
+is a tariff register or a phase, which is added to the other parts.
+"""
+
+import re
+from dataclasses import dataclass, replace
+from typing import Final
+
+from veilgrid.scenario.downloads.time_columns import split_words
+from veilgrid.scenario.meters.layouts import Layout
+from veilgrid.tables.units import unit_of, unit_symbol
+
+_ROLE_WORDS: Final = {
+    "export": r"export(ed|s|ation|aci[oó]n|ada)?|return(ed)?|inject(ion|ie|ed)|inje[cç]\w+o|"
+    r"(netz|überschuss)?einspeis\w+|eingespeist|feedin|teruglever\w+|invoeding|immissioni|immessa|"
+    r"(rest)?(ü|ue)berschuss|vertid[ao]|excedentes?|r(ü|ue)ck(lieferung|speisung)|"
+    r"(rest)?netzlieferung",
+    "import": r"import(ed|s|ada)?|(rest|netz|restnetz|strom|energie)?bezug|bezogen|afname|offtake|"
+    r"pr[ée]l[èe]vement|soutirage|prelievi|prelevata|purchased|levering|drawn?|delivered",
+    "generation": r"produc(tion|ed|tie|ci[oó]n)|produktion|produzione|genera(tion|ted|ci[oó]n)|"
+    r"(gesamt|strom)?erzeugung|yield|ertrag|opwek(king)?",
+    "consumption": r"consum(ption|ed|o|i)|consommation|(gesamt|rest|strom|energie)?verbrauch|"
+    r"verbruik|usage|load|forbrug|förbrukning|kulutus",
+}
+_ROLE: Final = {role: re.compile(words) for role, words in _ROLE_WORDS.items()}
+_PHRASES: Final = (
+    (re.compile(r"(?<![^\W_])(fee?d[ _-]?in|to[ _]grid)(?![^\W_])", re.I), "export"),
+    (re.compile(r"(?<![^\W_])(from[ _]grid|grid[ _]consumption)(?![^\W_])", re.I), "import"),
+    (re.compile(r"(?<![^\W_])tari[ef]f?[ _]?(\d)\b", re.I), r"T\1"),
+)
+_GENERAL: Final = re.compile(
+    r"energ(y|ie|ia|ía|iemenge)|a[ct]?tiv[ea]|wirk\w*|val(ues?|eur|or)|(mess)?wert|waarde|volume|"
+    r"menge|state|power|leistung|total|gesamt|in|of|the|from|to|grid|netz|electric(ity)?|"
+    r"elektriciteit|stroo?m|real|gemessene?r?|lt|messung|registado|lastg\w+|lastprofil|vorschub|"
+    r"readings?|meter|net|first|mean|today|daily|einheitstarif|tari[ef]f?|sensor|demand|quantity|"
+    r"[km]?wh?"
+)
+_PLANT: Final = re.compile(r"pv|solar|photovoltai[ck]")
+_REGISTER: Final = re.compile(r"z(ä|ae)hlerstand|meterstand|cumulative|counter")
+_PART: Final = re.compile(
+    r"[tl][1-4]|[hn]t|h[pc]|dal|piek|(off)?peak|off|day|night|dag|nacht|low|high|normaa?l|laag|"
+    r"hoog|(hoch|nieder|laag|hoog)tarie?f|phase"
+)
+_RESIDUAL: Final = re.compile(r"\brest(netz|verbrauch|über)|\bP\.01\b", re.IGNORECASE)
+_OBIS: Final = re.compile(r"(?:\d-\d+:)?(?<![\d.])([12])\.(?:8|9|29)\.(\d)\b(?:\*255| [GP]\.01\b)?")
+METERING_POINT: Final = re.compile(
+    r"(?<![^\W_])(?:AT[\dX]{5}[\dA-Z]{20,30}|(?:CH|DE)\d{11}[\dA-Z]{20}|(?:ES|PT)\d{16}[\dA-Z]{2,4}|"
+    r"IT\d{3}E\d{8}|\d{18}|\d{14})(?![^\W_])"
+)
+_OTHER_QUANTITY: Final = re.compile(
+    r"\b(costs?|kosten|charges|price|preis|prijs|voltage|spannung|\w*temperatu+re?|temp|status|"
+    r"quality|qualität|ersatzwert|(max|min) k?[vw]|reactive|blind(energie|leistung|arbeit)|"
+    r"capacit(ive|ief)|induct(ive|ief)|frequency|serial|co2|soc|comments?|notes?|remarks?|"
+    r"bemerkung\w*|kommentar|anmerkung\w*|description|beschreibung|eigendeckung|eigenverbrauch|"
+    r"ideeller anteil|gemeinschaftsnutzung|self consumption|autoconsumo|g 0[23]r?|unnamed \d+)\b"
+)
+_OTHER_COMMODITY: Final = re.compile(
+    r"gas|water|wasser|current|id|index|row|nr|no|factor|duration|minutes|used|charged?|"
+    r"discharged?|battery"
+)
+_EQUIPMENT: Final = re.compile(r"pv|solar|anlage|plant|batter|speicher|wallbox|charger|pump|wind")
+_BRACKET: Final = re.compile(r"\s*[\[(（]\s*(?:in )?([^\[\]()（）]*?)\s*[\])）]")
+_BARE_UNIT: Final = re.compile(r"(?:^|[\s_,./]+)(?:in[ _])?([kmg]?wh?)$", re.IGNORECASE)
+_TOKEN: Final = re.compile(r"[^\W_]+")
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """The meaning of a column.
+
+    Attributes
+    ----------
+    text
+        The header without its unit.
+    name
+        The name of the meter; empty if the header names only a quantity.
+    identifier
+        The metering point in the header.
+    size_unit
+        The unit in a header such as ``Shop 5 kW``, which may also be the size of a plant.
+    is_residual
+        True for what remains after a grid operator has allocated a community's energy.
+    """
+
+    text: str
+    name: str = ""
+    role: str = ""
+    unit: str = ""
+    part: str = ""
+    identifier: str = ""
+    owner: str = ""
+    size_unit: str = ""
+    is_register: bool = False
+    is_residual: bool = False
+
+
+def meter_unit(text: str) -> str:
+    """Return the symbol of a unit of active energy or power; empty for any other text."""
+    unit = None if text.casefold().endswith("p") else unit_of(text.strip("[]()"))
+    return unit_symbol(unit) if unit and unit.kind in ("energy", "power") else ""
+
+
+def unit_within(text: str) -> str:
+    """Return the unit among the words of a text, if it has exactly one."""
+    words = _TOKEN.findall(text.replace("kilowatt-hours", "kWh"))
+    words += [match[0] for word in words if (match := re.search("(?<=[a-z])Kwh$", word))]
+    units = {meter_unit(word) for word in words} - {""}
+    return units.pop() if len(units) == 1 else ""
+
+
+def role_of(text: str) -> str:
+    """Return the role that a cell or a title names, or an empty string."""
+    if code := _OBIS.search(text):
+        return "import" if code[1] == "1" else "export"
+    for pattern, replacement in _PHRASES:
+        text = pattern.sub(replacement, text)
+    words = split_words(text).split()
+    return next((role for role, form in _ROLE.items() if any(map(form.fullmatch, words))), "")
+
+
+def is_general(word: str) -> bool:
+    """Return whether a word describes a quantity rather than a meter."""
+    forms = (_GENERAL, _REGISTER, *_ROLE.values())
+    return any(form.fullmatch(word) for form in forms)
+
+
+def is_plant(text: str) -> bool:
+    """Return whether a header names just photovoltaics, as ``PV power`` does."""
+    words = [word for word in split_words(text).split() if not _GENERAL.fullmatch(word)]
+    return bool(words) and all(map(_PLANT.fullmatch, words))
+
+
+def split_unit(header: str) -> Label:
+    """Separate a header from its unit. A unit of another quantity gives the role ``ignore``."""
+    for match in reversed(list(_BRACKET.finditer(header))):
+        text = f"{header[: match.start()]}{header[match.end() :]}".strip()
+        if unit := meter_unit(match[1]):
+            return Label(text, unit=unit)
+        is_other = unit_of(match[1]) and len(match[1]) > 1 and not match[1].endswith("p")
+        if is_other or re.fullmatch(r"°.*|m[3³]|[%V€]|Hz", match[1]):
+            return Label(text, role="ignore")
+    if match := _BARE_UNIT.search(header):
+        text, unit = header[: match.start()], meter_unit(match[1])
+        if not re.search(r"(?<![^\W_])\d+([.,]\d+)?$", text) or _OBIS.search(text):
+            return Label(text, unit=unit)
+        if not _EQUIPMENT.search(text.casefold()):
+            return Label(text, size_unit=unit)
+    return Label(header)
+
+
+def parse_label(header: str, layout: Layout) -> Label:
+    """Interpret a header."""
+    label = split_unit(header)
+    for pattern, role in layout.columns:
+        if re.search(pattern, header, re.IGNORECASE):
+            return Label(header, role=role, unit=label.unit or unit_within(header), part=header)
+    text = label.text
+    if label.role or _OTHER_QUANTITY.search(split_words(text)):
+        return replace(label, role="ignore")
+    role, code, point = role_of(text), _OBIS.search(text), METERING_POINT.search(text)
+    if re.search(r"\([\d.,]+ kWh\)$", text) and _is_quantity(stem := _BRACKET.sub("", text)):
+        label, text = replace(label, unit="kWh"), stem  # The brackets hold the column's total.
+    text = _OBIS.sub("", text)
+    for phrase, replacement in _PHRASES:
+        text = phrase.sub(replacement, text) if role else text
+    words = split_words(text).split()
+    label = replace(
+        label,
+        role=role,
+        part=code[0] if code and code[2] != "0" else "",
+        is_register=any(map(_REGISTER.fullmatch, words)),
+        is_residual=bool(_RESIDUAL.search(header)),
+    )
+    if point:
+        return replace(label, name=point[0], identifier=point[0])
+    if any(map(_OTHER_COMMODITY.fullmatch, words)) and all(
+        _OTHER_COMMODITY.fullmatch(word) or is_general(word) for word in words
+    ):
+        return replace(label, role="ignore")
+    if _is_quantity(text, has_role=bool(role)) or (code and label.is_residual):
+        parts = [word for word in words if _PART.fullmatch(word) or word in "abc"]
+        unit = label.unit or unit_within(text)
+        return replace(label, unit=unit, part=label.part or " ".join(parts))
+    if not role and not label.is_register:
+        return replace(label, name=label.text)
+    name, part = _split_name(text, role)
+    return replace(label, name=name, part=label.part or part)
+
+
+def _is_quantity(text: str, *, has_role: bool = False) -> bool:
+    """Return whether a header consists of general words only."""
+    text = re.sub(r"\([ABC]\)|(?<=phase)[ _]?[abc]\b|kilowatt-hours", "", text, flags=re.I)
+    words = split_words(re.sub(r"(?i)kwh", "kwh", text).replace("kwh", " kwh")).split()
+    specific = [word for word in words if not is_general(word)]
+    if has_role:
+        return all(_PART.fullmatch(word) or _PLANT.fullmatch(word) for word in specific)
+    return not specific or (len(specific) < len(words) and all(map(_PART.fullmatch, specific)))
+
+
+def _split_name(text: str, role: str) -> tuple[str, str]:
+    """Split a header such as ``anna import T1`` into the meter's name and the part."""
+    tokens = list(_TOKEN.finditer(re.sub(r"(?<=[a-z])(?=[A-Z])", "\0", text)))
+    markers = [_REGISTER, _ROLE["consumption"], *([_ROLE[role]] if role else [])]
+    words = [token[0].casefold() for token in tokens]
+    marked = [i for i, word in enumerate(words) if any(form.fullmatch(word) for form in markers)]
+    dropped, parts = set(marked), []
+    for index in range(max(marked, default=len(words)) + 1, len(words)):
+        if _PART.fullmatch(words[index]):
+            parts.append(words[index])
+        elif not _GENERAL.fullmatch(words[index]):
+            break
+        dropped.add(index)
+    for index in range(min(marked, default=0) - 1, 0, -1):
+        if words[index] not in ("grid", "energy", "active", "total", "netz"):
+            break
+        dropped.add(index)
+    name = tokens[0].string if tokens else ""
+    for index in sorted(dropped, reverse=True):
+        name = name[: tokens[index].start()] + name[tokens[index].end() :]
+    name = re.sub(r"[\[(][\s\0]*[\])]", "", name).replace("\0", "")
+    return " ".join(name.split()).strip(" _-–:,./"), " ".join(parts)
+
+
+def part_of(cell: str) -> str:
+    """Return the part that the name of a register stands for; empty if it is their total."""
+    code = _OBIS.search(cell)
+    is_total = code[2] == "0" if code else bool(re.search("total|gesamt", cell, re.IGNORECASE))
+    return "" if is_total else cell

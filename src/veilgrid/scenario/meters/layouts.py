@@ -1,0 +1,144 @@
+"""The known layouts of meter exports, as data.
+
+Most exports need no entry, because their headers say everything. An entry holds what a file does
+not say about itself, or names a shape other than one row for each time.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(frozen=True, kw_only=True)
+class Layout:
+    """What is known about the exports of one grid operator or product.
+
+    Attributes
+    ----------
+    signature
+        A pattern that is found in the first rows, whose cells are joined by semicolons.
+    shape
+        The name of a function in :data:`~veilgrid.scenario.meters.shapes.SHAPES`.
+    times
+        ``start`` or ``end``: the edge of its interval that a time marks.
+    unit, zone
+        The unit and the time zone, unless the file states them.
+    columns
+        Patterns of headers, each with the role of such a column; the first match applies. Columns
+        of the same role are added up.
+    is_empty_zero
+        True if an empty cell means that no energy is counted.
+    """
+
+    name: str
+    signature: str
+    shape: str = "table"
+    times: str = ""
+    unit: str = ""
+    zone: str = ""
+    columns: tuple[tuple[str, str], ...] = ()
+    is_empty_zero: bool = False
+
+
+GENERIC: Final = Layout(name="table", signature="")
+_VIENNA: Final = "Europe/Vienna"
+LAYOUTS: Final = (
+    Layout(
+        name="EDA",
+        signature=r"^Metering ?point ?ID;[\s\S]*^Metercode;",
+        shape="stacked header",
+        times="start",
+        unit="kWh",
+        zone=_VIENNA,
+        columns=(
+            (r"^CONSUMPTION (Gesamtverbrauch|.*1\.9\.0 G\.01$)", "import"),
+            (r"^GENERATION (Gesamte gemeinschaftliche Erzeugung|.*2\.9\.0 G\.01$)", "export"),
+            ("", "ignore"),
+        ),
+        is_empty_zero=True,
+    ),
+    Layout(
+        name="NEM12",
+        signature=r"^200;.*\n300;\d{8};",
+        shape="NEM12",
+        times="start",
+        zone="UTC+10",
+    ),
+    Layout(
+        name="Home Assistant energy",
+        signature=r"^entity_id;type;unit;",
+        shape="time columns",
+        times="start",
+        columns=(
+            (r"^grid_consumption\b", "import"),
+            (r"^grid_return\b", "export"),
+            (r"^solar_production\b", "generation"),
+            ("", "ignore"),
+        ),
+    ),
+    Layout(name="TINETZ", signature=r"^DATE_FROM;DATE_TO;VALUE", shape="blocks", zone=_VIENNA),
+    Layout(name="Netz NÖ", signature=r"^Messzeitpunkt;", times="end", zone=_VIENNA),
+    Layout(name="Stromnetz Graz", signature=r"^Ablesezeitpunkt;Z", times="end", unit="kWh"),
+    Layout(name="Linz Netz", signature=r"^Datum von;Datum bis;.*;Ersatzwert", zone=_VIENNA),
+    Layout(name="Ebner Strom", signature=r"^Zeitstempel String;Obis", times="end", zone=_VIENNA),
+    Layout(name="IKB", signature=r"^Datum;AT0051\w+ ab ", times="end", unit="kWh"),
+    Layout(
+        name="Austrian load profile",
+        signature=r"^Lastprofil\b[\s\S]*^Datum;Daten 1$|^Datum;AT\w{31} - .* \(IME",
+        unit="kWh",
+        zone=_VIENNA,
+    ),
+    Layout(
+        name="Fluvius",
+        signature=r";EAN[ -]?(code)?;Meter;Meter ?type;Register;Volume;",
+        zone="Europe/Brussels",
+    ),
+    Layout(name="Enedis", signature=r"^Horodate;Valeur", times="end"),
+    Layout(name="E-REDES", signature=r"^Contador;Data;Hora;", times="end", zone="Europe/Lisbon"),
+    Layout(name="Enel", signature=r"^Giorno;00:00-00:15;", unit="kWh", zone="Europe/Rome"),
+    Layout(name="ENGIE", signature=r"^Datum;EAN;Verbruik;Type;Piek", unit="kWh"),
+    Layout(name="SlimmeMeterPortal", signature=r"^datum_tijd;levering_", times="end", unit="kWh"),
+    Layout(
+        name="DSMR-reader",
+        signature=r";Electricity ?1\b.*;Electricity ?2\b",
+        unit="kWh",
+        columns=(
+            (r"^Electricity ?[12][ _]Returned", "export"),
+            (r"^Electricity ?[12]\b", "import"),
+        ),
+    ),
+    Layout(
+        name="Shelly EM",
+        signature=r"^Date/time UTC;Active energy Wh",
+        columns=(("^Active energy", "import"), ("^Returned energy", "export")),
+    ),
+    Layout(
+        name="P1 monitor",
+        signature=r"^TIMESTAMP;VERBR_KWH_181;",
+        unit="kWh",
+        columns=((r"_18[12]$", "import"), (r"_28[12]$", "export"), ("", "ignore")),
+    ),
+)
+ZONE_OF_METERING_POINT: Final = {
+    "AT": _VIENNA,
+    "CH": "Europe/Zurich",
+    "DE": "Europe/Berlin",
+    "IT": "Europe/Rome",
+}
+"""Countries with one time zone, by the prefix of their metering points."""
+UNSUPPORTED: Final = (
+    (r"\A\s*UN[AB][:+]", "an EDIFACT message, such as MSCONS"),
+    (r"\A\s*<[\s\S]*(espi|IntervalReading)", "Green Button XML"),
+    (r"\A\s*<[\s\S]*ValidatedMeteredData", "SDAT-CH XML"),
+    (r"\A\s*<[\s\S]*ConsumptionRecord", "ebUtilities XML"),
+    (r"(?i)\A\s*<(!doctype )?html", "a web page"),
+    (r"\A\s*<[?!\w]", "XML"),
+)
+"""Patterns of the formats that are recognised but not read, with their names."""
+
+
+def find_layout(first_rows: str) -> Layout:
+    """Return the layout whose signature is in the first rows of a file."""
+    flags = re.IGNORECASE | re.MULTILINE
+    matches = (layout for layout in LAYOUTS if re.search(layout.signature, first_rows, flags))
+    return next(matches, GENERIC)

@@ -1,0 +1,103 @@
+"""Name the meters of files whose headers name none, and join the files of one meter."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from veilgrid.scenario.downloads.time_columns import split_words
+from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.labels import METERING_POINT, is_general, meter_unit, role_of
+from veilgrid.tables.encoding import fold_name, normalise_text
+
+_EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xls[xm]?|ods|gz|json))+$", re.IGNORECASE)
+_DATE: Final = re.compile(
+    r"(?<!\d)(20\d\d([-_.]?[01]\d([-_.]?[0-3]\d)?|[-_ ]?q[1-4])|[0-3]\d[-.][01]\d[-.]20\d\d)(?!\d)"
+    r"|(?<=[^\W\d][-_ ])20[1-4]\d(?!\d)| \(\d\)$",
+    re.IGNORECASE,
+)
+_DOWNLOAD: Final = re.compile(r"download|data|daten|csv")
+
+
+def name_of_file(file: str) -> str:
+    """Return a file's name without dates, units and words for what any meter file holds.
+
+    If nothing remains, the name of its folder is tried. The result may be empty.
+    """
+    for text in reversed(_EXTENSIONS.sub("", normalise_text(file)).split("/")):
+        pieces = re.split(r"([\W_]+)", _DATE.sub("", text).strip(" _-."))
+        for end in (-1, 0):
+            while pieces and _is_filler(pieces[end]):
+                if len(pieces) == 3 and end == 0 and len(pieces[2]) <= 3:
+                    break  # "meter 7" is a name.
+                pieces = pieces[:-2] if end else pieces[2:]
+        if pieces:
+            return "".join(pieces)
+    return ""
+
+
+def _is_filler(word: str) -> bool:
+    lower = word.casefold()
+    return not word or (
+        len(word) > 1
+        and (is_general(lower) or bool(_DOWNLOAD.fullmatch(lower)) or bool(meter_unit(word)))
+    )
+
+
+def _role_of_file(file: str, files: Sequence[str]) -> str:
+    """Return the role in a file's name. ``export`` also means a download, unless it has a twin."""
+    name = _EXTENSIONS.sub("", file.rpartition("/")[2])
+    role = role_of(re.sub(r"(?i)export(ed)?", "", name))
+    twin = re.sub(r"(?i)export", "import", file).casefold()
+    if (
+        "export" in split_words(name)
+        and twin != file.casefold()
+        and twin in map(str.casefold, files)
+    ):
+        return "export"
+    return role
+
+
+def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
+    """Return the channels of each meter, by its name."""
+    by_file: dict[str, list[Channel]] = {}
+    for channel in channels:
+        by_file.setdefault(channel.file, []).append(channel)
+    stems: dict[str, str] = {}
+    points: dict[str, str] = {}
+    for file, own in by_file.items():
+        names = {(channel.label.name, channel.label.identifier) for channel in own}
+        name, point = min(names)
+        if len(names) == 1 and (name in ("", point) or own[0].settings.name):
+            in_name = METERING_POINT.search(file)
+            stems[file], points[file] = name_of_file(file), point or (in_name[0] if in_name else "")
+    meters: dict[str, list[Channel]] = {}
+    spellings: dict[str, str] = {}
+    for file, own in by_file.items():
+        for channel in own:
+            label = channel.label
+            name = label.name or label.identifier
+            if file in stems:
+                name = channel.settings.name or _name_of_export(file, stems, points, by_file)
+                name = spellings.setdefault(fold_name(name), name)
+                role = label.role or (_role_of_file(file, list(by_file)) if len(own) == 1 else "")
+                label = replace(label, identifier=points[file], role=role)
+            meters.setdefault(name or name_of_file(file), []).append(replace(channel, label=label))
+    return meters
+
+
+def _name_of_export(
+    file: str, stems: dict[str, str], points: dict[str, str], by_file: dict[str, list[Channel]]
+) -> str:
+    """Prefer the file's name, unless it does not go with exactly one metering point."""
+    stem, point = stems[file], points[file]
+    if not point:
+        return stem or _EXTENSIONS.sub("", _DATE.sub("", file)).strip(" _-.") or "meter"
+    role = by_file[file][0].label.role
+    is_unique = all(
+        (stems[other] == stem) == (points[other] == point)
+        or (points[other] != point and by_file[other][0].label.role != role)
+        for other in stems
+        if points[other]
+    )
+    return stem if stem and is_unique and point not in stem else point

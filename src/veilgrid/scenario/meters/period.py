@@ -1,0 +1,146 @@
+"""Find the period and the intervals that meter files cover."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from typing import Final
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.meters.axis import ZONE_ADVICE, Context, zone_of_offsets
+from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.times import DAY, format_instant, is_midnight, moment_of, usual_step
+from veilgrid.tables.diagnostics import format_names
+
+_INTERVALS_MAX: Final = 600_000
+_LOG_STEP: Final = 15
+"""The interval length in minutes for logs whose rows are not whole minutes apart."""
+_ZONE_EXAMPLE: Final = "name the local time zone with --zone, for example Europe/Vienna"
+
+
+def local_zone(context: Context, source: str) -> tzinfo:
+    """Return the local time zone: that of the options, or else the one that the files state.
+
+    Raises
+    ------
+    InputError
+        If only some of the files relate their times to UTC.
+    """
+    if context.zone:
+        return context.zone
+    zones = [zone for zone in context.file_zones.values() if zone]
+    if zones and (unknown := [file for file, zone in context.file_zones.items() if not zone]):
+        problem = "has times without an offset from UTC, unlike other files"
+        raise InputError([Finding(format_names(unknown), problem, _ZONE_EXAMPLE)])
+    if context.offsets:
+        return zone_of_offsets(context.offsets)
+    local = [zone for zone in zones if zone != UTC]
+    if zones and not local:
+        problem = "has times in UTC, so days and times of day are those of UTC"
+        context.diagnostics.add_warning(source, problem, _ZONE_EXAMPLE)
+    return local[0] if local else UTC
+
+
+def check_steps(channels: Sequence[Channel], minutes_max: int) -> None:
+    """Reject files whose readings are too long, such as daily sums."""
+    findings = []
+    for channel in channels:
+        lengths = (channel.ends - channel.begins)[~np.isnan(channel.kwh)]
+        step = float(np.median(lengths)) if len(lengths) else channel.step
+        if step > minutes_max:
+            problem = f"has a {'row' if step == channel.step else 'reading'} every {step:g} minutes"
+            advice = f"download readings with intervals of 1 to {minutes_max} minutes"
+            findings.append(Finding(channel.file, problem, advice))
+    if findings:
+        raise InputError(dict.fromkeys(findings))
+
+
+def infer_horizon(
+    meters: Mapping[str, Sequence[Channel]],
+    days: tuple[date | None, date | None],
+    zone: tzinfo,
+    source: str,
+    context: Context,
+) -> Horizon:
+    """Return the intervals that the files span, or those from the first to the last day.
+
+    The interval length is the one that most meters have.
+    """
+    steps = Counter(_step(own[0]) for own in meters.values())
+    step = min(steps, key=lambda step: (-steps[step], step))
+    spans = {name: _span(own) for name, own in meters.items()}
+    (early, start), (late, end) = (
+        extreme(((name, span[edge]) for name, span in spans.items()), key=lambda pair: pair[1])
+        for edge, extreme in enumerate((min, max))
+    )
+    first, last = (f"{moment_of(instant, zone):%Y-%m-%d}" for instant in (start, end - 1))
+    common = max(span[0] for span in spans.values()), min(span[1] for span in spans.values())
+    is_open = (days[0] is None and common[0] - start >= DAY) or (
+        days[1] is None and end - common[1] >= DAY
+    )
+    if is_open and not context.options.allows_gaps:
+        problem = f"cover different periods, between {first} ({early}) and {last} ({late})"
+        advice = "choose the period with --from and --to"
+        if common[1] - common[0] >= DAY:
+            advice += "; all cover " + " to ".join(format_instant(t, zone) for t in common)
+        raise InputError([Finding(source, problem, advice)])
+    is_utc = zone == UTC and not context.zone and any(context.file_zones.values())
+    if is_utc and start % DAY and (end - start >= 7 * DAY or (end - start) % DAY == 0):
+        problem = f"has times in UTC and begins at {format_instant(start, UTC)}, not at midnight"
+        raise InputError([Finding(source, problem, _ZONE_EXAMPLE)])
+    begin = _midnight(days[0], zone) if days[0] else _round(start, step, zone, meters)
+    stop = _midnight(days[1] + timedelta(days=1), zone) if days[1] else end
+    count = int(-((begin - stop) // step))
+    if not 0 < count <= _INTERVALS_MAX or begin >= end or stop <= start:
+        problem = f"has readings from {first} to {last}, which do not give a period"
+        raise InputError([Finding(source, problem, "check the dates, --from and --to")])
+    return Horizon(
+        start=moment_of(begin, zone).isoformat(),
+        interval_minutes=step,
+        interval_count=count,
+        time_zone=getattr(zone, "key", ""),
+    )
+
+
+def _step(channel: Channel) -> int:
+    """Return the interval length that suits a channel."""
+    is_regular = (
+        np.mean(np.diff(channel.begins) == usual_step(channel.begins)) > 0.5
+        if len(channel.begins) > 1
+        else True
+    )
+    return int(channel.step) if channel.step % 1 == 0 and is_regular else _LOG_STEP
+
+
+def _round(start: float, step: int, zone: tzinfo, meters: Mapping[str, Sequence[Channel]]) -> float:
+    """Begin where the rows do, or at a whole interval of the clock if they are of other lengths."""
+    is_even = all(_step(own[0]) == own[0].step == step for own in meters.values())
+    offset = moment_of(start, zone).utcoffset() or timedelta()
+    return start if is_even else start - (start + offset / timedelta(minutes=1)) % step
+
+
+def _span(channels: Sequence[Channel]) -> tuple[float, float]:
+    return min(float(c.begins[0]) for c in channels), max(float(c.ends[-1]) for c in channels)
+
+
+def _midnight(day: date, zone: tzinfo) -> float:
+    return datetime.combine(day, time(), zone).timestamp() / 60
+
+
+def check_coverage(channels: Sequence[Channel], horizon: Horizon, source: str) -> list[Finding]:
+    """Report the beginning or the end of the period if no file reaches it."""
+    start, step = horizon.local_time(0).timestamp() / 60, horizon.interval_minutes
+    first, last = _span(channels)
+    begins = start + step * np.arange(horizon.interval_count)
+    absent = begins[(begins + step <= first) | (begins >= last)]
+    if not len(absent):
+        return []
+    names = format_names(format_instant(instant, horizon.zone) for instant in absent[:10_000])
+    present = horizon.interval_count - len(absent)
+    problem = f"{present} of {horizon.interval_count} intervals are present, missing: {names}"
+    advice = "add the readings of the whole period; a row with a time and empty cells is estimated"
+    if not horizon.time_zone and not is_midnight(first, horizon.zone):
+        advice += f"; {ZONE_ADVICE}"
+    return [Finding(source, problem, advice)]

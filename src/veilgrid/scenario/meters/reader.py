@@ -1,0 +1,129 @@
+"""Read meter files into meters on one time axis. docs/meter-files.md describes the files."""
+
+from collections.abc import Sequence
+from datetime import date, tzinfo
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters import period
+from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
+from veilgrid.scenario.meters.axis import Context
+from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
+from veilgrid.scenario.meters.files import MeterFiles, MeterSource
+from veilgrid.scenario.meters.labels import meter_unit
+from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
+from veilgrid.scenario.meters.naming import group_by_meter
+from veilgrid.scenario.meters.settings import FileSettings, read_sections, settings_of
+from veilgrid.scenario.meters.shapes import read_grids
+from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
+
+
+def read_meters(
+    sources: "MeterSource | Sequence[MeterSource]",
+    options: MeterOptions,
+    diagnostics: Diagnostics,
+    *,
+    first_day: date | None = None,
+    last_day: date | None = None,
+    horizon: Horizon | None = None,
+) -> MeterData:
+    """Read a file, several files or a folder. Warnings go to ``diagnostics``.
+
+    The time axis is ``horizon`` if it is given. Otherwise it reaches from ``first_day`` to
+    ``last_day``, by default as far as the files do, in the intervals that most meters have.
+
+    Raises
+    ------
+    InputError
+        If a file cannot be read or is ambiguous. The errors of all files are listed.
+    """
+    own = Diagnostics()
+    zone = _check_options(options, own) or (horizon.zone if horizon else None)
+    context = Context(
+        options=options, diagnostics=own, zone=zone, horizon=horizon, first_day=first_day
+    )
+    files = MeterFiles(sources, own)
+    sections = [section for file in files.settings for section in read_sections(file, own)]
+    _raise_errors(own)
+    channels: list[Channel] = []
+    for file in files:
+        try:
+            channels += _read_file(file, settings_of(sections, file.name), context)
+        except InputError as error:
+            own.errors += error.findings
+    _raise_errors(own)
+    names = list(dict.fromkeys(channel.file for channel in channels))
+    source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
+    period.check_steps(
+        channels, max(options.minutes_max, horizon.interval_minutes if horizon else 0)
+    )
+    by_meter = group_by_meter(channels)
+    if horizon is None:
+        zone = period.local_zone(context, source)
+        horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)
+    _report_faults(context, horizon)
+    if not options.allows_gaps and not own.errors:
+        own.errors += period.check_coverage(channels, horizon, source)
+    _raise_errors(own)
+    del channels
+    assembler = Assembler(horizon, options, own)
+    settings = {name: group[0].settings for name, group in by_meter.items()}
+    meters = {name: assembler.build(name, by_meter.pop(name)) for name in settings}
+    for name in find_main_meters(meters, settings, options, own):
+        del meters[name]
+    _raise_errors(own)
+    warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
+    diagnostics.warnings += merge_repeated_findings(own.warnings)
+    is_zone_known = all(context.file_zones.values())
+    return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
+
+
+def _read_file(file: InputFile, settings: FileSettings, context: Context) -> list[Channel]:
+    unit, option = unit_of_file(file), meter_unit(context.options.unit)
+    if unit and option and unit != option:
+        problem = f"is {option}, but is not used because the name of {file.name} states {unit}"
+        context.diagnostics.add_warning("--unit", problem, "rename the file if its name is wrong")
+    return [
+        channel
+        for grid in read_grids(file, context.diagnostics)
+        for channel in TableReader(grid, unit, settings, context).channels()
+    ]
+
+
+def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | None:
+    """Report invalid options, and return the time zone."""
+    if options.unit and not meter_unit(options.unit):
+        advice = "give a unit of energy or power, such as kWh"
+        diagnostics.add_error("--unit", f"is {options.unit!r}", advice)
+    if options.direction not in ("", *DIRECTIONS):
+        advice = f"choose one of {', '.join(DIRECTIONS)}"
+        diagnostics.add_error("--direction", f"is {options.direction!r}", advice)
+    try:
+        return ZoneInfo(options.zone) if options.zone else None
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        problem = f"is {options.zone!r}, which is not a known time zone"
+        diagnostics.add_error("--zone", problem, "for example Europe/Vienna")
+        return None
+
+
+def _report_faults(context: Context, horizon: Horizon) -> None:
+    """Turn the faults within the period into errors."""
+    start = horizon.local_time(0).timestamp() / 60
+    context.diagnostics.errors += [
+        Finding(fault.where, fault.problem, fault.advice)
+        for fault in context.faults
+        if np.isnan(fault.instant)
+        or (
+            fault.instant < start + horizon.minutes
+            and (fault.instant >= start or fault.end > start)
+        )
+    ]
+
+
+def _raise_errors(diagnostics: Diagnostics) -> None:
+    if diagnostics.errors:
+        raise InputError(merge_repeated_findings(diagnostics.errors))

@@ -1,0 +1,353 @@
+"""Turn a file of any shape into plain tables with one header and one row for each time."""
+
+import io
+import re
+import zipfile
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import pairwise
+from typing import Final
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
+from veilgrid.scenario.meters.labels import Label, meter_unit, parse_label
+from veilgrid.scenario.meters.layouts import UNSUPPORTED, Layout, find_layout
+from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
+from veilgrid.tables.diagnostics import Diagnostics, format_names
+from veilgrid.tables.reader import HeaderMatcher, TableSchema, parse_quantity, read_sheet
+from veilgrid.tables.units import unit_of
+from veilgrid.tables.workbook import is_legacy_workbook, is_workbook, read_sheets
+
+_MATCHER: Final = HeaderMatcher(
+    TableSchema(required=(), optional=TIME_COLUMNS, aliases=TIME_ALIASES)
+)
+_CLOCK: Final = re.compile(r"\d\d?:\d\d(:00)?( ?[-–] ?\d\d?:\d\d(:00)?)?")
+_HOUR_NUMBER: Final = re.compile(r"(?:h|hour|hora|stunde)? ?0?(\d\d?)", re.IGNORECASE)
+_DAY_COLUMNS_MIN: Final = 23
+
+
+@dataclass(frozen=True, kw_only=True)
+class Grid:
+    """A plain table of a file.
+
+    Attributes
+    ----------
+    titles
+        The rows above the header, and the notes between it and the data.
+    units
+        The row of units, or empty.
+    labels
+        The meaning of columns whose header alone does not give it, by position.
+    """
+
+    file: str
+    layout: Layout
+    separator: str
+    header: list[str]
+    header_line: int
+    rows: list[NumberedRow] = field(repr=False)
+    titles: list[NumberedRow] = field(default_factory=list)
+    units: Sequence[str] = ()
+    labels: dict[int, Label] = field(default_factory=dict)
+
+    def location(self, position: int, line: int = 0) -> str:
+        """Name a cell, by default that of the header."""
+        return f"{self.file} row {line or self.header_line}, column {self.header[position]}"
+
+
+def read_grids(file: InputFile, diagnostics: Diagnostics) -> list[Grid]:
+    """Return the tables of readings in a file.
+
+    Raises
+    ------
+    InputError
+        If the file is in a format that is not supported, or holds no such table.
+    """
+    sheet = _choose_sheet(file.name, _read_sheets(file, diagnostics), diagnostics)
+    layout = _layout_of(sheet)
+    return SHAPES[layout.shape](file.name, sheet, layout, diagnostics)
+
+
+def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
+    own = Diagnostics()
+    data = decompress(file.name, file.data, own)
+    sheets: list[Sheet] = []
+    if data is not None:
+        _reject_unsupported(file.name, data)
+        if is_workbook(data) or is_legacy_workbook(data):
+            sheets = read_sheets(file.name, data, own)
+        elif sheet := read_sheet(file.name, data, _MATCHER, own, allows_json=True):
+            sheets = [sheet]
+    if own.errors or not sheets:
+        raise InputError(own.errors or [Finding(file.name, "is empty")])
+    diagnostics.warnings += own.warnings
+    return sheets
+
+
+def _reject_unsupported(file: str, data: bytes) -> None:
+    advice = "download the readings as CSV or as a workbook"
+    if is_workbook(data) and zipfile.is_zipfile(stream := io.BytesIO(data)):
+        try:
+            names = zipfile.ZipFile(stream).namelist()
+        except (zipfile.BadZipFile, ValueError, NotImplementedError):
+            return  # The reader of workbooks reports the damage.
+        if not {"[Content_Types].xml", "mimetype"} & set(names):
+            problem = f"is a zip archive of {format_names(names)}"
+            advice = "unpack it; XML is not supported" if ".xml" in problem else "unpack it"
+            raise InputError([Finding(file, problem, advice)])
+    start = data[:20_000].replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe").decode("latin-1")
+    for pattern, name in UNSUPPORTED:
+        if re.search(pattern, start):
+            raise InputError([Finding(file, f"is {name}, which is not supported", advice)])
+
+
+def _layout_of(sheet: Sheet) -> Layout:
+    rows = sheet.rows[:HEADER_SEARCH_ROWS]
+    return find_layout("\n".join(";".join(cells[:20]).rstrip(";") for _, cells in rows))
+
+
+def _choose_sheet(file: str, sheets: list[Sheet], diagnostics: Diagnostics) -> Sheet:
+    """Return the first sheet of a known layout, or else the only one with times."""
+    if len(sheets) == 1:
+        return sheets[0]
+    stacked = [sheet for sheet in sheets if _layout_of(sheet).shape == "stacked header"]
+    dated = [sheet for sheet in sheets if _first_data_row(sheet.rows) is not None]
+    longest = max((len(sheet.rows) for sheet in dated), default=0)
+    candidates = stacked[:1] or [sheet for sheet in dated if 20 * len(sheet.rows) > longest]
+    if len(candidates) > 1:
+        names = format_names(sheet.name for sheet in candidates)
+        advice = "save each sheet that is needed as a file of its own"
+        raise InputError([Finding(file, f"has readings in each of the sheets {names}", advice)])
+    chosen = (candidates or sheets)[0]
+    diagnostics.add_warning(file, f"is read from sheet {chosen.name}; others are not")
+    return chosen
+
+
+def _first_data_row(rows: Sequence[NumberedRow]) -> int | None:
+    """Return the index of the first row with a number that begins a run of dated rows."""
+    start = [cells for _, cells in rows[:HEADER_SEARCH_ROWS]]
+    dated = [
+        {position for position, cell in enumerate(cells[:20]) if is_time(cell)}
+        if not cells[0].startswith("#")
+        else set()
+        for cells in start
+    ]
+    for length in (3, 2, 1):
+        for index in range(len(start)):
+            if set.intersection(*dated[index : index + length]) and not _is_header(start[index]):
+                # Rows before the run are data too if they have a time and a number.
+                while (
+                    index > 1 and _has_number(start[index - 1]) and dated[index - 2] & dated[index]
+                ):
+                    index -= 2
+                if index > 1 and dated[index - 1] & dated[index] and _has_number(start[index - 1]):
+                    index -= 1
+                return index
+    return None
+
+
+def _is_header(cells: Sequence[str]) -> bool:
+    """Return whether a row with times is a header or a title, such as ``Start date, 1.6.2026``."""
+    if sum(bool(_CLOCK.fullmatch(cell)) for cell in cells) >= _DAY_COLUMNS_MIN:
+        return True
+    return (
+        cells[0][:1].isalpha()
+        and not is_time(cells[0])
+        and sum(map(bool, cells)) == 2
+        and (":" not in "".join(cells[1:]))
+    )
+
+
+def _has_number(cells: Sequence[str]) -> bool:
+    return any(parse_quantity(cell)[0] >= 0 for cell in cells[:20] if not is_time(cell))
+
+
+def _is_units_row(cells: Sequence[str]) -> bool:
+    texts = [cell.strip("[]()") for cell in cells[1:] if cell not in ("", "-")]
+    is_unit = [unit_of(text) is not None for text in texts]
+    return any(map(meter_unit, texts)) and 2 * sum(is_unit) > len(texts)
+
+
+def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+    """Locate the header of a table; unfold it if it has a column for each time of day."""
+    rows = sheet.rows
+    first = _first_data_row(rows)
+    if first is None:
+        index = _MATCHER.find_header_row(rows)[0]
+        first = index + 1 + (index + 1 < len(rows) and _is_units_row(rows[index + 1][1]))
+    if first == 0:
+        advice = "add a first row such as time,import [kWh]"
+        raise InputError([Finding(f"{file} row {rows[0][0]}", "is not a header", advice)])
+    has_units = (
+        first > 1
+        and _is_units_row(rows[first - 1][1])
+        and not (
+            rows[first - 1][1][0]
+            and sum(map(bool, rows[first - 2][1])) < sum(map(bool, rows[first - 1][1]))
+        )
+        and not _MATCHER.find_header_row(rows[first - 1 : first])[1][1]
+    )
+    above = range(first - has_units)
+    wide = [i for i in above if sum(map(bool, rows[i][1])) > 1 or any(rows[i][1][1:])]
+    index = max([i for i in wide if not rows[i][1][0].startswith("#")] or wide or above)
+    if (
+        _has_number(rows[index][1])
+        and index
+        and any(_MATCHER.find_header_row(rows[index - 1 : index])[1])
+        and not any(_MATCHER.find_header_row(rows[index : index + 1])[1])
+    ):
+        index, first = index - 1, index  # The first row of data has a time that cannot be read.
+    grid = Grid(
+        file=file,
+        layout=layout,
+        separator=sheet.separator,
+        header=rows[index][1],
+        header_line=rows[index][0],
+        rows=rows[first:],
+        titles=[rows[i] for i in above if i != index and i < first],
+        units=rows[first - 1][1] if has_units else (),
+    )
+    return [_unfold_days(grid, diagnostics)]
+
+
+def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
+    """Give each cell of a table with one row for each day a row of its own."""
+    times = {i: cell for i, cell in enumerate(grid.header) if _CLOCK.fullmatch(cell)}
+    title = "time"
+    if len(times) < _DAY_COLUMNS_MIN:
+        matches = {i: _HOUR_NUMBER.fullmatch(cell) for i, cell in enumerate(grid.header)}
+        times, title = {i: match[1] for i, match in matches.items() if match}, "hour"
+        has_clock = any(":" in cell.removesuffix("T00:00") for _, c in grid.rows[:3] for cell in c)
+        is_day = list(map(int, times.values())) in [
+            [*range(a, b)] for a, b in ((0, 24), (1, 25), (1, 26))
+        ]
+        if has_clock or not is_day:
+            return grid
+    keys = list(range(min(times)))
+    for line, cells in grid.rows:
+        if any(cells[len(grid.header) :]):
+            problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+            advice = "download the day on which the clocks change with one row for each interval"
+            diagnostics.add_error(f"{grid.file} row {line}", problem, advice)
+    rows = [
+        (line, [*cells[: len(keys)], time, cells[position]])
+        for line, cells in grid.rows
+        for position, time in times.items()
+        if position < len(cells) and (cells[position] or title == "time")
+    ]
+    header = [*grid.header[: len(keys)], title, "value"]
+    return replace(grid, header=header, rows=rows, units=())
+
+
+def _blocks(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+    """Separate tables that stand side by side. Daily sums give way to shorter intervals."""
+    (grid,) = _table(file, sheet, layout, diagnostics)
+    edges = [i for i, cell in enumerate(grid.header) if cell == grid.header[0]]
+
+    def cut(rows: list[NumberedRow], begin: int, end: int) -> list[NumberedRow]:
+        return [(line, cells[begin:end]) for line, cells in rows if any(cells[begin:end])]
+
+    blocks = [
+        replace(
+            grid,
+            header=grid.header[begin:end],
+            rows=cut(grid.rows, begin, end),
+            titles=cut(grid.titles, begin, end),
+        )
+        for begin, end in pairwise([*edges, len(grid.header)])
+    ]
+    fine = [block for block in blocks if any("00:00" not in c[0] for _, c in block.rows[:9])]
+    if fine and len(fine) < len(blocks):
+        diagnostics.add_warning(file, "also has daily sums, which are not read")
+    return fine or blocks
+
+
+def _time_columns(file: str, sheet: Sheet, layout: Layout, _: Diagnostics) -> list[Grid]:
+    """Transpose a table with a row for each series and a column for each time."""
+    (line, header), *series = sheet.rows
+    first = next((i for i, cell in enumerate(header) if is_time(cell)), len(header))
+    padded = [[*cells, *[""] * len(header)] for _, cells in series]
+    titles = [f"{cells[1]} {cells[0]} [{cells[2]}]" for cells in padded]
+    rows = [(line, [header[i], *(cells[i] for cells in padded)]) for i in range(first, len(header))]
+    header = ["time", *titles]
+    return [
+        Grid(file=file, layout=layout, separator=",", header=header, header_line=line, rows=rows)
+    ]
+
+
+def _stacked_header(
+    file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics
+) -> list[Grid]:
+    """Read the header rows of an EDA workbook, which name each column's meter and quantity."""
+    first = next((i for i, (_, c) in enumerate(sheet.rows) if is_time(c[0])), len(sheet.rows))
+    stack = {re.sub(r"\W", "", c[0]).casefold(): (line, c) for line, c in sheet.rows[:first]}
+    line, points = stack["meteringpointid"]
+    owners, directions, codes = (
+        [*stack.get(key, (0, []))[1], *[""] * len(points)]
+        for key in ("name", "energydirection", "metercode")
+    )
+    header, labels = ["time", *[""] * (len(points) - 1)], {}
+    for position, point in enumerate(points[1:], 1):
+        label = parse_label(f"{directions[position]} {codes[position]}".strip(), layout)
+        if point not in ("", "MM", "TOTAL") and label.role != "ignore":
+            header[position] = point
+            labels[position] = replace(label, name=point, part="", owner=owners[position])
+        elif point == "MM" and position - 1 in labels:
+            header[position] = "quality"
+    if unread := sorted({*points[1:]} - {*header, "", "MM", "TOTAL"}):
+        problem = f"has no metered consumption or generation of {format_names(unread)}"
+        diagnostics.add_warning(file, problem)
+    if any("Teilnahmefaktor" in code for code in codes):
+        problem = "is read as metered, before participation factors"
+        diagnostics.add_warning(file, problem, "give factors below 100 % in the table of members")
+    used = [position for position, title in enumerate(header) if title]
+    return [
+        Grid(
+            file=file,
+            layout=layout,
+            separator=sheet.separator,
+            header=[header[position] for position in used],
+            header_line=line,
+            rows=[(n, [c[i] for i in used if i < len(c)]) for n, c in sheet.rows[first:]],
+            labels={used.index(position): label for position, label in labels.items()},
+        )
+    ]
+
+
+def _nem12(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+    """Unfold NEM12: record 200 names a channel, 300 holds a day, and 400 its quality."""
+    rows: list[NumberedRow] = []
+    channel: list[str] = []
+    day: list[NumberedRow] = []
+    minutes = 0
+    for line, cells in sheet.rows:
+        numbers = [int(cell) if cell.isdecimal() else 0 for cell in [*cells[:9], *[""] * 9]]
+        if cells[0] == "200" and numbers[8] in (1, 5, 10, 15, 30, 60):
+            role = {"E": "import", "B": "export"}.get(cells[4][:1], "")
+            channel, minutes = [cells[1], role and f"{role} {cells[4]}", cells[7]], numbers[8]
+        elif cells[0] == "300" and minutes and len(cells) > 2 + 1440 // minutes:
+            flag = cells[2 + 1440 // minutes]
+            day = [
+                (line, [cells[1], f"{start // 60:02}:{start % 60:02}", *channel, value, flag])
+                for start, value in zip(range(0, 1440, minutes), cells[2:], strict=False)
+            ]
+            rows += day if channel[1] else []
+        elif cells[0] == "400" and len(cells) > 3:
+            for _, row in day[max(numbers[1] - 1, 0) : numbers[2]]:
+                row[-1] = cells[3]
+        elif cells[0] not in ("100", "500", "900"):
+            diagnostics.add_error(f"{file} row {line}", "is not a complete record of NEM12")
+    for _, row in rows:
+        row[-2:] = ["", ""] if row[-1] == "N" else [row[-2], "" if row[-1] == "A" else "estimated"]
+    header = ["date", "time", "NMI", "register", "unit", "value", "quality"]
+    return [Grid(file=file, layout=layout, separator=",", header=header, header_line=1, rows=rows)]
+
+
+SHAPES: Final[dict[str, Callable[[str, Sheet, Layout, Diagnostics], list[Grid]]]] = {
+    "table": _table,
+    "blocks": _blocks,
+    "time columns": _time_columns,
+    "stacked header": _stacked_header,
+    "NEM12": _nem12,
+}
