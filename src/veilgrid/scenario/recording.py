@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.errors import Finding, ScenarioError
+from veilgrid.errors import Finding, NightWithoutRows, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile, match_files
@@ -163,7 +163,7 @@ class _GapReader(PartialScenario):
                     key, masks = (file.removesuffix(".csv"), name), map(_mark_gaps, parts)
                     self.series_files[key] = parts[0].table.file
                     is_night = any(
-                        warning.where == table.file and "for the night" in warning.problem
+                        warning.where == table.file and isinstance(warning, NightWithoutRows)
                         for warning in self.diagnostics.warnings
                     )
                     if (gap_masks := [mask for mask in masks if mask.any()]) and not is_night:

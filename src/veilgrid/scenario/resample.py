@@ -17,6 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import sparse
 
+from veilgrid.errors import Interpretation, NightWithoutRows, RowsOutsideHorizon
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.downloads.time_columns import TIME_COLUMNS
@@ -277,7 +278,8 @@ def _align_timestamped(
     problem = f"has times without a date: a row holds {preposition} its time on every day"
     rows = _sort_rows(daily_times.begins, daily_times.rows)
     if not time_options.is_price or not _lists_only_changes(rows, len(texts)):
-        diagnostics.add_warning(f"{table.file} column {time_options.columns[role]}", problem)
+        where = f"{table.file} column {time_options.columns[role]}"
+        diagnostics.warnings.append(Interpretation(where, problem))
     role = "time" if role == "end" else role
     columns = {
         **time_options.columns,
@@ -381,8 +383,10 @@ class _Aligner:
             self.timing.is_price and may_be_uneven and _lists_only_changes(rows, len(self.texts))
         )
         if is_sparse and (stepwise := self._align_uneven(rows, is_sparse=True)):
-            self.diagnostics.add_warning(
-                self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+            self.diagnostics.warnings.append(
+                Interpretation(
+                    self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+                )
             )
             return stepwise
         is_profile = may_be_uneven and self._is_daily_profile(rows)
@@ -392,8 +396,10 @@ class _Aligner:
         if alignment is None and may_be_uneven and (uneven := self._align_uneven(rows)):
             return uneven
         if alignment is None and is_profile and (held := self._align_uneven(rows, is_sparse=True)):
-            self.diagnostics.add_warning(
-                self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+            self.diagnostics.warnings.append(
+                Interpretation(
+                    self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+                )
             )
             return held
         if alignment is None and self.timing.is_cumulative:
@@ -494,8 +500,10 @@ class _Aligner:
             return None
         outside = len(self.texts) - len(np.unique(inside.positions))
         if outside and len(rows.positions) <= len(self.texts):
-            diagnostics.add_warning(
-                file, f"{outside} of {len(self.texts)} rows lie outside the horizon"
+            diagnostics.warnings.append(
+                RowsOutsideHorizon(
+                    file, f"{outside} of {len(self.texts)} rows lie outside the horizon"
+                )
             )
 
         def format_time(interval: int) -> str:
@@ -556,7 +564,7 @@ class _Aligner:
             low, high = lengths.min(), lengths.max()
             span = f"{low:g}" if low == high else f"{low:g} to {high:g}"
             problem = f"has rows of {span} minutes; each interval gets their time-weighted mean"
-            self.diagnostics.add_warning(self.table.file, problem)
+            self.diagnostics.warnings.append(Interpretation(self.table.file, problem))
         first = overlap.indices[np.minimum(overlap.indptr[:-1], overlap.nnz - 1)]
         lines = tuple(self.table.rows[position].line for position in rows.positions[used][first])
         following = rows.positions[used + 1] if self.timing.is_cumulative else None
@@ -589,7 +597,9 @@ class _Aligner:
                 > NIGHT_FRACTION * values.max()
             ):
                 return False
-        self.diagnostics.add_warning(file, "has no rows for the night, which counts as 0")
+        self.diagnostics.warnings.append(
+            NightWithoutRows(file, "has no rows for the night, which counts as 0")
+        )
         return True
 
 
@@ -679,12 +689,14 @@ def _find_covering_rows(
         )
         return None
     if length > step:
-        diagnostics.add_warning(
-            file, f"has a row every {length:g} minutes, held for {length / step:g} intervals"
+        diagnostics.warnings.append(
+            Interpretation(
+                file, f"has a row every {length:g} minutes, held for {length / step:g} intervals"
+            )
         )
     elif length < step:
-        diagnostics.add_warning(
-            file, f"has {rows_per_interval} rows per interval, which are averaged"
+        diagnostics.warnings.append(
+            Interpretation(file, f"has {rows_per_interval} rows per interval, which are averaged")
         )
     return order[preceding]
 
