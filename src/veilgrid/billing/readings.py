@@ -9,6 +9,7 @@ rejected. The tables are parsed by the reader of planning scenarios (`PartialSce
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Final
 
 import numpy as np
@@ -335,6 +336,11 @@ def _find_register(values: Floats, hours: float) -> tuple[int, str] | None:
     )
 
 
+@lru_cache(maxsize=4)
+def _minutes_of_day(horizon: Horizon) -> NDArray[np.int64]:
+    return np.array([60 * time.hour + time.minute for time in horizon.local_times()])
+
+
 def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
     """Estimate a member's missing readings from its other readings; None if it has none.
 
@@ -346,7 +352,7 @@ def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> 
     if not known.any():
         return None
     if len(gaps):
-        minute = np.array([60 * time.hour + time.minute for time in horizon.local_times()])
+        minute = _minutes_of_day(horizon)
         counts, sums = (np.bincount(minute, values)[minute[gaps]] for values in (known, filled))
         interpolated = np.interp(gaps, np.flatnonzero(known), net_kwh[known])
         filled[gaps] = np.where(counts > 0, sums / counts.clip(min=1), interpolated)

@@ -63,11 +63,13 @@ def parse_columns(
                 table[text], problem = parse_number(canonical.get(text, text))
                 if problem:
                     table[text], problems[text] = math.nan, problem
-        for text, numeral in column.noncanonical.items():
-            if numeral.with_point and numeral.with_comma and abs(table[text]) >= 1000:
-                if numeral.with_point != numeral.with_comma:
-                    diagnostics.add_warning(file, f"{text!r} is read as {table[text]:g}")
-                    break
+        grouped = [
+            text
+            for text, numeral in column.noncanonical.items()
+            if "" != numeral.with_point != numeral.with_comma != "" and abs(table[text]) >= 1000
+        ]
+        for text in grouped[:1]:
+            diagnostics.add_warning(file, f"{text!r} is read as {table[text]:g}")
         results.append(Numbers(_look_up(table, cells), problems, column.target_unit))
     return results
 

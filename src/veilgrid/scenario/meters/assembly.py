@@ -56,6 +56,8 @@ class Assembler:
         generation, load = series.get("generation"), series.get("consumption")
         is_load_known = load is not None and ("import" in series or generation is not None)
         flows = self._flows(series)
+        if len(flows) == 2:
+            flows = self._completed(flows)
         first = next(iter(flows.values()))
         quality = np.max([own.quality for own in flows.values()], axis=0)
         zero = np.where(quality == Quality.MISSING, np.nan, 0.0)
@@ -117,17 +119,18 @@ class Assembler:
                 f"but at most {limit_kw:g} kW is plausible{format_more_rows(len(too_large) - 1)}"
             )
             advice = (
-                f"if the numbers are not in {channel.label.unit}, replace that unit: {UNIT_ADVICE}, "
-                f"or state this column's unit in the header, as in {name} [Wh]"
+                f"if the numbers are not in {channel.label.unit}, replace that unit: "
+                f"{UNIT_ADVICE}, or state this column's unit in the header, as in {name} [Wh]"
             )
             self.diagnostics.add_error(series.location(first), problem, advice)
         if channel.is_empty_zero:
             series = self._with_zeros(series)
         if is_glitch.any():
             first = int(is_glitch.argmax())
+            more = format_more_rows(int(is_glitch.sum()) - 1)
             problem = (
-                f"is {series.kwh[first]:g} kWh, an average of {abs(power_kw[first]):.0f} kW and far "
-                f"above its other readings, so it counts as missing{format_more_rows(int(is_glitch.sum()) - 1)}"
+                f"is {series.kwh[first]:g} kWh, an average of {abs(power_kw[first]):.0f} kW and "
+                f"far above its other readings, so it counts as missing{more}"
             )
             advice = "correct it; if it is true, " + advise(channel.file, 'outliers = "keep"')
             self.diagnostics.add_warning(series.location(first), problem, advice)
@@ -150,51 +153,82 @@ class Assembler:
         drawn, fed_in = series.get("import"), series.get("export")
         load, generation = series.get("consumption"), series.get("generation")
         plain = series.get("net") or series.get("")
-        if (
-            generation
-            and not fed_in
-            and not (generation.kwh > 0).any()
-            and (generation.kwh < 0).any()
-        ):
+        if generation and not fed_in and np.nansum(generation.kwh) < 0:
             fed_in, generation = generation, None
-        if fed_in:
-            fed_in = self._without_sign(fed_in)
+        fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):
-            if fed_in:  # It is the balance of the other two.
-                self.diagnostics.add_warning(plain.location(), "is not read: import and export are")
+            if fed_in and (drawn or load):
+                problem = "is not read, because the import and the export are"
+                self.diagnostics.add_warning(plain.location(), problem)
             else:
                 self._reject_direction(plain, "may be the import, the export or their balance")
             plain = None
         if generation and not fed_in:
-            if drawn or not (load or plain):
-                self._reject_direction(
-                    generation, "is generation, of which only a part may have been fed in"
-                )
+            if drawn or not (load := load or plain):
+                problem = "is generation, of which only a part may have been fed in"
+                self._reject_direction(generation, problem)
                 return {"export": generation}
-            load = load or plain
-        if load and generation and not drawn:
-            net = load.kwh - generation.kwh
-            balance = replace(load, kwh=net, quality=np.maximum(load.quality, generation.quality))
-            if not fed_in:
-                problem = f"minus {generation.channel.column} is read as the net demand"
-                self.diagnostics.add_warning(load.location(), problem)
-                return {"net": balance}
-            if np.nansum((net + fed_in.kwh).clip(max=0)) > -0.01 * np.nansum(load.kwh):
-                drawn = replace(balance, kwh=(net + fed_in.kwh).clip(min=0))
+            problem = f"minus {generation.channel.column} is read as the net demand"
+            self.diagnostics.add_warning(load.location(), problem)
+            return {"net": _difference(load, generation)}
+        if load and generation and fed_in and not drawn:
+            balance = _difference(load, _difference(generation, fed_in))
+            # If the balance is negative, the consumption is not the total but the import itself.
+            if np.nansum(balance.kwh.clip(max=0)) > -0.01 * np.nansum(load.kwh):
+                drawn = replace(balance, kwh=balance.kwh.clip(min=0))
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
-        if drawn and drawn.channel.label.is_residual:
-            problem = "is only what remains after a community's energy has been allocated"
-            self.diagnostics.add_warning(drawn.location(), problem, "prefer the total consumption")
         if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
-            if drawn is not plain:
-                problem = "has negative values, which are read as feed-in"
-                self.diagnostics.add_warning(drawn.location(int(np.nanargmin(drawn.kwh))), problem)
+            self._check_import(drawn, is_net=True, is_stated=drawn is not plain)
             return {"net": drawn}
-        if drawn and (drawn.kwh < 0).any():
-            self._reject_sign(drawn, drawn.kwh < 0)
+        if drawn:
+            self._check_import(drawn, is_net=False, is_stated=True)
         flows = {"import": drawn, "export": fed_in}
         return {role: own for role, own in flows.items() if own}
+
+    def _check_import(self, series: Series, *, is_net: bool, is_stated: bool) -> None:
+        """Report an import that is only a remainder, or that has negative values."""
+        if series.channel.label.is_residual:
+            problem = "is only what remains after a community's energy has been allocated"
+            self.diagnostics.add_warning(series.location(), problem, "prefer the total consumption")
+        if is_net and is_stated:
+            problem = "has negative values, which are read as feed-in"
+            self.diagnostics.add_warning(series.location(int(np.nanargmin(series.kwh))), problem)
+        elif not is_net and (series.kwh < 0).any():
+            self._reject_sign(series, series.kwh < 0)
+
+    def _completed(self, flows: Mapping[str, Series]) -> dict[str, Series]:
+        """Fill one direction where only the other has a reading, which must not be lost."""
+        is_known = {role: ~np.isnan(series.kwh) for role, series in flows.items()}
+        has_any = is_known["import"] | is_known["export"]
+        is_exclusive = (is_known["import"] & is_known["export"]).sum() < 0.5 * min(
+            map(np.count_nonzero, is_known.values())
+        )
+        completed = {}
+        for role, series in flows.items():
+            known = is_known[role]
+            is_gap = has_any & ~known
+            kwh, quality = np.where(is_gap, 0.0, series.kwh), np.where(is_gap, 0, series.quality)
+            if role == "export":  # A plant may have been connected during the period.
+                is_gap &= np.maximum.accumulate(known)
+            if is_gap.any() and not is_exclusive:
+                sums, counts = (
+                    np.bincount(self._hours, w, 24) for w in (np.nan_to_num(series.kwh), known)
+                )
+                kwh[is_gap], quality[is_gap] = (
+                    (sums / counts.clip(min=1))[self._hours[is_gap]],
+                    Quality.ESTIMATED,
+                )
+                problem = (
+                    "has no reading, though the other direction has; its mean at that hour is used"
+                )
+                more = format_more_rows(int(is_gap.sum()) - 1)
+                self.diagnostics.add_warning(series.location(int(is_gap.argmax())), problem + more)
+            elif (has_any & ~known).any() and known.any():
+                problem = "counts as 0 where only the other direction has a reading"
+                self.diagnostics.add_warning(series.location(), problem)
+            completed[role] = replace(series, kwh=kwh, quality=quality.astype(np.uint8))
+        return completed
 
     def _without_sign(self, series: Series) -> Series:
         """Return a feed-in as positive numbers, whichever sign the file gives it."""
@@ -230,8 +264,10 @@ class Assembler:
             or (series.kwh < 0).any()
         ):
             return
-        days = np.count_nonzero(~np.isnan(series.kwh)) * self.horizon.hours / 24
-        if days >= (3 if channel.is_table else 1) and faults.looks_solar(series.kwh, self._hours):
+        days = min(channel.ends[-1] - channel.begins[0], self.horizon.minutes) / DAY
+        measured = np.where(series.quality == Quality.MEASURED, series.kwh, np.nan)
+        is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
+        if days >= (3 if channel.is_table else 1) and is_solar:
             problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
             self._reject_direction(series, problem)
         elif (
@@ -254,15 +290,21 @@ class Assembler:
         is_dead = faults.find_dead_spans(activity, self.horizon.hours, is_plant=is_plant)
         if is_dead.any():
             first = int(is_dead.argmax())
+            start, hours = self.horizon.local_time(first), is_dead.sum() * self.horizon.hours
             problem = (
-                f"stays at {activity[first]:g} kWh from {self.horizon.local_time(first):%Y-%m-%d %H:%M}"
-                f" on, for {is_dead.sum() * self.horizon.hours:g} hours in all, as a dead sensor does"
+                f"stays at {activity[first]:g} kWh from {start:%Y-%m-%d %H:%M} on, for {hours:g} "
+                "hours in all, as a dead sensor does"
             )
             advice = "empty the cells if they are wrong; if they are true, " + advise(
                 series.channel.file, 'outliers = "keep"'
             )
             self.diagnostics.add_warning(series.location(first), problem, advice)
             quality[is_dead] = Quality.SUSPECT
+
+
+def _difference(first: Series, second: Series) -> Series:
+    quality = np.maximum(first.quality, second.quality)
+    return replace(first, kwh=(first.kwh - second.kwh).round(12), quality=quality)
 
 
 def _direction_setting(series: Series, direction: str) -> str:
@@ -312,7 +354,7 @@ def find_main_meters(
 def warn_of_unusual_size(
     meters: Sequence[Meter], source: str, hours: float, diagnostics: Diagnostics
 ) -> None:
-    """Warn of meters that are far larger or smaller than a household's; once if most of them are."""
+    """Warn of meters that are far larger or smaller than a household's; once if most are."""
     means_kw = {
         meter.name: float(np.nanmean(meter.import_kwh + meter.export_kwh)) / hours
         for meter in meters
@@ -327,8 +369,8 @@ def warn_of_unusual_size(
     for meter in meters:
         if not low <= means_kw.get(meter.name, low) <= high:
             problem = (
-                f"has an average power of {means_kw[meter.name]:.3g} kW, while the median meter has "
-                f"{typical_kw:.3g} kW"
+                f"has an average power of {means_kw[meter.name]:.3g} kW, while the median meter "
+                f"has {typical_kw:.3g} kW"
             )
             advice = f"if it has another unit, state that in the header, as in {meter.name} [Wh]"
             diagnostics.add_warning(meter.location(), problem, advice)

@@ -35,7 +35,7 @@ from veilgrid.scenario.meters.times import (
 from veilgrid.scenario.resample import NUMBERED_ROW_MINUTES
 from veilgrid.scenario.time_axis import DST_ZONES
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names, quote_text
-from veilgrid.tables.reader import TOTALS_LABEL
+from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
 _ONE_ROW_ADVICE: Final = "give every interval exactly one row"
@@ -57,6 +57,8 @@ class Context:
         Samples of the offsets from UTC that the files state, by instant.
     file_zones
         By file, the zone of its times; ``None`` if nothing relates them to UTC.
+    is_zone_inferred
+        True if a file's zone is only one that has the same clock changes.
     """
 
     options: MeterOptions
@@ -68,6 +70,12 @@ class Context:
     faults: list[Fault] = field(default_factory=list)
     offsets: dict[float, float] = field(default_factory=dict)
     file_zones: dict[str, tzinfo | None] = field(default_factory=dict)
+    is_zone_inferred: bool = False
+
+    @property
+    def minutes_max(self) -> int:
+        """The length of the longest readings that are accepted."""
+        return max(self.options.minutes_max, self.horizon.interval_minutes if self.horizon else 0)
 
 
 def zone_of_offsets(offsets: Mapping[float, float]) -> tzinfo:
@@ -125,6 +133,8 @@ class RowTimes:
         self._report_undated()
         self._drop_totals(found.redundant | {self._roles.get("end", self._position)})
         self._zone = self._find_zone(settings)
+        if self._elapsed is None:
+            _check_step(grid.file, usual_step(self._walls[self.is_dated]), context)
 
     def _reject(self, row: int, problem: str, advice: str) -> NoReturn:
         where = self._grid.location(self._position, self._grid.rows[row][0])
@@ -194,12 +204,14 @@ class RowTimes:
         grid, invalid = self._grid, []
         for row in np.flatnonzero(~self.is_dated).tolist():
             line, cells = grid.rows[row]
-            others = [cell for i, cell in enumerate(cells) if i not in self.positions]
+            numbers = [parse_quantity(cell)[0] for cell in self._other_cells(row)]
             is_last_total = row == len(grid.rows) - 1 and not self._columns[self._position][row]
-            is_note = cells[0].startswith("#") or not any(re.match(r"\W?\d", c) for c in others)
+            is_note = cells[0].startswith("#") or np.isnan(numbers).all()
             if is_last_total or any(map(TOTALS_LABEL.fullmatch, cells)):
                 problem = "is not read because it holds totals"
-            elif cells == grid.header or (is_note and not re.match(r"\d", cells[0])):
+            elif cells in [grid.header, *(title for _, title in grid.titles)] or (
+                is_note and not re.match(r"\d", cells[0])
+            ):
                 problem = (
                     f"is not read because it holds no reading: {quote_text(max(cells, key=len))}"
                 )
@@ -272,6 +284,8 @@ class RowTimes:
         """
         if len(rows) > 1 and np.median(np.diff(self._walls[rows])) < 0:
             rows = rows[::-1]
+        if self._zone is None and not is_strict:
+            self._infer_clock_changes(rows)
         instants, is_skipped = self._instants(rows)
         if len(instants) > 2 and usual_step(instants) >= 2 and np.median(np.diff(instants)) >= 2:
             instants = np.round(instants)  # A logger writes its rows a little late.
@@ -285,7 +299,7 @@ class RowTimes:
         is_repeated = np.diff(instants, prepend=-np.inf) == 0
         for index in np.flatnonzero(is_repeated & (is_strict | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
-            if is_strict or self._grid.rows[row][1] != self._grid.rows[other][1] or not self._zone:
+            if is_strict or not self._zone or self._other_cells(row) != self._other_cells(other):
                 text, line = self._columns[self._position][row], self._grid.rows[other][0]
                 self._add_fault(row, instants[index], f"{text} is already in row {line}")
         rows, instants = rows[~is_repeated], instants[~is_repeated]
@@ -294,6 +308,30 @@ class RowTimes:
         self._check_clock_change(rows, instants, step)
         edge = self._edge or self._detect_edge(instants, step, zone, is_strict=is_strict)
         return Axis(rows=rows, instants=instants, step=step, edge=edge, zone=zone)
+
+    def _other_cells(self, row: int) -> list[str]:
+        return [cell for i, cell in enumerate(self._grid.rows[row][1]) if i not in self.positions]
+
+    def _infer_clock_changes(self, rows: Integers) -> None:
+        """Adopt the daylight saving rule that explains an export's absent and repeated hours."""
+        walls = self._walls[rows]
+        if self._elapsed is not None or not (np.diff(walls) != usual_step(walls)).any():
+            return
+
+        def count_flaws(zone: tzinfo | None) -> int:
+            self._zone = zone
+            instants, is_skipped = self._instants(rows)
+            steps = np.diff(np.sort(instants[~is_skipped]))
+            return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
+
+        zones = [None, *map(time_columns.parse_zone, DST_ZONES[:4])]
+        self._zone = min(zones, key=count_flaws)
+        if self._zone:
+            problem = f"has clock changes like those of {self._zone}, which is taken as its zone"
+            advice = "name the time zone with --zone"
+            self._context.diagnostics.add_warning(self._grid.file, problem, advice)
+            self._context.file_zones[self._grid.file] = self._zone
+            self._context.is_zone_inferred = True
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
         walls, offsets, zone = self._walls[rows], self._offsets[rows], self._zone or UTC
@@ -313,6 +351,8 @@ class RowTimes:
             instants, is_skipped = localise(walls - shift, zone)
             instants = np.where(np.isnan(offsets), instants + shift, walls - offsets)
             is_skipped &= np.isnan(offsets)
+            if self._edge == "end" and not shift:  # 02:00 is the moment at which clocks jump.
+                is_skipped &= walls % 60 != 0
             flaws = len(rows) - len(np.unique(instants[~is_skipped]))
             if best is None or flaws < best[0]:
                 best = flaws, instants, is_skipped
@@ -344,6 +384,12 @@ class RowTimes:
         return Fault(begin, f"{self._grid.file} row {line}", problem, advice, end)
 
     def _single_step(self) -> float:
+        text = self._columns[self._position][int(self.is_dated.argmax())]
+        edges = self._context.parser.parse(re.split(r" (?:-|–|to|bis) ", text))[0]
+        if len(edges) == 2 and edges[1] > edges[0]:
+            return float(edges[1] - edges[0])
+        if not {"time", "end", "interval"} & self._roles.keys() and ":" not in text:
+            return DAY
         if self._context.horizon:
             return float(self._context.horizon.interval_minutes)
         problem = "has a single time; its interval is taken to last 15 minutes"
@@ -379,6 +425,18 @@ class RowTimes:
                 where, "is read as the end times of the intervals", advice
             )
         return "end" if is_end else "start"
+
+
+def _check_step(file: str, step: float, context: Context) -> None:
+    """Reject a file of daily or monthly sums before its columns are interpreted."""
+    if step > context.minutes_max:
+        raise InputError([too_long(file, "row", step, context)])
+
+
+def too_long(file: str, item: str, step: float, context: Context) -> Finding:
+    """Return the error for a file that has a row or a reading only every ``step`` minutes."""
+    advice = f"download readings with intervals of 1 to {context.minutes_max} minutes"
+    return Finding(file, f"has a {item} every {step:g} minutes", advice)
 
 
 def _holds_energy(cells: Sequence[str]) -> bool:

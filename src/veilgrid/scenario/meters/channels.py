@@ -146,6 +146,9 @@ class TableReader:
             for position, (values, units) in scaled.items():
                 candidates.append(self._candidate(position, group, axis, values, units))
         chosen = self._choose(candidates)
+        if self._count_up_together(chosen):
+            kind = registers.RegisterKind("rising", 0, "")
+            chosen = [replace(own, register=kind) for own in chosen]
         self._check_registers(chosen)
         includes_own_row = self._settings.times == "start" or any(
             registers.includes_own_row(own.values, wall_times(own.axis.instants, own.axis.zone))
@@ -155,7 +158,7 @@ class TableReader:
         has_registers = any(own.is_register for own in chosen)
         return [
             self._from_register(own, includes_own_row=includes_own_row)
-            if own.is_register or (has_registers and _is_constant(own.values))
+            if own.is_register or (has_registers and not own.is_power and _never_falls(own.values))
             else self._from_intervals(own, is_strict=is_strict)
             for own in chosen
         ]
@@ -260,7 +263,18 @@ class TableReader:
     def _choose(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Choose among the columns that describe the same energy."""
         alternatives: dict[tuple[str, str, bool], list[_Candidate]] = {}
-        for own in candidates:
+        roles = {
+            (own.label.name, own.label.role) for own in candidates if not own.label.is_residual
+        }
+        for candidate in candidates:
+            own, name = candidate, candidate.label.name
+            is_like_load = (
+                own.label.is_residual
+                if own.label.role == "import"
+                else own.is_register and not own.label.role
+            )
+            if is_like_load and (name, "consumption") in roles and (name, "import") not in roles:
+                own = replace(own, label=replace(own.label, role="consumption"))
             key = own.label.name, own.label.role, own.label.is_residual
             alternatives.setdefault(key, []).append(own)
         chosen = []
@@ -274,8 +288,14 @@ class TableReader:
             if not self._columns.is_table:
                 most = max(counts[id(own)] for own in active)
                 active = [own for own in active if own.label.part or 2 * counts[id(own)] >= most]
-                best = min((own.is_register, own.is_power) for own in active)
-                active = [own for own in active if (own.is_register, own.is_power) == best]
+                # A register also knows the energy of the rows in which the other column is empty.
+                has_gaps = any(
+                    np.isnan(own.values[1:]).any() for own in active if not own.is_register
+                )
+                ranks = [(own.is_register != has_gaps, own.is_power) for own in active]
+                active = [
+                    own for own, rank in zip(active, ranks, strict=True) if rank == min(ranks)
+                ]
             options = [own for own in active if not own.label.part] or active
             parts = [own.label.part for own in options]
             if len(set(parts)) < len(parts) or (
@@ -292,10 +312,21 @@ class TableReader:
             chosen += options
         return chosen
 
+    def _count_up_together(self, chosen: list[_Candidate]) -> bool:
+        """Recognise the registers of a short export: both directions are positive and never fall."""
+        return (
+            self._settings.cumulative is None
+            and not self._columns.is_table
+            and {"import", "export"} <= {own.label.role for own in chosen}
+            and all(len(own.values) > 3 and (own.values > 0).all() for own in chosen)
+            and all(_never_falls(own.values) and not own.is_power for own in chosen)
+            and any(np.count_nonzero(np.diff(own.values)) > 1 for own in chosen)
+        )
+
     def _check_registers(self, chosen: list[_Candidate]) -> None:
         """Reject what only looks like a register: a net one, or one among interval values."""
         has_intervals = any(
-            not own.is_register and not own.is_power and not _is_constant(own.values)
+            not own.is_register and not own.is_power and not _never_falls(own.values)
             for own in chosen
         )
         for own in chosen:
@@ -415,15 +446,15 @@ def _find_register(
     changes = np.diff(values)
     if (
         len(values) > 100
-        and values.max() < 10
+        and np.abs(values).max() < 10
         and (changes < 0).sum() > 0.3 * np.count_nonzero(changes)
     ):
         return None  # This spares most series the conversion of their times.
     return registers.find_register(values, wall_times(axis.instants[known], axis.zone))
 
 
-def _is_constant(values: Floats) -> bool:
-    """Return whether a column is empty, or barely moves as the register of an idle meter does."""
+def _never_falls(values: Floats) -> bool:
+    """Return whether a column may be the register of a meter that is idle most of the time."""
     changes = np.diff(values[~np.isnan(values)])
     return not (changes < 0).any()
 

@@ -6,6 +6,7 @@ In *long form*, text columns name the meter, the direction or the unit of each r
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import Final
 
 import numpy as np
@@ -26,8 +27,9 @@ from veilgrid.tables.numbers import NO_READING
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 _IDENTIFIER: Final = re.compile(
-    rf"{headers.IDENTIFIER.pattern}|\b(z(ä|ae)hl\w*|metering ?point\w*|meternummer|cups|cpe|prm|pod|"
-    r"nmi|contador|anlage\w*|kunde\w*|mitglied|teilnehmer|account|contract|serial|tenant|flat)\b"
+    rf"{headers.IDENTIFIER.pattern}|\b(z(ä|ae)hl\w*|metering ?point\w*|meternummer|cups|cpe|prm|"
+    r"pod|nmi|contador|anlage\w*|kunde\w*|mitglied|teilnehmer|account|contract|serial|tenant|"
+    r"flat)\b"
 )
 _SERIAL_NUMBER: Final = re.compile(r"meter|zähler(nummer)?|contador|serial.*")
 _PERSON: Final = re.compile(r"\b(member|bus|site|name|customer|household|mitglied|teilnehmer)\b")
@@ -82,16 +84,18 @@ class Columns:
             if header not in grid.header and settings.file == grid.file:
                 advice = suggest_name(header, grid.header)
                 raise InputError([Finding(grid.file, f"has no column {header}", advice)])
-        unread = [
-            header
-            for position, header in enumerate(grid.header)
-            if position not in times.positions and header not in settings.ignore
-            if not self._classify(position, settings)
-        ]
-        unread += self._settle_names(settings)
-        if unread:
-            problem = f"has columns that are not read: {format_names(unread)}"
-            context.diagnostics.add_warning(f"{grid.file} row {grid.header_line}", problem)
+        self._unread: list[int] = []
+        for position, header in enumerate(grid.header):
+            if position not in times.positions and header not in settings.ignore:
+                self._classify(position, settings)
+        self._attach_plants()
+        if not grid.labels:
+            self._drop_strays()
+        self._settle_names(settings)
+        if self._unread:
+            names = format_names(grid.header[position] for position in sorted(self._unread))
+            where = f"{grid.file} row {grid.header_line}"
+            context.diagnostics.add_warning(where, f"has columns that are not read: {names}")
         if not self.labels:
             advice = advise(grid.file, 'columns = { "HEADER" = "import" }')
             problem = "has no column of electric energy or power"
@@ -100,120 +104,129 @@ class Columns:
             label.name and not label.identifier for label in self.labels.values()
         )
 
-    def _classify(self, position: int, settings: FileSettings) -> bool:
-        """Note a column as one of readings or of texts; return False if it is left unread."""
+    def _classify(self, position: int, settings: FileSettings) -> None:
+        """Note a column as one of readings, as one of texts, or as unread."""
         grid, header = self._grid, self._grid.header[position]
-        words = split_words(header)
-        filled = [cell for cell in dict.fromkeys(self._cells[position]) if cell]
-        label = grid.labels.get(position) or labels.parse_label(header, grid.layout)
-        plain = labels.split_unit(header)
-        known = self._known.get(fold_name(header)) or self._known.get(fold_name(plain.text))
-        if known and position not in grid.labels:
-            is_own_unit = fold_name(header) != fold_name(known)
-            unit = (plain.unit or plain.size_unit) if is_own_unit else ""
-            label = Label(
-                known, known, label.role.replace("ignore", "") if label.name else "", unit
-            )
+        words, label = split_words(header), self._label(position, settings)
+        cells = self._cells[position]
+        if len(self._rows) < len(cells):
+            cells = [cells[row] for row in self._rows.tolist()]
+        filled = [cell for cell in dict.fromkeys(cells) if cell]
+        sample = [c for c in filled[:: len(filled) // 40 + 1] if not NO_READING.fullmatch(c)]
+        numbers = sum(c[:1] != "m" and not np.isnan(parse_quantity(c)[0]) for c in sample)
+        is_numeric, is_known = 2 * numbers >= len(sample), fold_name(label.name) in self._known
+        if position == 0 and not is_known and _counts_rows(self._cells[0]):
+            return
+        if not header:
+            if filled and is_numeric and any(grid.header[position:]):
+                where = f"{grid.file} row {grid.header_line}"
+                raise InputError([Finding(where, f"column {position + 1} has no name", "name it")])
+        elif label.role == "ignore":
+            if _QUALITY.search(words) or not is_numeric:
+                self._texts[position] = filled
+            elif filled or label.unit or any(other.name for other in self.labels.values()):
+                self._unread.append(position)
+        elif TOTALS_LABEL.fullmatch(label.text) and not is_known and len(grid.header) > 2:
+            problem = "is not read because it holds totals"
+            self._context.diagnostics.add_warning(grid.location(position), problem)
+        elif (is_known or label.unit) and (is_numeric or not self._repeats):
+            self.labels[position] = label
+        elif self._is_key(words, filled) or not (is_numeric or (numbers > 1 and not self._repeats)):
+            self._texts[position] = filled
+        else:
+            self.labels[position] = label
+
+    def _label(self, position: int, settings: FileSettings) -> Label:
+        """Interpret a header, by the known names and the settings first."""
+        grid, header = self._grid, self._grid.header[position]
+        if position in grid.labels:
+            return grid.labels[position]
+        label, plain = labels.parse_label(header, grid.layout), labels.split_unit(header)
+        role = label.role if label.name else ""
+        if name := self._known.get(fold_name(header)):
+            label = Label(name, name, role)
+        elif name := self._known.get(fold_name(plain.text)):
+            label = Label(name, name, role, plain.unit or plain.size_unit)
         if header in settings.columns:
-            label = replace(label, role=settings.columns[header], part=header)
-        sample = [
-            cell for cell in filled[:: len(filled) // 40 + 1] if not NO_READING.fullmatch(cell)
-        ]
-        is_numeric = 2 * sum(not np.isnan(parse_quantity(c)[0]) for c in sample) >= len(sample)
-        is_key = (
-            (_IDENTIFIER.search(words) or headers.UNIT_COLUMN.fullmatch(words))
-            and not (known or label.unit)
+            name = plain.text if label.role == "ignore" and len(grid.header) > 2 else label.name
+            label = replace(label, name=name, role=settings.columns[header], part=header)
+        unit = labels.meter_unit("".join(grid.units[position : position + 1]))
+        return replace(label, unit=unit or label.unit)
+
+    def _is_key(self, words: str, filled: Sequence[str]) -> bool:
+        """Return whether a column of digits holds the numbers of meters or customers."""
+        if headers.UNIT_COLUMN.fullmatch(words):
+            return True
+        return (
+            bool(filled and _IDENTIFIER.search(words))
             and all(map(str.isdecimal, filled))
             and (self._repeats or all(len(cell) > 4 for cell in filled))
             and len(filled) <= max(2, len(self._rows) // 2)
-            and (
-                bool(filled) or not label.name or len(words.split()) == 1 or "gemeinschaft" in words
-            )
         )
-        is_counter = filled in (
-            [*map(str, range(n, n + len(self._rows)))]
-            for n in (0, 1)
-            if len(filled) == len(self._rows) > 3
-        )
-        if not header and filled and is_numeric and not is_counter and any(grid.header[position:]):
-            where = f"{grid.file} row {grid.header_line}"
-            raise InputError([Finding(where, f"column {position + 1} has no name", "name it")])
-        if not header or (is_counter and not known):
-            return True
-        if (label.role == "ignore" and _QUALITY.search(words)) or is_key or not is_numeric:
-            if (
-                not is_numeric
-                and label.role != "ignore"
-                and (known or label.unit)
-                and not self._repeats
-            ):
-                self.labels[position] = label  # Its cells are reported as invalid.
-            else:
-                self._texts[position] = filled
-            return True
-        if TOTALS_LABEL.fullmatch(label.text) and not known and len(grid.header) > 2:
-            problem = "is not read because it holds totals"
-            self._context.diagnostics.add_warning(grid.location(position), problem)
-        elif label.role != "ignore":
-            unit = labels.meter_unit("".join(grid.units[position : position + 1]))
-            self.labels[position] = replace(label, unit=unit or label.unit)
-        else:
-            return not filled and not any(other.name for other in self.labels.values())
-        return True
 
-    def _settle_names(self, settings: FileSettings) -> list[str]:
-        """Resolve headers that name a meter in one table and a quantity in another."""
-        grid, own = self._grid, self.labels
-        directed = {label.name for label in own.values() if label.role}
-        for position, label in own.items():
+    def _attach_plants(self) -> None:
+        """Read a column ``anna pv`` beside ``anna import`` as that meter's generation."""
+        directed = {label.name for label in self.labels.values() if label.role}
+        for position, label in self.labels.items():
             owner = re.sub(r"[\W_]*(pv|solar)$", "", label.name, flags=re.IGNORECASE)
             owner = "" if labels.is_plant(label.text) else owner
             if not label.role and owner != label.name and owner in directed:
-                own[position] = replace(label, name=owner, role="generation")
-        named = [position for position, label in own.items() if label.name]
-        unnamed = [position for position in own if position not in named]
-        is_export = any(
-            own[p].role in ("import", "consumption") or own[p].unit or self._has_unit_column()
-            for p in unnamed
-        )
-        if (
-            named
-            and (is_export or self.title.identifier or grid.layout.signature)
-            and not grid.labels
-        ):
-            if len(own) == 1 and not own[named[0]].identifier and not self._known:
-                own[named[0]] = replace(own[named[0]], name="")
-                return []
-            strays = [p for p in named if not own[p].unit and not own[p].identifier]
-            is_empty = {p: not any(self._cells[p]) for p in named}
-            if unnamed and all(
-                is_empty[p] or (p in strays and any(own[u].unit for u in unnamed)) for p in named
-            ):
-                return [grid.header[p] for p in named if own.pop(p) and not is_empty[p]]
-            if any(own[p].role in ("import", "consumption") for p in unnamed):
-                others = format_names(grid.header[p] for p in named)
-                problem = f"names no meter, while these columns may name meters: {others}"
-                advice = f"add the meter's name to it, or {advise(grid.file, 'ignore = [...]')}"
-                raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
+                self.labels[position] = replace(label, name=owner, role="generation")
+
+    def _drop_strays(self) -> None:
+        """Leave out the further columns of one meter's export, whose headers are not names."""
+        grid, own = self._grid, self.labels
+        named = [p for p, label in own.items() if label.name and not label.identifier]
+        others = [position for position in own if position not in named]
+        directed = [p for p in others if own[p].role in ("import", "consumption")]
+        has_units = self._has_unit_column()
+        is_marked = bool(self.title.identifier or grid.layout.signature)
+        if is_marked and len(own) == len(named) == 1:
+            own[named[0]] = replace(own[named[0]], name="")
+        is_export = any(not own[p].name and (own[p].unit or has_units) for p in others)
+        if not (directed or is_export) or (not directed and named == [*own][: len(named)] != []):
+            return
+        has_own_units = any(own[position].unit for position in others)
+        for position, label in list(own.items()):
+            is_empty = not (label.role or any(self._cells[position][row] for row in self._rows))
+            is_stray = position in named and (
+                label.is_register or (not label.unit and (has_own_units or has_units))
+            )
+            if fold_name(label.name) not in self._known and len(own) > 1 and (is_empty or is_stray):
+                del own[position]
+                self._unread += [position] * (not is_empty)
+        named = [position for position in named if position in own]
+        if named and (unnamed := [position for position in directed if not own[position].name]):
+            names = format_names(grid.header[position] for position in named)
+            problem = f"names no meter, while these columns may name meters: {names}"
+            advice = f"add the meter's name to it, or {advise(grid.file, 'ignore = [...]')}"
+            raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
+
+    def _settle_names(self, settings: FileSettings) -> None:
+        """In a table of several meters, take every header as a name. Apply the settings."""
+        header, own = self._grid.header, self.labels
         names = [label.name for label in own.values()]
-        for position, label in own.items() if named else ():
-            if not label.name or (label.name.isdigit() and names.count(label.name) == 1):
-                own[position] = replace(label, name=label.text or grid.header[position])
-        if self._context.options.only_names and any(fold_name(n) in self._known for n in names):
-            self.labels = {
-                p: label for p, label in own.items() if fold_name(label.name) in self._known
-            }
-        if settings.direction:
-            for position, label in self.labels.items():
-                if (
-                    label.role not in ("import", "export")
-                    and grid.header[position] not in settings.columns
-                ):
-                    self.labels[position] = replace(label, role=settings.direction)
-        return []
+        for position, label in list(own.items()):
+            is_numbered = label.name.isdigit() and label.role and names.count(label.name) == 1
+            if any(names) and (is_numbered or not label.name) and not label.identifier:
+                label = replace(label, name=label.text or header[position])
+            is_open = label.role not in ("import", "export")
+            if settings.direction and is_open and header[position] not in settings.columns:
+                label = replace(label, role=settings.direction)
+            own[position] = label
+        wanted = {p: label for p, label in own.items() if fold_name(label.name) in self._known}
+        if self._context.options.only_names and wanted:
+            self.labels = wanted
+        elif any(names) and not self._repeats and not self._grid.labels:
+            self._unread += [
+                position
+                for position, texts in self._texts.items()
+                if texts and not _QUALITY.search(split_words(header[position]))
+                if not any(map(labels.meter_unit, texts[:9]))
+            ]
 
     def _has_unit_column(self) -> bool:
-        return any(all(map(labels.meter_unit, texts)) for texts in self._texts.values() if texts)
+        return any(any(map(labels.meter_unit, texts[:9])) for texts in self._texts.values())
 
     def units(self, position: int) -> Sequence[str] | None:
         """Return the cells of the column that holds the unit of a column's rows, if any."""
@@ -338,11 +351,18 @@ class Columns:
         return rows
 
 
+def _counts_rows(cells: Sequence[str]) -> bool:
+    """Return whether a column numbers the rows."""
+    if len(cells) < 4 or cells[0] not in ("0", "1"):
+        return False
+    return all(cell == str(number) for number, cell in enumerate(cells, int(cells[0])))
+
+
 def _read_titles(grid: Grid) -> Label:
     """Return the metering point, the direction and the unit that stand above the header."""
     rows = [cells for _, cells in grid.titles]
     phrases = [" ".join(cells) for cells in rows if sum(map(bool, cells)) <= 2]
-    for keys, values in zip(rows, rows[1:], strict=False):
+    for keys, values in pairwise(rows):
         if sum(map(bool, keys)) > 2:  # A row of keys has its values below it.
             phrases += [f"{key} {value}" for key, value in zip(keys, values, strict=False)]
     directions = [text for text in phrases if _DIRECTION_TITLE.search(split_words(text))]

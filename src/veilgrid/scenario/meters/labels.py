@@ -105,7 +105,7 @@ def meter_unit(text: str) -> str:
 
 def unit_within(text: str) -> str:
     """Return the unit among the words of a text, if it has exactly one."""
-    words = _TOKEN.findall(text.replace("kilowatt-hours", "kWh"))
+    words = _TOKEN.findall(text)
     words += [match[0] for word in words if (match := re.search("(?<=[a-z])Kwh$", word))]
     units = {meter_unit(word) for word in words} - {""}
     return units.pop() if len(units) == 1 else ""
@@ -153,12 +153,13 @@ def split_unit(header: str) -> Label:
 
 def parse_label(header: str, layout: Layout) -> Label:
     """Interpret a header."""
+    header = re.sub(r"kilowatt[- ]hours", "kWh", header)
     label = split_unit(header)
     for pattern, role in layout.columns:
         if re.search(pattern, header, re.IGNORECASE):
             return Label(header, role=role, unit=label.unit or unit_within(header), part=header)
     text = label.text
-    if label.role or _OTHER_QUANTITY.search(split_words(text)):
+    if label.role or _OTHER_QUANTITY.search(split_words(header)):
         return replace(label, role="ignore")
     role, code, point = role_of(text), _OBIS.search(text), METERING_POINT.search(text)
     if re.search(r"\([\d.,]+ kWh\)$", text) and _is_quantity(stem := _BRACKET.sub("", text)):
@@ -185,14 +186,16 @@ def parse_label(header: str, layout: Layout) -> Label:
         unit = label.unit or unit_within(text)
         return replace(label, unit=unit, part=label.part or " ".join(parts))
     if not role and not label.is_register:
-        return replace(label, name=label.text)
+        phase = re.fullmatch(r"(.+?) ?[(\[](L[123]|T[1-4])[)\]]", label.text)
+        name, part = phase.groups() if phase else (label.text, "")
+        return replace(label, name=name, part=part)
     name, part = _split_name(text, role)
     return replace(label, name=name, part=label.part or part)
 
 
 def _is_quantity(text: str, *, has_role: bool = False) -> bool:
     """Return whether a header consists of general words only."""
-    text = re.sub(r"\([ABC]\)|(?<=phase)[ _]?[abc]\b|kilowatt-hours", "", text, flags=re.I)
+    text = re.sub(r"\([ABC]\)|(?<=phase)[ _]?[abc]\b", "", text, flags=re.I)
     words = split_words(re.sub(r"(?i)kwh", "kwh", text).replace("kwh", " kwh")).split()
     specific = [word for word in words if not is_general(word)]
     if has_role:

@@ -12,8 +12,9 @@ from veilgrid.tables.encoding import fold_name, normalise_text
 
 _EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xls[xm]?|ods|gz|json))+$", re.IGNORECASE)
 _DATE: Final = re.compile(
-    r"(?<!\d)(20\d\d([-_.]?[01]\d([-_.]?[0-3]\d)?|[-_ ]?q[1-4])|[0-3]\d[-.][01]\d[-.]20\d\d)(?!\d)"
-    r"|(?<=[^\W\d][-_ ])20[1-4]\d(?!\d)| \(\d\)$",
+    r"(?<!\d)(20\d\d(-\d-\d\d?|[-_ ]?q[1-4]|"
+    r"[-_.]?[01]\d([-_.]?[0-3]\d([-_. ]?\d\d([-_.]?\d\d){2})?)?)|[0-3]\d[-.][01]\d[-.]20\d\d)(?!\d)"
+    r"|(?<=[^\W\d][-_ ])20[1-4]\d(?![\d-])| \(\d\)$",
     re.IGNORECASE,
 )
 _DOWNLOAD: Final = re.compile(r"download|data|daten|csv")
@@ -25,7 +26,7 @@ def name_of_file(file: str) -> str:
     If nothing remains, the name of its folder is tried. The result may be empty.
     """
     for text in reversed(_EXTENSIONS.sub("", normalise_text(file)).split("/")):
-        pieces = re.split(r"([\W_]+)", _DATE.sub("", text).strip(" _-."))
+        pieces = re.split(r"([\W_]+)", _without_dates(text))
         for end in (-1, 0):
             while pieces and _is_filler(pieces[end]):
                 if len(pieces) == 3 and end == 0 and len(pieces[2]) <= 3:
@@ -34,6 +35,10 @@ def name_of_file(file: str) -> str:
         if pieces:
             return "".join(pieces)
     return ""
+
+
+def _without_dates(text: str) -> str:
+    return re.sub(r"([ _.-])[ _.-]+", r"\1", _DATE.sub("", text)).strip(" _-.")
 
 
 def _is_filler(word: str) -> bool:
@@ -92,7 +97,7 @@ def _name_of_export(
     """Prefer the file's name, unless it does not go with exactly one metering point."""
     stem, point = stems[file], points[file]
     if not point:
-        return stem or _EXTENSIONS.sub("", _DATE.sub("", file)).strip(" _-.") or "meter"
+        return stem or _without_dates(_EXTENSIONS.sub("", file)) or "meter"
     role = by_file[file][0].label.role
     is_unique = all(
         (stems[other] == stem) == (points[other] == point)
@@ -100,4 +105,4 @@ def _name_of_export(
         for other in stems
         if points[other]
     )
-    return stem if stem and is_unique and point not in stem else point
+    return stem if stem and is_unique and not METERING_POINT.search(stem) else point

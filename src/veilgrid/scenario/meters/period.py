@@ -9,12 +9,16 @@ import numpy as np
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.meters.axis import ZONE_ADVICE, Context, zone_of_offsets
+from veilgrid.scenario.meters.axis import ZONE_ADVICE, Context, too_long, zone_of_offsets
 from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.model import Meter, Quality
+from veilgrid.scenario.meters.settings import advise
 from veilgrid.scenario.meters.times import DAY, format_instant, is_midnight, moment_of, usual_step
 from veilgrid.tables.diagnostics import format_names
 
 _INTERVALS_MAX: Final = 600_000
+_ABSENT_DAYS_MAX: Final = 3
+_ABSENT_SHARE_MAX: Final = 0.25
 _LOG_STEP: Final = 15
 """The interval length in minutes for logs whose rows are not whole minutes apart."""
 _ZONE_EXAMPLE: Final = "name the local time zone with --zone, for example Europe/Vienna"
@@ -43,18 +47,18 @@ def local_zone(context: Context, source: str) -> tzinfo:
     return local[0] if local else UTC
 
 
-def check_steps(channels: Sequence[Channel], minutes_max: int) -> None:
-    """Reject files whose readings are too long, such as daily sums."""
+def check_steps(channels: Sequence[Channel], context: Context) -> None:
+    """Reject files whose readings are too long, such as daily sums among empty hourly cells."""
     findings = []
     for channel in channels:
         lengths = (channel.ends - channel.begins)[~np.isnan(channel.kwh)]
         step = float(np.median(lengths)) if len(lengths) else channel.step
-        if step > minutes_max:
-            problem = f"has a {'row' if step == channel.step else 'reading'} every {step:g} minutes"
-            advice = f"download readings with intervals of 1 to {minutes_max} minutes"
-            findings.append(Finding(channel.file, problem, advice))
+        if step > context.minutes_max:
+            findings.append(
+                too_long(f"{channel.file} column {channel.column}", "reading", step, context)
+            )
     if findings:
-        raise InputError(dict.fromkeys(findings))
+        raise InputError(findings)
 
 
 def infer_horizon(
@@ -122,7 +126,13 @@ def _round(start: float, step: int, zone: tzinfo, meters: Mapping[str, Sequence[
 
 
 def _span(channels: Sequence[Channel]) -> tuple[float, float]:
-    return min(float(c.begins[0]) for c in channels), max(float(c.ends[-1]) for c in channels)
+    """Return the time that channels cover. An export's empty first and last rows do not count."""
+    spans = []
+    for channel in channels:
+        rows = np.flatnonzero(~np.isnan(channel.kwh) | channel.is_table | channel.is_empty_zero)
+        spans += [(channel.begins[rows[0]], channel.ends[rows[-1]])] if len(rows) else []
+    begins, ends = zip(*spans or [(c.begins[0], c.ends[-1]) for c in channels], strict=True)
+    return float(min(begins)), float(max(ends))
 
 
 def _midnight(day: date, zone: tzinfo) -> float:
@@ -144,3 +154,17 @@ def check_coverage(channels: Sequence[Channel], horizon: Horizon, source: str) -
     if not horizon.time_zone and not is_midnight(first, horizon.zone):
         advice += f"; {ZONE_ADVICE}"
     return [Finding(source, problem, advice)]
+
+
+def check_gaps(meters: Sequence[Meter], horizon: Horizon, source: str) -> list[Finding]:
+    """Report it if no meter has a reading for so long that estimates would shape the result."""
+    is_absent = np.ones(horizon.interval_count, bool)
+    for meter in meters:
+        is_absent &= meter.quality == Quality.MISSING
+    days = is_absent.sum() * horizon.hours / 24
+    if days <= _ABSENT_DAYS_MAX or not _ABSENT_SHARE_MAX < is_absent.mean() < 1:
+        return []
+    first, last = (horizon.local_time(int(i)) for i in np.flatnonzero(is_absent)[[0, -1]])
+    problem = f"has no readings for {days:.0f} days between {first:%Y-%m-%d} and {last:%Y-%m-%d}"
+    setting = advise(meters[0].files[0], 'missing = "estimate" or missing = "zero"')
+    return [Finding(source, problem, f"choose another period with --from and --to, or {setting}")]

@@ -58,9 +58,7 @@ def read_meters(
     _raise_errors(own)
     names = list(dict.fromkeys(channel.file for channel in channels))
     source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
-    period.check_steps(
-        channels, max(options.minutes_max, horizon.interval_minutes if horizon else 0)
-    )
+    period.check_steps(channels, context)
     by_meter = group_by_meter(channels)
     if horizon is None:
         zone = period.local_zone(context, source)
@@ -75,10 +73,13 @@ def read_meters(
     meters = {name: assembler.build(name, by_meter.pop(name)) for name in settings}
     for name in find_main_meters(meters, settings, options, own):
         del meters[name]
+    is_decided = options.allows_gaps or any(file.missing for file in settings.values())
+    if not (context.horizon or is_decided):
+        own.errors += period.check_gaps(list(meters.values()), horizon, source)
     _raise_errors(own)
     warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
     diagnostics.warnings += merge_repeated_findings(own.warnings)
-    is_zone_known = all(context.file_zones.values())
+    is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
 
 

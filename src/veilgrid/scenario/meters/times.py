@@ -24,7 +24,10 @@ _YEARS: Final = range(1970, 2200)
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """An error that matters only if its instant is NaN, or the time up to ``end`` is in the period."""
+    """An error that matters only if the time from ``instant`` to ``end`` is in the period.
+
+    If ``instant`` is NaN, it always matters.
+    """
 
     instant: float
     where: str
@@ -95,7 +98,8 @@ def wall_times(instants: Floats, zone: tzinfo) -> Floats:
 def localise(walls: Floats, zone: tzinfo) -> tuple[Floats, NDArray[np.bool_]]:
     """Return the instants of wall times, and which of these daylight saving skips.
 
-    The two passes of a repeated hour are told apart by the order of the times.
+    The two passes of a repeated hour are told apart by the order of the times, whether one pass
+    follows the other or the two alternate.
     """
 
     def offset(wall: float, fold: int = 0) -> float:
@@ -111,9 +115,9 @@ def localise(walls: Floats, zone: tzinfo) -> tuple[Floats, NDArray[np.bool_]]:
         first, second = offset(wall), offset(wall, 1)
         offsets[index], is_skipped[index] = first, first < second
         if first > second:
-            if wall <= latest.get(day, -np.inf):
-                offsets[index], wall = second, np.inf
-            latest[day] = wall
+            previous = latest.get(day, -np.inf)
+            offsets[index] = second if wall <= previous else first
+            latest[day] = np.inf if wall < previous else wall
     return walls - offsets, is_skipped
 
 
