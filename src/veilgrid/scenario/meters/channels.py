@@ -313,7 +313,7 @@ class TableReader:
         return chosen
 
     def _count_up_together(self, chosen: list[_Candidate]) -> bool:
-        """Recognise the registers of a short export: both directions are positive and never fall."""
+        """Recognise short registers: both directions are always positive, and neither falls."""
         return (
             self._settings.cumulative is None
             and not self._columns.is_table

@@ -18,6 +18,11 @@ _NOT_READINGS: Final = re.compile(
 )
 
 
+def is_meter_file(name: str) -> bool:
+    """Return whether a file in a folder of meter files is read as one, unlike a README or a PDF."""
+    return not (_NOT_READINGS.fullmatch(name) or name.startswith((".", "~")))
+
+
 class MeterFiles:
     """The files of some sources. They are loaded one at a time, because they may be many.
 
@@ -64,7 +69,7 @@ def _files_in(folder: Path, diagnostics: Diagnostics) -> dict[Path | InputFile, 
     """Return the meter files in a folder and in its direct subfolders, with their names."""
     paths = sorted([*folder.glob("[!.~]*"), *folder.glob("[!.~]*/[!.~]*")])
     names = {path: path.relative_to(folder).as_posix() for path in paths if path.is_file()}
-    others = [path for path in names if _NOT_READINGS.fullmatch(path.name)]
+    others = [path for path in names if not is_meter_file(path.name)]
     if skipped := [names[path] for path in others if names[path] != SETTINGS_FILE]:
         problem = f"has files that are not read as meter files: {format_names(skipped)}"
         diagnostics.add_warning(folder.name, problem)
