@@ -1,6 +1,7 @@
 """Device reports are stored in tables that users can edit, and are applied to the next plan."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -10,9 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from veilgrid.deploy.devices.mqtt_topics import (
+    LiveSetpoint,
     Schedule,
     apply_report,
     discovery_messages,
+    instruction_message,
     schedule_message,
     setpoint_messages,
 )
@@ -148,10 +151,11 @@ def test_home_assistant_finds_power_energy_and_a_place_for_reports() -> None:
         one.topic: json.loads(one.payload)
         for one in discovery_messages(BATTERY, "home", "homeassistant")
     }
-    assert [topic.split("/")[1] for topic in found] == ["sensor", "sensor", "number"]
-    assert len({entity["unique_id"] for entity in found.values()}) == 3
+    assert [topic.split("/")[1] for topic in found] == ["sensor"] * 5 + ["number"]
+    assert len({entity["unique_id"] for entity in found.values()}) == 6
     published = {
         schedule_message(BATTERY, "home").topic,
+        instruction_message(BATTERY, START, "home").topic,
         *(one.topic for one in setpoint_messages(BATTERY, START, "home")),
     }
     asked = {entity["state_topic"] for entity in found.values() if "state_topic" in entity}
@@ -165,3 +169,22 @@ def test_the_setpoint_is_that_of_the_present_interval(hours: float, power: float
     assert [float(one.payload) for one in found if one.topic.endswith("power")] == (
         [] if power is None else [power]
     )
+
+
+@pytest.mark.parametrize(
+    ("device", "live", "expected"),
+    [
+        ({"kw_per_ampere": 0.69}, ("live", -4.14, "power"), {"current": "6", "power": "-4.1400"}),
+        ({"kw_per_ampere": 0.69}, ("local", -11, "normal"), {"current": "None", "power": "None"}),
+        ({"interface": "sg_ready"}, ("live", 0, "block"), {"sg_ready": "1", "command": "block"}),
+        ({"interface": "sg_ready"}, None, {"sg_ready": "2", "command": "normal"}),
+        ({"interface": "modes"}, ("live", 0, "hold"), {"command": "hold"}),
+        ({"is_planned": False}, None, {"command": "normal", "power": "None", "energy": "None"}),
+        ({"is_planned": False}, ("live", 1, "power"), {"command": "power", "power": "1.0000"}),
+    ],
+)
+def test_a_device_gets_the_kind_of_command_that_it_takes(device, live, expected) -> None:
+    setpoint = live and LiveSetpoint(*live[:2], START + timedelta(minutes=5), 3, live[2])
+    schedule = replace(BATTERY, live=setpoint, **device)
+    messages = setpoint_messages(schedule, START, "home")
+    assert expected.items() <= {t.rpartition("/")[2]: text for t, text in messages}.items()

@@ -124,6 +124,18 @@ def test_the_load_follows_from_sensors_with_different_periods(disk: MemoryDisk) 
     assert recorded_kw(disk, key=("available_mw", "roof")) == pytest.approx([2.0] * 8 + [0.0] * 8)
 
 
+@pytest.mark.parametrize("key", ["available_kw", "soc_percent"])
+def test_a_planned_device_is_never_counted_in_the_load_too(disk: MemoryDisk, key: str) -> None:
+    history, values = open_history(disk), samples(key, np.full(len(SECONDS), 2.0), 60)
+    run = counter_samples(60) + [sample._replace(device="roof") for sample in values]
+    history.add("home", run, planned=["roof"])
+    history.save()
+    expected = TRUE_KW + (2.0 if key == "available_kw" else np.nan)
+    load_kw = recorded_kw(disk, key=("load_p_mw", "home"))
+    assert load_kw == pytest.approx(expected, abs=0.002, nan_ok=True)
+    assert recorded_kw(disk) == pytest.approx(TRUE_KW, abs=0.002)
+
+
 def test_a_day_file_of_an_earlier_release_is_read_and_extended(disk: MemoryDisk) -> None:
     starts = [str(int(START_S) + 300 * index) for index in range(3)]
     powers = {"grid_mw home": 0.6, "load_p_mw home": 0.9, "available_mw roof": 0.3}

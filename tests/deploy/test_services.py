@@ -1,4 +1,4 @@
-"""Forecasts from the meter history, live readings, and the checks of billing terms and jobs."""
+"""Forecasts from the meter history, and the driver of the site controller."""
 
 import json
 from dataclasses import replace as replaced
@@ -10,28 +10,31 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.community import veilgrid
+from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
 from veilgrid.deploy.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
 from veilgrid.deploy.devices.agent import StoredPlans
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.devices.readings import parse_site_message
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.bills import load_local_readings
+from veilgrid.deploy.service.billing.bills import load_local_readings
+from veilgrid.deploy.service.billing.periods import (
+    ended_periods,
+    make_bill_job,
+    period_of,
+)
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.periods import (
-    ended_periods,
-    make_bill_job,
-    period_of,
-    site_rejection_reason,
-)
+from veilgrid.deploy.service.planned_day import load_planned_day
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.state import WRITE_BUDGETS, MemoryDisk
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
@@ -146,80 +149,154 @@ def with_bulletins(site: Settings, days: list[date]) -> Directory:
     return Directory(site)
 
 
-def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Settings) -> None:
+def test_the_terms_follow_from_the_stored_days(site: Settings) -> None:
     directory = with_bulletins(site, [DAY - timedelta(1), DAY, DAY + timedelta(1)])
     period = ended_periods(directory, LATER_S)[0]
     job = make_bill_job(directory, period)
     terms = job.terms
     assert (terms.period(), terms.horizon.interval_count) == ("2026-10-24_2026-10-26", 73)
     assert (terms.community_price, terms.buy[24], len(terms.members)) == (0.15, 0.325, 6)
-    assert not site_rejection_reason(directory, job, LATER_S)
-    assert "has not ended" in site_rejection_reason(
-        directory, job, terms.horizon.local_time(73).timestamp()
-    )
-    one_hour = replaced(terms.horizon, interval_count=1)
-    changes = [
-        ({"buy": (1000.0, *terms.buy[1:])}, "prices of 2026-10-24"),
-        ({"horizon": one_hour, "buy": terms.buy[:1], "sell": terms.sell[:1]}, "whole days"),
-        ({"members": tuple(replace(one, end=24) for one in terms.members)}, "leave out"),
-        ({"community_price": 0.2}, "community_price differs"),
-        ({"party_keys": terms.party_keys[::-1]}, "other parties"),
-    ]
-    for change, reason in changes:
-        assert reason in site_rejection_reason(
-            directory, replace(job, terms=replace(terms, **change)), LATER_S
-        )
 
 
-def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
-    site: Settings,
-) -> None:
+def store_plans(site: Settings, hour: int, buses: tuple[str, ...] = ("home-1",)) -> float:
+    """Store a plan without control for some buses, and return the time of an hour of its day."""
     closed = bid(site)
     scenario = open_scenario(closed.data_folder)
-    home = next(one for one in scenario.day().sites if one.name == "home-1")
-    base_mva = scenario.network.base_mva
-    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
-    now_s = [scenario.horizon.local_time(3).timestamp()]
-    status = ServiceStatus()
-    controller = Controller(site, lambda: now_s[0], status)
-    controller.step()
+    base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}
+    models = [model for model in scenario.day().sites if model.name in buses]
+    store_plan(closed, [site_plan_json(m, m.uncontrolled, base_mva, **money) for m in models])
+    return scenario.horizon.local_time(hour).timestamp()
 
-    def send(devices: dict) -> str:
-        payload = json.dumps({"grid_kw": 0.4, "devices": devices}).encode()
-        problem = controller.on_reading("home-1", payload)
-        controller.step()
+
+class Driven:
+    """A site process's controller on a clock that the test moves."""
+
+    def __init__(self, site: Settings, now_s: float) -> None:
+        self.now_s, self.status = now_s, ServiceStatus()
+        self.controller = Controller(site, lambda: self.now_s, self.status)
+        self.controller.step()
+
+    def send(self, after_s: float = 0.0, bus: str = "home-1", **message: object) -> str:
+        self.now_s += after_s
+        problem = self.controller.on_reading(bus, json.dumps(message).encode())
+        self.controller.step()
         return problem
 
-    roof = {"roof-1": {"kw": 0}}
+    def minute(self, battery_kw: float, position: float | None = None) -> LiveSetpoint:
+        """Report a load of 0.4 kW a minute later, take a signal, and return the command."""
+        self.now_s += 60
+        devices = {"battery-1": {"kw": battery_kw, "soc_percent": 50}, "roof-1": {"kw": 0}}
+        payload = json.dumps({"grid_kw": 0.4 - battery_kw, "devices": devices}).encode()
+        assert not self.controller.on_reading("home-1", payload)
+        if position is not None:
+            self.controller.offer_mw()
+            self.controller.on_signal(position, 3)
+        self.controller.step()
+        return self.controller.setpoints()["battery-1"]
+
+
+def test_the_driver_falls_back_from_the_signal_to_its_tariff_and_to_own_control(
+    site: Settings,
+) -> None:
+    home = Driven(site, store_plans(site, 20))
+    controller = home.controller
+    assert not controller.setpoints(), "without readings, devices follow the plan"
+    assert controller.offer_mw() == pytest.approx(
+        np.full(OFFER_LENGTH, (1.12 - 0.16) / 1e3), abs=1e-6
+    )
+    assert "holds 10 at most" in home.send(devices={"battery-1": {"kwh": 80}})
     assert "is not a meter reading" in controller.on_reading("home-1", b"3200 W")
-    assert not controller.setpoints()
-    assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}})
-    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
-    assert controller.setpoints()["roof-1"].mode == "local"
-    summand = controller.live_summand()
-    summand.on_sum(summand.values + 0.25 / 1e3, 3)
-    controller.step()
-    assert controller.setpoints()["battery-1"][:2] == ("live", 0.75)
-    assert controller.setpoints()["battery-1"].contributors == 3
-    now_s[0] += 10
-    controller.step()
-    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
-    now_s[0] += 10
+    assert "in kW, not in W" in controller.on_value("home-1", "", "grid_kw", b"3200")
+    assert not home.send(devices={"not-planned-yet": {"kw": -1, "kwh": 1}})
     assert not controller.setpoints()
 
-    # A battery that is not planned yet is part of the load, which the meter already shows.
-    now_s[0] += 30
-    assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}, "new": {"kw": -1, "kwh": 1}})
-    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
-    assert status.warnings.keys() == {"live_sums", "day_ahead_sums", "forecast"}
-    controller.fallback_cause = "the operator is offline"
+    # At the highest scarcity price, the battery gives all that it can.
+    command = home.minute(0.0, position=0.0)
+    assert (command.mode, command.command, command.contributors) == ("live", "power", 3)
+    assert 4.0 < command.kw <= 5.0
+    assert command.until.timestamp() == home.now_s + 300
+    assert controller.setpoints()["roof-1"].mode == "local"
+    assert controller.offer_mw()[0] < -4e-3
+    controller.fallback_cause = "too few members are online"
+    for _ in range(10):
+        command = home.minute(command.kw)
+    assert command.mode in ("self-consumption", "local")
+    assert command.kw < 1.0
+    assert home.status.warnings.keys() >= {"live_sums", "day_ahead_sums", "forecast"}
+    assert home.status.warnings["live_sums"].endswith("own tariff; too few members are online")
+
+    assert home.minute(command.kw, position=0.0).mode == "live"
+    home.now_s += 301
+    assert controller.setpoints()["battery-1"].mode == "local", "a command expires"
     controller.step()
-    assert status.warnings["live_sums"].endswith("own meter; the operator is offline")
+    assert controller.setpoints()["battery-1"].command == "normal"
+    assert "No readings of the grid meter" in home.status.warnings["meter_readings"]
 
     assert controller.take_day_summand(str(DAY)).values.shape == (3, 25)
-    restarted = Controller(site, lambda: now_s[0])
-    restarted.step()
-    assert restarted.take_day_summand(str(DAY)) is None
+    assert Driven(site, home.now_s).controller.take_day_summand(str(DAY)) is None
+
+
+def test_the_owner_hears_of_a_battery_that_does_not_follow(site: Settings, caplog) -> None:
+    home = Driven(site, store_plans(site, 20))
+    modes = [home.minute(0.0, position=0.0).mode for _ in range(10)]
+    assert (modes[0], modes[-1]) == ("live", "local")
+    (notice,) = home.controller.site_reports()["home-1"].notices
+    assert notice.startswith("battery-1 reports 0.0 kW where")
+    assert home.status.warnings["device_not_following"] == f"home-1: {notice}"
+    assert notice in caplog.text
+    assert home.controller.site_reports()["home-1"].grid_kw == 0.4
+
+
+def test_the_write_budget_survives_restarts(site: Settings) -> None:
+    now_s, left = store_plans(site, 20), []
+    for _ in range(4):
+        home = Driven(site, now_s)
+        assert home.minute(0.0, position=0.0).command == "power"
+        now_s = home.now_s
+        left.append(site.state.load(WRITE_BUDGETS, dict)["home-1"]["battery-1"][0])
+    # A minute earns a sixth of the 240 daily writes that cannot be saved up.
+    assert np.diff(left) == pytest.approx([240 / 1440 - 1] * 3)
+
+
+def test_a_full_disk_stops_no_control_and_loses_no_reading(site: Settings) -> None:
+    start_s, disk = store_plans(site, 20), MemoryDisk()
+    site = replaced(site, disk=disk)
+    home, disk.is_full = Driven(site, start_s - 60), True
+    for _ in range(61):
+        assert not home.send(60, grid_kw=0.4, devices={"battery-1": {"kw": 0, "kwh": 5}})
+    assert "No space left" in home.status.warnings["disk"]
+    assert home.controller.setpoints()["battery-1"].until.timestamp() > home.now_s
+    disk.is_full = False
+    home.send(300, grid_kw=0.4)
+    assert "disk" not in home.status.warnings
+    recorded = MeterHistory(site).means(inputs_of(site, DAY).horizon, 1.0)
+    assert recorded["grid_mw", "home-1"][20] == pytest.approx(0.4e-3)
+
+
+def test_a_damaged_day_of_history_stops_no_bid(site: Settings, caplog) -> None:
+    for day in (DAY, DAY + timedelta(1)):
+        record(site, day, {"grid_kw": 2.0})
+    (site.state_folder / "meters" / f"{DAY - timedelta(3)}.json").touch()
+    scenario = open_scenario(bid(site, DAY + timedelta(3)).data_folder)
+    row = [bus.name for bus in scenario.network.buses].index("home-1")
+    assert scenario.load_p_mw[row] == pytest.approx(0.002)
+    assert "is damaged" in caplog.text
+
+
+def test_a_meter_at_the_substation_is_read_like_a_sites(site: Settings) -> None:
+    slack = next(
+        b.name for b in open_scenario(site.owner_folder).network.buses if b.kind == "slack"
+    )
+    home = Driven(site, store_plans(site, 20, (slack, "home-1", "home-2")))
+    assert home.controller.substation_mw() is None
+    for minute in range(3):
+        assert not home.send(60, slack, import_kwh=100 + 0.2 * minute, export_kwh=7)
+        expected_mw = home.controller.substation_mw()
+    assert expected_mw == pytest.approx(0.012, rel=0.05)
+    # Neither member has a live meter, so the offer is the sum of their forecasts.
+    assert home.controller.offer_mw() == pytest.approx(
+        np.full(OFFER_LENGTH, (1.12 - 0.16 + 1.4) / 1e3), abs=1e-6
+    )
 
 
 def test_a_replan_starts_from_the_stored_energy_of_live_readings(site: Settings) -> None:
@@ -235,6 +312,7 @@ def test_a_replan_starts_from_the_stored_energy_of_live_readings(site: Settings)
         devices = {"roof-1": {"kw": 0}, "battery-1": {"kw": 0, "kwh": kwh}}
         payload = json.dumps({"grid_kw": 0.4, "devices": devices}).encode()
         assert not controller.on_reading("home-1", payload)
+        controller.step()
 
     def shift_kwh(replan: PlanningRun) -> float:
         """Return by how much the re-plan moves the balance of stored energy."""
@@ -262,8 +340,11 @@ def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path)
         veilgrid(*options, "0.12 EUR/kWh")
 
 
-def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings) -> None:
-    site = replaced(site, deployment=replace(site.deployment, risk=0.01))
+def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings, monkeypatch) -> None:
+    monkeypatch.setattr(
+        "veilgrid.deploy.service.controller.load_planned_day",
+        lambda *arguments: replaced(load_planned_day(*arguments), needs_envelopes=True),
+    )
     closed = bid(site)
     scenario = open_scenario(closed.data_folder)
     home = next(model for model in scenario.day().sites if model.name == "home-1")

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -20,10 +21,12 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.deploy.test_device_reports import BATTERY
 from veilgrid.deploy.devices.agent import DeviceAgent
+from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.devices.meter_inputs import TopicReader
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.devices.mqtt_topics import Schedule
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule
 from veilgrid.deploy.mqtt import Broker
+from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.errors import TransportError
 from veilgrid.pki import Authority
 
@@ -95,10 +98,14 @@ def battery(name: str, seconds_left: float = 3000, kw: float = 1.5) -> Schedule:
 
 
 @contextlib.contextmanager
-def running(broker: Broker, folder: Path, plan: list[Schedule]) -> Iterator[list[str]]:
+def running(
+    broker: Broker, folder: Path, plan: list[Schedule], control=None
+) -> Iterator[list[str]]:
     log: list[str] = []
     stop = threading.Event()
-    link = DeviceLink(broker, DeviceAgent(lambda _: list(plan), folder, log.append))
+    link = DeviceLink(
+        broker, DeviceAgent(lambda _: list(plan), folder, log.append, control=control)
+    )
     thread = threading.Thread(target=link.run, args=(stop.is_set,))
     thread.start()
     try:
@@ -141,6 +148,79 @@ def test_setpoints_of_an_outage_are_not_replayed(broker: Broker, tmp_path: Path)
             with mosquitto(broker, tmp_path), observer(broker) as (_, seen):
                 eventually(lambda: ("veilgrid/a/power", "3.5000") in seen)
     assert {text for topic, text in seen if topic == "veilgrid/a/power"} == {"3.5000"}
+
+
+class Control:
+    """A live control whose command the test sets, and which rejects the value 13."""
+
+    def __init__(self) -> None:
+        self.command, self.received = {}, []
+
+    def renew(self, kw: float, minutes: int) -> str:
+        until = datetime.now(UTC).replace(microsecond=0) + timedelta(minutes=minutes)
+        self.command = {"a": LiveSetpoint("live", kw, until)}
+        return until.isoformat()
+
+    def setpoints(self) -> dict[str, LiveSetpoint]:
+        return self.command
+
+    def site_labels(self) -> list[str]:
+        return ["home"]
+
+    def on_reading(self, label: str, payload: bytes) -> str:
+        return self.on_value(label, "", "", payload)
+
+    def on_value(self, label: str, device: str, key: str, payload: bytes) -> str:
+        self.received.append((label, device, key, payload))
+        return "is unlucky" * (payload == b"13")
+
+
+def test_a_command_is_published_only_when_it_changes(broker: Broker, tmp_path: Path) -> None:
+    control = Control()
+    control.renew(2.0, 1)
+    with mosquitto(broker, tmp_path), observer(broker) as (_, seen):
+        with running(broker, tmp_path, [battery("a")], control):
+            for minutes, kw in enumerate((2.0, 2.0, -1.0, -1.0), 2):
+                until = control.renew(kw, minutes)
+                eventually(lambda end=until: end in dict(seen).get("veilgrid/a/setpoint", ""))
+        eventually(lambda: ("veilgrid/a/command", "normal") in seen)
+    assert [text for topic, text in seen if topic.endswith("/power")] == [
+        "2.0000",
+        "-1.0000",
+        "None",
+    ]
+    assert [text for topic, text in seen if topic.endswith("/command")] == ["power", "normal"]
+
+
+def test_readings_arrive_one_by_one_over_mqtt_and_http(broker: Broker, tmp_path: Path) -> None:
+    control, plan = Control(), [replace(battery("a"), site_label="home")]
+    paths = ["sites/home/meter/set", "sites/home/meter/import_kwh/set", "a/soc_percent/set"]
+    expected = [("", ""), ("", "import_kwh"), ("a", "soc_percent")]
+    with (
+        mosquitto(broker, tmp_path),
+        observer(broker) as (client, seen),
+        running(broker, tmp_path, plan, control),
+    ):
+        client.publish("veilgrid/a/kw/set", "13")
+        for path in ["sites/other/meter/set", "b/kw/set", *paths]:
+            client.publish(f"veilgrid/{path}", "1")
+        eventually(lambda: len(control.received) == 4)
+        client.publish("veilgrid/a/kw/set", "1")
+        eventually(lambda: ("veilgrid/a/taken", "yes") in seen)
+    assert control.received[1:4] == [("home", *names, b"1") for names in expected]
+    assert [text for topic, text in seen if topic == "veilgrid/a/taken"] == ["is unlucky", "yes"]
+    agent = DeviceAgent(lambda _: plan, tmp_path, print, control=control)
+    with ThreadServer(device_handler(agent, "token"), "127.0.0.1:0", "") as server:
+
+        def post(path: str, body: bytes, key: str = "token") -> int:
+            with contextlib.closing(HTTPConnection(server.address)) as connection:
+                connection.request("POST", f"/{path}", body, {"Authorization": f"Bearer {key}"})
+                return connection.getresponse().status
+
+        assert [post(path, b"2") for path in paths] == [200] * 3
+        assert [post("a/kw/set", b"13"), post("b/kw/set", b"2")] == [422] * 2
+        assert post(paths[0], b"3", "wrong") == 401
+    assert control.received[5:-1] == [("home", *names, b"2") for names in expected]
 
 
 def test_two_agents_share_a_broker(broker: Broker, tmp_path: Path) -> None:

@@ -36,11 +36,13 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
     street = Street(tmp_path, TWO_DAYS)
     with street.running():
         street.run()
-        health = street.health("operator")
-        assert health["sums"]["finished"] >= 24 + 23
-        assert not health["service_failures"]
-        metered = street.metered_cost(0) + street.metered_cost(1)
-        assert street.billed_cost(0) + street.billed_cost(1) == pytest.approx(metered, abs=0.2)
+        assert not street.health("operator")["service_failures"]
+        assert len(street.missed) <= 4, street.missed
+        assert street.live_slots >= 24
+        for number in (0, 1):
+            assert street.billed_costs(number) == street.open_costs(number)
+        costs = street.member_costs()
+        print(costs, street.live_slots, street.missed)
 
         # A changed reading leads to a correction.
         street.homes["third"].metered_kwh[street.hours(1).start] += 1.0
@@ -57,4 +59,4 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
         assert len(view[bills]) >= 2
         assert view["ac_check"]["passed"] if host == "dso" else view["plan"]["grid"]["power_kw"]
     assert street.expiry_count() >= 2
-    assert metered == pytest.approx(street.backtest_costs()[0], rel=0.02)
+    assert costs["billed"].sum() == pytest.approx(costs["backtest"].sum(), rel=0.02)

@@ -23,7 +23,7 @@ from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.bill_status import RunStatus, status_path
+from veilgrid.deploy.service.billing.bill_status import RunStatus, status_path
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.plan.pipeline import plan_day

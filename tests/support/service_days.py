@@ -2,9 +2,10 @@
 
     python -m tests.support.service_days [DAYS [FOLDER]]
 
-Four organisations run one party each. The clock jumps from hour to hour. In each hour the homes
-publish their readings through mosquitto, wait for set-points from a sum of all of them, and follow
-those for the hour. At the end, the billed cost is compared with `veilgrid.backtest`.
+Four organisations run one party each. The clock jumps from one signal to the next, every quarter
+of an hour. Each time, the simulated households publish their readings through mosquitto and follow
+the commands that answer them. At the end, each member's statements are compared with
+`veilgrid.bill` on the same meters, and with `veilgrid.backtest`.
 """
 
 import contextlib
@@ -26,19 +27,21 @@ from pathlib import Path
 
 import numpy as np
 import paho.mqtt.client as mqtt
+import pandas as pd
 
 from tests.e2e.test_device_link import mosquitto
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
 from tests.support.shifted_clock import ShiftedClock
 from tests.support.simulated_homes import (
-    NEW_BATTERY,
     ZONE,
     Home,
     backtest_stretch,
     record_street,
     select,
+    topic_and_payload,
 )
+from veilgrid import bill
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.deploy.mqtt import Broker
@@ -59,8 +62,12 @@ JOINER, LEAVER, BUYER, ABSENTEE, FAILING_PARTY = "fay", "emil", "fourth", "dora"
 CLOCK_CHANGE = date(2025, 3, 30)
 TIMEOUT_S = 400.0
 _OFFSET = 20
-_IDLE_S = 20
-"""Readings expire within this time, after which waiting costs no live sums."""
+COUNTED = "coop"
+"""This member is billed from the energy counters that it publishes, and the others from files."""
+PERIOD_S = 900
+_LEAD_S = 20
+"""Readings are published this long before a slot of the signal begins."""
+_SIGNAL_TIMEOUT_S = 60.0
 _ROOT = Path(__file__).parents[2]
 
 
@@ -124,6 +131,9 @@ class Street:
         self.expiries: dict[str, set[float]] = defaultdict(set)
         self.peak_mb: dict[str, float] = {}
         self.waits_s: list[float] = []
+        self.missed: list[str] = []
+        self.taken: dict[str, str] = {}
+        self.live_slots = 0
         self.clock = ShiftedClock(folder / "clock")
         self.close_gate(0)
         self._set_up()
@@ -154,12 +164,12 @@ class Street:
         validity = ("--valid-days", self.programme.valid_days)
         self.type_command(
             *("init", self.dso, "--scenario", save_scenario(typical, self.folder / "typical")),
-            *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
-            *("--prices", self.folder / "prices-{date}.json", "--community-price", "0.15 EUR/kWh"),
+            *("--closes", "13:20", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
+            *("--prices", self.folder / "prices-{date}.json", "--community-price", "dynamic"),
         )
         keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET}
         keys |= {"patience_s": self.programme.patience_s, "member_power_max_kw": 50}
-        keys |= {"risk": self.programme.risk}
+        keys |= {"risk": self.programme.risk, "signal_period_s": PERIOD_S, "signal_noise_kw": 0.1}
         keys |= {"billing_period": "day", "billing_wait_hours": 6}
         path = self.dso / "deployment.toml"
         path.write_text(
@@ -219,7 +229,6 @@ class Street:
     def restart(self, node: str) -> None:
         """Start a process and let the clock wait for it, as a start takes seconds, not hours."""
         before = len(self.log(node))
-        self.let_time_pass(_IDLE_S)
         self.start(node)
         self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
         time.sleep(5)  # Its peers dial again after at most two seconds, and log nothing about it.
@@ -239,12 +248,15 @@ class Street:
         """Run the broker and the founders' processes."""
 
         def on_message(_client: object, _data: object, message: mqtt.MQTTMessage) -> None:
-            self.setpoints[message.topic.split("/")[1]] = json.loads(message.payload)
+            if message.topic.endswith("/taken"):
+                self.taken[message.topic.split("/")[2]] = message.payload.decode()
+            else:
+                self.setpoints[message.topic.split("/")[1]] = json.loads(message.payload)
 
         with mosquitto(self.broker, self.folder, "set_tcp_nodelay true\n"):
             self.client.on_message = on_message
             self.client.connect(self.broker.host, self.broker.port)
-            self.client.subscribe("veilgrid/+/setpoint")
+            self.client.subscribe([("veilgrid/+/setpoint", 0), ("veilgrid/sites/+/meter/taken", 0)])
             self.client.loop_start()
             try:
                 self.start("operator", "party-1", "site-1")
@@ -286,7 +298,7 @@ class Street:
         if number < self.programme.count:
             self.publish_prices(number)
         eve = self.day(number - 1)
-        self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 30, tzinfo=ZONE))
+        self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 20, tzinfo=ZONE))
 
     def change_members(self, number: int) -> None:
         """Type the commands for the changes that count from a day on."""
@@ -299,7 +311,6 @@ class Street:
         if number == self.programme.battery:
             typical = self._typical_day([BUSES[BUYER]], has_new_battery=True)
             typical.write(self.data_folder(BUYER))
-            self.homes[BUYER].devices |= {device.name: device for device in typical.devices}
         if number == self.programme.leaves:
             self.type_command("member", "leave", self.folder / LEAVER)
 
@@ -326,39 +337,61 @@ class Street:
     def controlled(self, number: int) -> list[str]:
         return list(filter(self.is_online, self.programme.planned(number)))
 
-    def run_hour(self, number: int, hour: int) -> None:
-        """Publish the readings of an hour, and follow the set-points that answer them."""
-        start, names = self.recorded.horizon.local_time(hour), self.controlled(number)
-        readings = {BUSES[name]: json.dumps(home.read(hour)) for name, home in self.homes.items()}
-        devices = {name: list(self.homes[name].devices) for name in names}
-        if number < self.programme.battery:
-            devices[BUYER] = []
-        powers_kw: dict[str, float] = {}
+    def set_clock(self, time_s: float) -> None:
+        self.clock.set(datetime.fromtimestamp(time_s, ZONE))
 
-        def publish() -> None:
-            for bus, reading in readings.items():
-                self.client.publish(f"veilgrid/sites/{bus}/meter/set", reading)
+    def synchronise(self, names: list[str]) -> None:
+        """Wait until these processes have read all messages, and their commands have arrived.
 
-        def is_answered() -> bool:
-            for device in [device for name in names for device in devices[name]]:
-                setpoint = self.setpoints.get(device, {})
-                if setpoint.get("contributors") != len(names):
-                    return False
-                if datetime.fromisoformat(setpoint["valid_until"]).timestamp() <= start.timestamp():
-                    return False
-                powers_kw[device] = setpoint["kw"]
-            return True
+        A process quotes an invalid reading in its answer. It publishes new commands before it
+        polls the broker again, so they precede the second answer.
+        """
+        for _ in range(2):
+            mark = f"mark-{time.monotonic_ns()}"
 
-        self.clock.set(start)
-        publish()
-        self.waits_s.append(self.wait(is_answered, f"live control at {start}", publish))
-        elapsed_hours = (self.clock.now() - start.timestamp()) / 3600
-        for name, home in self.homes.items():
-            setpoints_kw = {device: powers_kw[device] for device in devices.get(name, ())}
-            if number < self.programme.battery and NEW_BATTERY in home.devices:
-                setpoints_kw[NEW_BATTERY] = 0.0  # It is switched on with its first plan.
-            # A set-point is meant for the rest of the hour, but is applied to all of it.
-            assert home.run(hour, setpoints_kw) <= 0.001 + 5 * elapsed_hours, (start, setpoints_kw)
+            def publish(mark: str = mark) -> None:
+                for name in names:
+                    self.client.publish(f"veilgrid/sites/{BUSES[name]}/meter/export_kwh/set", mark)
+
+            publish()
+            self.wait(partial(self._has_answered, names, mark), "an answer by MQTT", publish)
+
+    def _has_answered(self, names: list[str], mark: str) -> bool:
+        return all(mark in self.taken.get(BUSES[name], "") for name in names)
+
+    def publish_counters(self, time_s: float) -> None:
+        counters = zip(("import_kwh", "export_kwh"), self.homes[COUNTED].counters_kwh, strict=True)
+        message = json.dumps({**dict(counters), "time": time_s})
+        self.client.publish(f"veilgrid/sites/{BUSES[COUNTED]}/meter/set", message)
+
+    def signal_counts(self, names: list[str]) -> list[int]:
+        return [self.health(f"{name}-site")["sums"].get("finished", 0) for name in names]
+
+    def run_slot(self, number: int, start_s: float) -> None:
+        """Publish the readings, start a slot of the signal, and follow its commands."""
+        names = self.controlled(number)
+        self.set_clock(start_s - _LEAD_S)
+        for name in names:
+            for reading in self.homes[name].household.read_now():
+                self.client.publish(*topic_and_payload(BUSES[name], reading))
+        self.synchronise(names)
+        before, began = self.signal_counts(names), time.monotonic()
+        self.set_clock(start_s)
+        self.publish_counters(start_s)
+
+        def is_over() -> bool:
+            if time.monotonic() - began > _SIGNAL_TIMEOUT_S:
+                self.missed.append(str(datetime.fromtimestamp(start_s, ZONE)))
+                return True
+            return bool(np.greater(self.signal_counts(names), before).all())
+
+        self.waits_s.append(self.wait(is_over, "the signal"))
+        self.synchronise(names)
+        for name in self.programme.members(number):
+            self.homes[name].follow(self.setpoints if name in names else {}, start_s + PERIOD_S)
+        devices = [device for name in names for device in self.homes[name].household.appliances]
+        counts = {self.setpoints.get(device, {}).get("contributors") for device in devices}
+        self.live_slots += len(names) in counts
 
     def await_renewals(self) -> None:
         """Let the clock wait for renewals that have been due for hours; they take seconds."""
@@ -375,7 +408,7 @@ class Street:
     def write_readings(self, number: int) -> None:
         """Write a day's metered energy, as the members' meter gateways would."""
         moment = self.recorded.horizon.local_time
-        for name in self.programme.members(number):
+        for name in set(self.programme.members(number)) - {COUNTED}:
             kwh = self.homes[name].metered_kwh
             rows = "".join(f"{moment(h).isoformat()},{kwh[h]}\n" for h in self.hours(number))
             folder = self.data_folder(name) / str(self.day(number))
@@ -396,21 +429,21 @@ class Street:
         label, hours = str(self.day(number)), self.hours(number)
         if not (self.dso / "plans" / "bills" / label).exists():
             return False
-        bill = load_period(self.dso / "plans" / "bills" / label).bill
+        closed = load_period(self.dso / "plans" / "bills" / label).bill
         series = {
             BUSES[name]: MeterSeries(self.homes[name].metered_kwh[hours.start : hours.stop], 0)
             for name in self.programme.members(number)
         }
-        assert sorted(member.name for member in bill.terms.members) == sorted(series)
-        expected = compute_totals(bill.terms, series, None).members
+        assert sorted(member.name for member in closed.terms.members) == sorted(series)
+        expected = compute_totals(closed.terms, series, None).members
         if any(
             abs(getattr(totals, name) - getattr(statement.totals, name)) > 2
-            for totals, statement in zip(expected, bill.statements, strict=True)
+            for totals, statement in zip(expected, closed.statements, strict=True)
             for name in totals.__struct_fields__
         ):
             return False
         for name in names:
-            statements = tuple(entry for entry in bill.statements if entry.member == BUSES[name])
+            statements = tuple(entry for entry in closed.statements if entry.member == BUSES[name])
             archive = self.folder / name / "plans" / "bills" / label
             if not (archive.exists() and load_period(archive).bill.statements == statements):
                 return False
@@ -425,7 +458,6 @@ class Street:
                 self.let_time_pass(30)
 
         began = time.monotonic()
-        self.let_time_pass(_IDLE_S)
         for number in range(max(end - 4, 0), end):
             names = list(filter(self.is_online, self.programme.members(number)))
             is_billed = partial(self.is_billed, number, names)
@@ -443,10 +475,19 @@ class Street:
 
     def run_day(self, number: int) -> None:
         programme = self.programme
+        for name in programme.members(number):
+            has_new_battery = number >= programme.battery
+            self.homes[name].begin_day(self.hours(number), has_new_battery=has_new_battery)
         for hour in self.hours(number):
-            clock_hour = self.recorded.horizon.local_time(hour).hour
+            start = self.recorded.horizon.local_time(hour)
+            clock_hour = start.hour
             self.switch_hosts(number, clock_hour)
-            self.run_hour(number, hour)
+            for quarter in range(3600 // PERIOD_S):
+                self.run_slot(number, start.timestamp() + quarter * PERIOD_S)
+                if (clock_hour, quarter) == (13, 1) and number + 1 < programme.count:
+                    self.change_members(number + 1)
+                    self.close_gate(number + 1)
+                    self.check_plans(number + 1)
             self.await_renewals()
             if clock_hour == 0 and self.is_online(ABSENTEE):
                 self.await_bills(number)
@@ -455,10 +496,6 @@ class Street:
             if clock_hour == 6 and number - 1 in programme.offline and number in programme.offline:
                 estimated = self.dso / "plans" / "bills" / str(self.day(number - 1))
                 self.wait(estimated.exists, "the bill with an estimate")
-            if clock_hour == 13 and number + 1 < programme.count:
-                self.change_members(number + 1)
-                self.close_gate(number + 1)
-                self.check_plans(number + 1)
         self.write_readings(number)
         self.date_journals()
 
@@ -478,7 +515,9 @@ class Street:
                 flush=True,
             )
         self.switch_hosts(count, 0)
-        self.clock.set(self.recorded.horizon.local_time(self.hours(count).start))
+        self.clock.set(end := self.recorded.horizon.local_time(self.hours(count).start))
+        self.publish_counters(end.timestamp())
+        self.let_time_pass(2 * PERIOD_S)
         self.await_bills(count)
         assert not [path for path in self.folder.glob("*.log") if "Traceback" in path.read_text()]
 
@@ -491,26 +530,53 @@ class Street:
             / 1e3
         )
 
-    def billed_cost(self, number: int) -> float:
-        bill = load_period(self.dso / "plans" / "bills" / str(self.day(number))).bill
-        return sum(statement.total_cents for statement in bill.statements) / 100
+    def billed_costs(self, number: int) -> dict[str, float]:
+        """Return the total of each statement of a day, by bus."""
+        closed = load_period(self.dso / "plans" / "bills" / str(self.day(number))).bill
+        return {entry.member: entry.total_cents / 100 for entry in closed.statements}
 
-    def backtest_costs(self) -> tuple[float, float]:
-        """Return the costs of `backtest` and of all homes alone.
+    def open_costs(
+        self, number: int, net_kwh: dict[str, np.ndarray] | None = None
+    ) -> dict[str, float]:
+        """Return the totals of `bill` for a day's meters, which are by default the homes'."""
+        hours = list(self.hours(number))
+        if net_kwh is None:
+            net_kwh = {home.bus: home.metered_kwh[hours] for home in self.homes.values()}
+        times = pd.DatetimeIndex([self.recorded.horizon.local_time(hour) for hour in hours])
+        readings = pd.DataFrame({bus: net_kwh[bus] for bus in self.billed_costs(number)}, times)
+        prices = {"buy": self.recorded.buy[hours], "sell": self.recorded.sell[hours]}
+        tariff = pd.DataFrame({f"{key} [EUR/kWh]": p / 1e3 for key, p in prices.items()}, times)
+        result = bill(readings, tariff, community_price="dynamic", unit="kWh")
+        return {entry.member: entry.total_cents / 100 for entry in result.statements}
+
+    def member_costs(self) -> pd.DataFrame:
+        """Return what each member is billed, and what it pays in `backtest`, over all days.
 
         Each stretch of equal members and devices is a backtest that continues from the stored
         energy of the previous one. The backtests have no outages.
         """
-        programme, stored_kwh, costs = self.programme, {}, np.zeros(2)
-        for (names, has_battery), numbers in groupby(
+        programme, stored_kwh, expected = self.programme, {}, []
+        for (names, has_battery), group in groupby(
             range(programme.count), lambda n: (programme.members(n), n >= programme.battery)
         ):
-            days = [self.day(number) for number in numbers]
+            numbers = list(group)
+            first, last = self.day(numbers[0]), self.day(numbers[-1])
             part = select(self.recorded, [BUSES[n] for n in names], has_new_battery=has_battery)
-            costs += np.sum(
-                backtest_stretch(part, days[0], days[-1], programme.risk, stored_kwh), axis=1
+            net_kwh = backtest_stretch(part, first, last, programme.risk, stored_kwh)
+            for number in numbers:
+                rows = np.subtract(self.hours(number), self.hours(numbers[0]).start)
+                expected.append(self.open_costs(number, {b: v[rows] for b, v in net_kwh.items()}))
+        billed = [self.billed_costs(number) for number in range(programme.count)]
+        costs = {"billed": pd.DataFrame(billed).sum(), "backtest": pd.DataFrame(expected).sum()}
+        left_kwh = {
+            home.bus: sum(
+                each.energy - stored_kwh[name]
+                for name, each in home.household.appliances.items()
+                if name in stored_kwh
             )
-        return float(costs[0]), float(costs[1])
+            for home in self.homes.values()
+        }
+        return pd.DataFrame(costs | {"more_stored_kwh": left_kwh}).sort_index()
 
     def expiry_count(self) -> int:
         """Return how many certificates of each process have expired, at least."""
@@ -522,22 +588,22 @@ def main(count: int, folder: Path) -> None:
     street = Street(folder, Programme.spread_over(count))
     with street.running():
         street.run()
-    metered = sum(map(street.metered_cost, range(count)))
-    billed, (expected, alone) = sum(map(street.billed_cost, range(count))), street.backtest_costs()
-    usage, waits_s = resource.getrusage(resource.RUSAGE_CHILDREN), street.waits_s
+    for number in range(count):
+        assert street.billed_costs(number) == street.open_costs(number)
+    costs, waits_s = street.member_costs(), street.waits_s
+    usage, (billed, expected) = resource.getrusage(resource.RUSAGE_CHILDREN), costs.sum()[:2]
     members_mb = [mb for node, mb in street.peak_mb.items() if node.endswith("-site")]
     print(
         f"{count} days planned and billed; certificates expired {street.expiry_count()} times\n"
-        f"metered {metered:.2f} EUR, billed {billed:.2f}, backtest {expected:.2f} "
-        f"({100 * (metered / expected - 1):+.2f} %), alone {alone:.2f}\n"
-        f"from readings to set-points in {len(waits_s)} hours: median {np.median(waits_s):.1f} s, "
+        f"every statement equals `bill` on the same meters\n{costs.round(2)}\n"
+        f"billed {billed:.2f}, backtest {expected:.2f} ({100 * (billed / expected - 1):+.2f} %)\n"
+        f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s, "
         f"{sum(wait_s > 5 for wait_s in waits_s)} above 5 s, longest {max(waits_s):.1f} s\n"
         f"{usage.ru_utime + usage.ru_stime:.0f} CPU s; a member's process had at most "
         f"{max(members_mb, default=np.nan):.0f} MB resident"
     )
     assert street.expiry_count() >= 2
-    assert abs(billed - metered) <= 0.1 * count
-    assert abs(metered / expected - 1) <= 0.02
+    assert abs(billed / expected - 1) <= 0.02
 
 
 if __name__ == "__main__":

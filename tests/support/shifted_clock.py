@@ -89,11 +89,10 @@ class ShiftedClock:
 def main() -> None:
     with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
         from veilgrid.cli import main as run
-        from veilgrid.deploy.devices import agent, mqtt_link
-        from veilgrid.deploy.service import meters
+        from veilgrid.deploy.devices import agent, live_site, mqtt_link
 
         agent.datetime = mqtt_link.datetime = _ShiftedDatetime
-        meters.HOLD_S += 3600  # The clock jumps by an hour from one reading to the next.
+        live_site._STEP_S = 1800.0  # The minutes between two signals do not take place.
         sys.exit(run())
 
 

@@ -1,4 +1,4 @@
-"""Six homes with recorded loads and PV, whose simulated devices follow set-points.
+"""Six homes with recorded loads and PV, whose simulated households follow set-points.
 
 The profiles are the first four homes with PV and the first two without from the bundled street,
 averaged to hours and moved to other dates, so that a clock change falls within them.
@@ -14,8 +14,11 @@ import numpy as np
 
 from tests.support.community import veilgrid
 from veilgrid import backtest
+from veilgrid.backtesting.hardware import HARDWARE
+from veilgrid.backtesting.household import Household
+from veilgrid.control.site.messages import GRID, Command, Reading
 from veilgrid.forecast.history import History, open_history
-from veilgrid.grid.devices import Battery
+from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.scenario.scenario import Scenario
 
 ZONE = ZoneInfo("Europe/Berlin")
@@ -84,65 +87,61 @@ def select(street: Scenario, buses: Collection[str], *, has_new_battery: bool) -
     return replace(part, devices=tuple(devices))
 
 
+def topic_and_payload(bus: str, reading: Reading) -> tuple[str, str]:
+    """Return the MQTT message in which a home publishes one reading of its simulated household."""
+    keys = {"soc": "soc_percent", "celsius": "temperature_c", "plugged": "plugged_in"}
+    if reading.device == GRID:
+        owner, keys = f"sites/{bus}/meter", {"kw": "grid_kw"}
+    else:
+        owner = reading.device
+        keys |= {"import_kwh": "consumed_kwh", "export_kwh": "produced_kwh"}
+    value = 100 * reading.value if reading.quantity == "soc" else reading.value
+    text = f"{value:.0f}" if reading.quantity == "plugged" else f"{value:.6f}"
+    return f"veilgrid/{owner}/{keys.get(reading.quantity, reading.quantity)}/set", text
+
+
+def command_of(device: str, setpoint: dict, now_s: float) -> Command:
+    """Return what a device does with ``DEVICE/setpoint``; it obeys ``valid_until``."""
+    if setpoint.get("mode", "local") == "local":
+        return Command(device, "normal", 0.0)
+    if datetime.fromisoformat(setpoint["valid_until"]).timestamp() <= now_s:
+        return Command(device, "normal", 0.0)
+    return Command(device, setpoint.get("command", "power"), setpoint["kw"])
+
+
 class Home:
-    """The meter and the devices of one home. Intervals are hours, so kW equal kWh."""
+    """The product's simulated household at one bus, a day at a time. Intervals are hours."""
 
     def __init__(self, street: Scenario, bus: str) -> None:
-        row = [node.name for node in street.network.buses].index(bus)
-        self.load_kw = 1e3 * street.load_p_mw[row]
-        self.devices = {d.name: d for d in select(street, [bus], has_new_battery=False).devices}
-        self.power_kw: dict[str, float] = {}
-        self.stored_kwh: dict[str, float] = {}
-        self.metered_kwh = np.zeros(len(self.load_kw))
+        self._street, self.bus = street, bus
+        self.metered_kwh = np.zeros(street.horizon.interval_count)
+        self.counters_kwh = np.array([1000.0, 500.0])
+        self._hours = range(0)
+        self.household: Household | None = None
 
-    def read(self, hour: int) -> dict:
-        """Return the meter reading at the start of an hour, before the batteries have reacted."""
-        devices = {}
-        for name, device in self.devices.items():
-            if isinstance(device, Battery):
-                stored_kwh = self.stored_kwh.get(name, 0.0)
-                devices[name] = {"kw": self.power_kw.get(name, 0.0), "kwh": stored_kwh}
-            else:
-                devices[name] = dict.fromkeys(
-                    ("kw", "available_kw"), 1e3 * device.available_mw[hour]
-                )
-        grid_kw = self.load_kw[hour] - sum(device["kw"] for device in devices.values())
-        return {"grid_kw": grid_kw, "devices": devices}
+    def begin_day(self, hours: range, *, has_new_battery: bool) -> None:
+        appliances = self.household.appliances if self.household else {}
+        stored_mwh = {name: each.energy / 1e3 for name, each in appliances.items() if each.energy}
+        part = select(self._street, [self.bus], has_new_battery=has_new_battery)
+        day = slice_scenario(part, hours.start, hours.stop, stored_mwh)
+        self.household, self._hours = Household.of(day, self.bus, HARDWARE["ideal"]), hours
 
-    def run(self, hour: int, setpoints_kw: dict[str, float]) -> float:
-        """Run for an hour, and return the largest difference from a set-point.
-
-        Without a set-point, PV generates what it can and a battery follows the home's meter.
-        """
-        net_kw = self.load_kw[hour]
-        for name, device in self.devices.items():
-            if isinstance(device, Battery):
-                power_kw = self._run_battery(device, setpoints_kw.get(name, net_kw))
-            else:
-                available_kw = 1e3 * device.available_mw[hour]
-                power_kw = np.clip(setpoints_kw.get(name, available_kw), 0.0, available_kw)
-            self.power_kw[name] = float(power_kw)
-            net_kw -= power_kw
-        self.metered_kwh[hour] = round(net_kw, 4)
-        return max((abs(self.power_kw[name] - kw) for name, kw in setpoints_kw.items()), default=0)
-
-    def _run_battery(self, battery: Battery, wanted_kw: float) -> float:
-        stored_kwh = self.stored_kwh.get(battery.name, 0.0)
-        room_kwh = 1e3 * battery.energy_max_mwh - stored_kwh
-        power_kw = np.clip(
-            wanted_kw,
-            -min(1e3 * battery.charge_max_mw, room_kwh / battery.charge_efficiency),
-            min(1e3 * battery.discharge_max_mw, stored_kwh * battery.discharge_efficiency),
-        )
-        gain = battery.charge_efficiency if power_kw < 0 else 1 / battery.discharge_efficiency
-        self.stored_kwh[battery.name] = max(float(stored_kwh - gain * power_kw), 0.0)
-        return power_kw
+    def follow(self, setpoints: dict[str, dict], until_s: float) -> None:
+        """Follow the set-points up to a time within the hour, at which the clock arrives next."""
+        household = self.household
+        for device in household.appliances:
+            household.send(command_of(device, setpoints.get(device, {}), household.time_s))
+        before = np.array([household._imported_kwh, household._exported_kwh])
+        household.advance(until_s)
+        self.counters_kwh += np.array([household._imported_kwh, household._exported_kwh]) - before
+        net_kw = household.net_kw
+        self.metered_kwh[self._hours.start :][: len(net_kw)] = net_kw
 
 
 def backtest_stretch(
     street: Scenario, first: date, last: date, risk: float, stored_kwh: dict[str, float]
-) -> tuple[np.ndarray, np.ndarray]:
-    """Return the hourly costs of `backtest` and of all homes alone; update ``stored_kwh``.
+) -> dict[str, np.ndarray]:
+    """Return the hourly energy at each meter in `backtest`, in kWh; update ``stored_kwh``.
 
     The backtest runs a day longer than is counted, so that it does not empty its batteries.
     """
@@ -158,4 +157,5 @@ def backtest_stretch(
     for name, row in result.flows.devices.items():
         if np.isfinite(energy_mwh := result.flows.energy_mwh[row, count - 1]):
             stored_kwh[name] = 1e3 * float(np.clip(energy_mwh, 0.0, 0.01))
-    return result.costs[:count], result.costs_alone[:count]
+    buses = [str(bus.name) for bus in street.network.buses]
+    return dict(zip(buses, 1e3 * result.flows.net_p_mw[:, :count], strict=True))

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import numpy as np
 
-from veilgrid.deploy.day_files import plan_files
+from veilgrid.deploy.day_files import NO_PLAN_FILE, controlled_days
 from veilgrid.deploy.devices.mqtt_topics import (
     LiveSetpoint,
     Schedule,
@@ -29,6 +29,7 @@ from veilgrid.deploy.devices.site_signals import (
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import read_reports, write_reports
 from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 ScheduleProvider = Callable[[datetime], Sequence[Schedule]]
 """Returns the schedules that apply at a moment, or else the next ones."""
@@ -39,6 +40,10 @@ class LiveControl(Protocol):
 
     def setpoints(self) -> dict[str, LiveSetpoint]:
         """Return the valid live set-points by device."""
+        ...
+
+    def site_labels(self) -> list[str]:
+        """Return the names in topics of the sites whose readings are taken."""
         ...
 
     def on_reading(self, label: str, payload: bytes) -> str:
@@ -151,8 +156,8 @@ class StoredPlans:
 
     def _recent(self) -> list[tuple[list[Schedule], list[SiteSignals]]]:
         cache = {}
-        for plan_path, data_folder in list(plan_files(self._settings).values())[-3:]:
-            envelopes = envelope_path(self._settings.state_folder, plan_path.stem)
+        for plan_path, data_folder in list(controlled_days(self._settings).values())[-3:]:
+            envelopes = envelope_path(self._settings.state_folder, data_folder.name)
             size = envelopes.stat().st_size if envelopes.exists() else 0
             key = plan_path, plan_path.stat().st_mtime_ns, size
             cache[key] = self._cache.get(key) or self._read(plan_path, data_folder)
@@ -160,7 +165,10 @@ class StoredPlans:
         return list(cache.values())
 
     def _read(self, plan_path: Path, data_folder: Path) -> tuple[list[Schedule], list[SiteSignals]]:
-        scenario, sites = open_scenario(data_folder), json.loads(plan_path.read_bytes())
+        scenario = open_scenario(data_folder)
+        if plan_path.name == NO_PLAN_FILE:
+            return self._unplanned(scenario), []
+        sites = json.loads(plan_path.read_bytes())
         series = {device["device"]: device for site in sites for device in site["devices"]}
         signals, envelopes = [], read_envelopes(self._settings.state_folder, plan_path.stem) or {}
         for site in sites:
@@ -172,3 +180,14 @@ class StoredPlans:
                 envelope_kw = envelopes.get(site["site"])
                 signals.append(site_signals(scenario, site["site"], demand_mw, price, envelope_kw))
         return make_schedules(scenario, series, self._sites), signals
+
+    def _unplanned(self, scenario: Scenario) -> list[Schedule]:
+        """Return the devices of a day without a joint plan, which live control still commands."""
+        zeros = np.zeros(scenario.horizon.interval_count)
+        series = {
+            device.name: {"p_mw": zeros}
+            | ({"energy_mwh": zeros} if getattr(device, "energy_max_mwh", 0.0) else {})
+            for device in scenario.devices
+        }
+        schedules = make_schedules(scenario, series, self._sites or self._settings.me.buses)
+        return [replace(schedule, is_planned=False) for schedule in schedules]

@@ -9,7 +9,7 @@ import hashlib
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -141,6 +141,14 @@ class _Connection:
         self._client.disconnect()
 
 
+def _without_command(schedule: Schedule, now: datetime, prefix: str) -> list[Message]:
+    """Return the messages of a device under its own control; a planned energy stays visible."""
+    payloads = dict(
+        [*withdrawal_messages(schedule, prefix), *setpoint_messages(schedule, now, prefix)]
+    )
+    return [Message(*item) for item in payloads.items()]
+
+
 class DeviceLink:
     """Publishes schedules, keeps set-points up to date and receives reports.
 
@@ -162,7 +170,6 @@ class DeviceLink:
         self._broker, self._agent = broker, agent
         self._report = report or (lambda problem: problem and agent.log(problem))
         self._problem = ""
-        self._meters: Collection[str] = ()
         devices = ",".join(sorted(schedule.device for schedule in agent.schedules()))
         name = name or hashlib.sha256(devices.encode()).hexdigest()[:8]
         self._status_topic = f"{broker.prefix}/agents/{name}/status"
@@ -230,7 +237,6 @@ class DeviceLink:
                 refreshed_s, devices = now.timestamp(), self._agent.schedules()
                 sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
                 current_state = devices, [schedule.interval(now) for schedule in devices], sites
-                self._meters = {f"sites/{label}/meter" for label in sites}
                 if current_state != published:
                     self._publish_devices(connection, devices, now)
                     self._publish_sites(connection, now)
@@ -286,7 +292,7 @@ class DeviceLink:
         prefix = self._broker.prefix
         for schedule in devices:
             if (end := schedule.valid_until(now)) is None:
-                connection.update(withdrawal_messages(schedule, prefix), math.inf, None)
+                connection.update(_without_command(schedule, now, prefix), math.inf, None)
                 continue
             left_s = (end - now).total_seconds()
             retention_s = left_s if schedule.live is None else max(left_s, _COMMAND_RETENTION_S)
@@ -310,7 +316,9 @@ class DeviceLink:
 
         The status of a meter or device is that of its first topic whose last message was rejected.
         """
-        if owner not in self._schedules_by_label and owner not in self._meters:
+        control, label = self._agent.control, owner.removeprefix("sites/").removesuffix("/meter")
+        labels = control.site_labels() if control and label != owner else self._schedules_by_label
+        if label not in labels:
             return  # It belongs to another agent, or has never been planned.
         if message.retain:
             problem = "a retained reading is ignored because its age is unknown"
@@ -319,7 +327,6 @@ class DeviceLink:
         problems = self._reading_problems.setdefault(owner, {})
         if problems.get(path) != problem:
             problems[path] = problem
-            label = owner.split("/")[1] if owner in self._meters else owner
             self._agent.log(f"{label}: meter reading {problem or 'accepted'}")
         status = next(filter(None, problems.values()), "yes")
         connection.update([Message(f"{self._broker.prefix}/{owner}/taken", status)], math.inf, None)

@@ -2,6 +2,9 @@
 
     PREFIX/DEVICE/power            the present set-point, kW; feed-in is positive
     PREFIX/DEVICE/setpoint         {"mode": "plan", "kw": …, "valid_until": …} or {"mode": "local"}
+    PREFIX/DEVICE/command          power, or an operating mode: normal, hold, charge, block, …
+    PREFIX/DEVICE/current          a charger's set-point, A per phase
+    PREFIX/DEVICE/sg_ready         an SG Ready heat pump's operating state, 1 to 3
     PREFIX/DEVICE/energy           the planned stored energy at the end of the interval, kWh
     PREFIX/DEVICE/schedule         the whole day: [{"start": ISO 8601, "kw": …, "kwh": …}, …]
     PREFIX/DEVICE/energy/set       a report of the stored energy, kWh
@@ -21,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from veilgrid.control.site.settings import device_settings
 from veilgrid.deploy.telemetry import DeviceState, ForecastStep, Reports
 from veilgrid.scenario.scenario import Scenario
 
@@ -29,6 +33,7 @@ if TYPE_CHECKING:
 
 STEP_COUNT_MAX: Final = 10_000
 _LOCAL_CONTROL: Final = '{"mode": "local"}'
+_SG_READY_STATES: Final = {"block": "1", "normal": "2", "encourage": "3"}
 
 
 class Message(NamedTuple):
@@ -41,7 +46,7 @@ class Message(NamedTuple):
 class LiveSetpoint(NamedTuple):
     """The real-time controller's instruction, which replaces the planned power until it expires.
 
-    ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
+    ``mode`` is ``live``, ``self-consumption``, ``plan``, or ``local`` for a device's own control.
     A ``live`` set-point balances the whole community, and ``contributors`` is then the number of
     members' processes whose flexibility was aggregated for it; otherwise it is 0. ``command`` is
     ``power``, or the operating mode of a device that takes no power; ``kw`` is then an expectation.
@@ -74,6 +79,10 @@ class Schedule:
         Whether the device accepts a forecast of its available power.
     site_label
         The site's name in topics.
+    interface, kw_per_ampere
+        The kind of command that the device takes, and a charger's power for each ampere.
+    is_planned
+        False on a day without a joint plan, on which only live control gives set-points.
     live
         The real-time set-point that overrides the planned power, if there is one.
     """
@@ -90,6 +99,9 @@ class Schedule:
     has_forecast: bool
     alias: str = ""
     site_label: str = ""
+    interface: str = "power"
+    kw_per_ampere: float = 0.0
+    is_planned: bool = True
     live: LiveSetpoint | None = field(default=None, compare=False)
 
     def interval(self, now: datetime) -> int | None:
@@ -102,7 +114,9 @@ class Schedule:
         index = self.interval(now)
         if index is not None and self.live is not None:
             return None if self.live.mode == "local" else self.live.until
-        return None if index is None else self.starts[index] + timedelta(minutes=self.minutes)
+        if index is None or not self.is_planned or self.interface != "power":
+            return None
+        return self.starts[index] + timedelta(minutes=self.minutes)
 
 
 def with_aliases(devices: Sequence[Schedule]) -> list[Schedule]:
@@ -137,6 +151,7 @@ def make_schedules(
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
     names = [device.name for device in scenario.devices]
     labels, plain_labels = unique_labels(names), [topic_label(name) for name in names]
+    settings = device_settings(scenario.devices)
     buses = [str(bus.name) for bus in scenario.network.buses]
     site_labels = dict(zip(buses, unique_labels(buses), strict=True))
     for device, label, plain_label in zip(scenario.devices, labels, plain_labels, strict=True):
@@ -151,6 +166,8 @@ def make_schedules(
                 site=str(device.bus),
                 kind=device.kind,
                 label=label,
+                interface=settings[device.name].interface,
+                kw_per_ampere=settings[device.name].kw_per_ampere,
                 site_label=site_labels[str(device.bus)],
                 starts=starts,
                 minutes=horizon.interval_minutes,
@@ -213,6 +230,9 @@ def discovery_messages(
         "state_class": "measurement",
     }
     yield entity_message(discovery, "sensor", f"{prefix}_{schedule.label}_power", common | power)
+    for name, entity in _command_entities(schedule, topic).items():
+        identity = f"{prefix}_{schedule.label}_{name}"
+        yield entity_message(discovery, "sensor", identity, common | entity)
     if not schedule.stored_kwh:
         return
     energy: dict[str, object] = {"unit_of_measurement": "kWh", "device_class": "energy_storage"}
@@ -236,6 +256,30 @@ def discovery_messages(
     )
 
 
+def _command_entities(schedule: Schedule, topic: str) -> dict[str, dict[str, object]]:
+    """Return the sensors with which an automation forwards commands and notices their expiry."""
+    entities: dict[str, dict[str, object]] = {
+        "command": {"name": "Command", "state_topic": f"{topic}/command"},
+        "mode": {
+            "name": "Control mode",
+            "state_topic": f"{topic}/setpoint",
+            "value_template": "{{ value_json.mode }}",
+        },
+        "valid_until": {
+            "name": "Valid until",
+            "state_topic": f"{topic}/setpoint",
+            "value_template": "{{ value_json.get('valid_until') }}",
+            "device_class": "timestamp",
+        },
+    }
+    if schedule.kw_per_ampere:
+        unit = {"unit_of_measurement": "A", "device_class": "current"}
+        entities["current"] = {"name": "Current", "state_topic": f"{topic}/current", **unit}
+    if schedule.interface == "sg_ready":
+        entities["sg_ready"] = {"name": "SG Ready state", "state_topic": f"{topic}/sg_ready"}
+    return entities
+
+
 def entity_message(
     discovery: str, component: str, identity: str, settings: dict[str, object]
 ) -> Message:
@@ -250,20 +294,37 @@ def schedule_message(schedule: Schedule, prefix: str) -> Message:
         {"start": start.isoformat(), "kw": round(power, 4)}
         | ({"kwh": round(schedule.stored_kwh[index], 4)} if schedule.stored_kwh else {})
         for index, (start, power) in enumerate(zip(schedule.starts, schedule.power_kw, strict=True))
+        if schedule.is_planned
     ]
     return Message(f"{prefix}/{schedule.label}/schedule", json.dumps({"schedule": entries}))
 
 
 def setpoint_messages(schedule: Schedule, now: datetime, prefix: str) -> Iterator[Message]:
-    """Yield a device's present power and energy; nothing outside the planned day."""
+    """Yield a device's present command and planned energy; nothing outside the planned day."""
     interval = schedule.interval(now)
     if interval is None:
         return
-    topic = f"{prefix}/{schedule.label}"
-    power = schedule.power_kw[interval] if schedule.live is None else schedule.live.kw
-    yield Message(f"{topic}/power", f"{power:.4f}")
+    live, power = schedule.live, None
+    if schedule.valid_until(now) is not None:
+        power = schedule.power_kw[interval] if live is None else live.kw
+    command = "normal" if power is None else live.command if live else "power"
+    payloads = _command_payloads(schedule, command, power)
     if schedule.stored_kwh:
-        yield Message(f"{topic}/energy", f"{schedule.stored_kwh[interval]:.4f}")
+        energy = f"{schedule.stored_kwh[interval]:.4f}"
+        payloads["energy"] = energy if schedule.is_planned else "None"
+    yield from (
+        Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()
+    )
+
+
+def _command_payloads(schedule: Schedule, command: str, power_kw: float | None) -> dict[str, str]:
+    payloads = {"power": "None" if power_kw is None else f"{power_kw:.4f}", "command": command}
+    if schedule.kw_per_ampere:
+        amperes = None if power_kw is None else max(0.0, -power_kw) / schedule.kw_per_ampere
+        payloads["current"] = "None" if amperes is None else f"{round(amperes, 1):g}"
+    if schedule.interface == "sg_ready":
+        payloads["sg_ready"] = _SG_READY_STATES.get(command, _SG_READY_STATES["normal"])
+    return payloads
 
 
 def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Message:
@@ -273,6 +334,7 @@ def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Messa
     if index is not None and end is not None:
         live = schedule.live or LiveSetpoint("plan", round(schedule.power_kw[index], 4), end)
         fields = {"mode": live.mode, "kw": live.kw, "valid_until": end.isoformat()}
+        fields |= {} if live.command == "power" else {"command": live.command}
         payload = json.dumps(
             fields | ({"contributors": live.contributors} if live.contributors else {})
         )
@@ -281,7 +343,7 @@ def instruction_message(schedule: Schedule, now: datetime, prefix: str) -> Messa
 
 def withdrawal_messages(schedule: Schedule, prefix: str) -> list[Message]:
     """Return the messages that replace retained set-points while no plan applies."""
-    payloads = {"power": "None", "setpoint": _LOCAL_CONTROL}
+    payloads = _command_payloads(schedule, "normal", None) | {"setpoint": _LOCAL_CONTROL}
     payloads |= {"energy": "None"} if schedule.stored_kwh else {}
     return [Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()]
 

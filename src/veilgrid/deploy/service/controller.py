@@ -1,39 +1,32 @@
-"""The real-time controller of a site process: from meter readings and live sums to set-points.
+"""The driver of the site controllers in a site process.
 
-It runs :mod:`veilgrid.control.realtime`, as a backtest does. Each site *offers* its net demand at a
-few public price steps. The MPC parties add up all offers every second (the *live sum*), from which
-each site derives the price at which the community clears. Once for each plan, they also add up the
-sites' planned demand and forecast errors (the *day-ahead sums*).
-
-A site with fresh readings follows the live sums, or maximises its self-consumption while there are
-none. Without fresh readings it follows the plan.
+It gives :mod:`veilgrid.control.site.controller`, which backtests run too, the stored plans, the
+readings, the signal and the time. It passes their commands to the device links, their notices to
+the owner, and their offers and the inputs of each plan's sums to the MPC parties.
 """
 
-import json
 import logging
 import math
 import threading
-from collections.abc import Callable, Mapping
-from dataclasses import replace
-from datetime import UTC, datetime
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.control.clearing import clearing_position
-from veilgrid.control.model import SiteModel
 from veilgrid.control.policy import DAY_AHEAD_ROWS
-from veilgrid.control.realtime import (
-    DemandCurve,
-    SiteState,
-    compute_demand_curve,
-    dispatch_cleared,
-    self_consume,
-)
-from veilgrid.deploy.day_files import plan_files
+from veilgrid.control.site.device import DeviceMemory
+from veilgrid.control.site.meter import IntervalMeter
+from veilgrid.deploy.day_files import controlled_days
+from veilgrid.deploy.devices.live_site import GridMeasurement, LiveSite, to_reading
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.devices.readings import Sample, parse_site_message, parse_value, range_problem
+from veilgrid.deploy.devices.readings import (
+    GRID,
+    Sample,
+    parse_site_message,
+    parse_value,
+    range_problem,
+)
 from veilgrid.deploy.devices.stored_energy import StoredEnergyFile
 from veilgrid.deploy.service.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.deploy.service.meters import MeterHistory
@@ -47,15 +40,14 @@ from veilgrid.deploy.service.status import (
     ServiceStatus,
 )
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import StateError
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
+from veilgrid.deploy.state import PLAN_SUMS, WRITE_BUDGETS, StateError
+from veilgrid.grid.devices import Device
 from veilgrid.grid.network import Floats
 from veilgrid.tables.diagnostics import format_names
 
-READING_AGE_MAX_S: Final = 15.0
-SUM_AGE_MAX_S: Final = 6.0
-SUMS_FOLDER: Final = "sums"
 _PLAN_SCAN_INTERVAL_S: Final = 0.9
+_METER_READINGS: Final = "meter_readings"
+_Memory = dict[str, dict[str, DeviceMemory]]
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -67,37 +59,15 @@ class Summand(NamedTuple):
     result_shape: tuple[int, ...]
 
 
-class _DeviceReading(NamedTuple):
-    kw: float = 0.0
-    kwh: float | None = None
-    available_kw: float | None = None
-
-
-class MeterReading(NamedTuple):
-    """The latest values of a site's grid meter and devices."""
-
-    grid_kw: float
-    devices: dict[str, _DeviceReading]
-
-
-class _Clearing(NamedTuple):
-    """The result of a live sum, with the offers that went into it and when they were made."""
-
-    made_s: float
-    offers: Mapping[str, DemandCurve]
-    position: float  # The clearing price, as a fractional index into the public price steps.
-    contributors: int
-
-
 class Controller:
-    """Turns readings into set-points. One thread calls :meth:`step`; any may call the rest.
+    """Drives the controller of each site. One thread calls :meth:`step`; any may call the rest.
 
     Attributes
     ----------
     changed
-        Is set when a reading or a sum has arrived, so that a step is worthwhile.
+        Is set when a reading or a signal has arrived, so that a step is worthwhile.
     fallback_cause
-        The reason why no live sums arrive, as far as the site's service knows it.
+        The reason why no signal arrives, as far as the site's service knows it.
     """
 
     def __init__(
@@ -106,15 +76,22 @@ class Controller:
         self._settings, self._clock, self._status = settings, clock, status or ServiceStatus()
         self.history, self.changed = MeterHistory(settings), threading.Event()
         self.fallback_cause, self._stored_energy = "", StoredEnergyFile(settings)
+        self._lock = threading.RLock()
         self._days: dict[tuple[Path, int], PlannedDay] = {}
         self._loaded_s: dict[str, float] = {}
-        self._scanned_s = -math.inf
-        self._readings: dict[str, tuple[float, MeterReading]] = {}
-        self._offers: tuple[float, dict[str, DemandCurve], Floats] = 0.0, {}, np.empty(0)
-        self._offered = self._offers
-        self._clearing = _Clearing(0.0, {}, 0.0, 0)
-        self._setpoints: dict[str, LiveSetpoint] = {}
+        self._scanned_s = self._offered_s = -math.inf
+        self._sites: dict[str, LiveSite] = {}
+        self._measurements: dict[str, GridMeasurement] = {}
+        self._substation = IntervalMeter()
+        self._memory: _Memory | None = None
+        self._has_unsaved_writes = False
         self._modes: dict[str, tuple[str, float]] = {}
+        self._notice_keys: set[str] = set()
+
+    def site_labels(self) -> list[str]:
+        """Return the names in topics of the sites whose readings are taken."""
+        day = self._nearest_day(self._clock())
+        return [] if day is None else list(day.buses)
 
     def on_reading(self, label: str, payload: bytes) -> str:
         """Store a message with readings of the site with this label; return any problem."""
@@ -125,77 +102,87 @@ class Controller:
         return self._accept(label, lambda now_s: [parse_value(device, key, payload, now_s)])
 
     def _accept(self, label: str, parse: Callable[[float], list[Sample]]) -> str:
-        now_s, days = self._clock(), list(self._days.values())
-        day = self._day_at(now_s) or (days[-1] if days else None)
-        if day is None or (bus := day.buses.get(label)) is None:
+        now_s, deployment = self._clock(), self._settings.deployment
+        if (day := self._nearest_day(now_s)) is None or (bus := day.buses.get(label)) is None:
             return "is ignored until the site has a plan"
         try:
-            samples, power_max_kw = parse(now_s), self._settings.deployment.member_power_max_kw
+            samples = parse(now_s)
         except ValueError as error:
             return str(error)
-        for sample in samples:
-            if problem := range_problem(sample, power_max_kw):
-                return problem
-        self.history.add(bus, samples, power_max_kw)
-        read_s, (grid_kw, devices) = self._readings.get(bus, (0.0, MeterReading(0.0, {})))
-        devices = dict(devices)
-        for device, key, value, time_s in samples:
-            if key == "grid_kw":
-                read_s, grid_kw = time_s, value
-            elif key in _DeviceReading._fields:
-                devices[device] = devices.get(device, _DeviceReading())._replace(**{key: value})
-        reading = MeterReading(grid_kw, devices)
-        self._readings[bus] = read_s, reading
+        buses, problems = day.sites[bus].forecast.network.buses, []
+        is_substation = any(node.kind == "slack" and node.name == bus for node in buses)
+        power_max_kw = deployment.member_power_max_kw * (len(buses) if is_substation else 1)
+        planned = [device.name for device in _devices_at(day, bus) if device.kind != "inverter"]
+        with self._lock:
+            site = self._sites.get(bus)
+            # The controller reads the grid meter in the light of what the devices have reported.
+            for sample in sorted(samples, key=lambda sample: sample.device == GRID):
+                problem = range_problem(sample, power_max_kw) or (site.read(sample) if site else "")
+                if problem:
+                    problems.append(problem)
+                    continue
+                if sample.device == GRID:
+                    self._measurements.setdefault(bus, GridMeasurement()).read(to_reading(sample))
+                    if is_substation:
+                        self._substation.read(to_reading(sample))
+                self.history.add(bus, [_as_stored_energy(sample, site)], power_max_kw, planned)
         self.changed.set()
-        if not _find_mismatch(day.sites[bus].model, reading, day.base_kw):
-            stored_kwh = _stored_kwh(day.sites[bus].model, reading, day.base_kw)
-            self._stored_energy.update(stored_kwh, now_s)
-        return ""
-
-    def site_reports(self) -> dict[str, SiteReport]:
-        """Return the latest grid power of each site that has reported one."""
-        readings = dict(self._readings).items()
-        return {bus: SiteReport(one.grid_kw, read_s) for bus, (read_s, one) in readings if read_s}
+        return "; ".join(problems[:3])
 
     def setpoints(self) -> dict[str, LiveSetpoint]:
-        """Return the live set-points that are still valid, by device."""
-        now_s, setpoints = self._clock(), self._setpoints.items()
+        """Return the live set-points by device. One that has expired leaves its device alone."""
+        now_s, sites = self._clock(), list(self._sites.values())
         return {
-            name: setpoint for name, setpoint in setpoints if setpoint.until.timestamp() > now_s
+            name: setpoint
+            if setpoint.until.timestamp() > now_s
+            else setpoint._replace(mode="local", command="normal")
+            for site in sites
+            for name, setpoint in site.setpoints.items()
         }
 
+    def site_reports(self) -> dict[str, SiteReport]:
+        """Return the latest grid power and the notices of each site that has a live meter."""
+        reports = {}
+        with self._lock:
+            for bus, measurement in self._measurements.items():
+                site, (kw, time_s) = self._sites.get(bus), measurement.latest() or (None, 0.0)
+                notices = tuple(notice.text for notice in site.controller.notices) if site else ()
+                reports[bus] = SiteReport(None if kw is None else round(kw, 4), time_s, notices)
+        return reports
+
     def offer_mw(self) -> Floats | None:
-        """Return the sum of the present offers of this process's sites, if there are any."""
-        made_s, offers, total_mw = self._offered = self._offers
-        if not offers or self._clock() - made_s > SUM_AGE_MAX_S:
-            return None
-        return np.append(total_mw, total_mw.mean())
+        """Return the sum of the members' offers; one without a live meter offers its forecast."""
+        with self._lock:
+            now_s = self._offered_s = self._clock()
+            day = self._day_at(now_s)
+            members = [self._sites[bus] for bus in day.members if bus in self._sites] if day else []
+            offers = [s.controller.offer(now_s) for s in members if s.controller.covers(now_s)]
+        return np.sum(offers, axis=0) / 1e3 if offers else None
 
     def substation_mw(self) -> float | None:
         """Return the interval's mean import that a live meter at the substation expects."""
-        return None
+        with self._lock:
+            if (day := self._day_at(now_s := self._clock())) is None:
+                return None
+            interval_s = 3600.0 * day.interval_hours
+            start_s = now_s - (now_s - day.start_s) % interval_s
+            expected_kw = self._substation.expected_kw(now_s, start_s, interval_s)
+        return None if expected_kw is None else expected_kw / 1e3
 
     def on_signal(self, position: float, contributors: int) -> None:
-        """Take the clearing position that answers the latest offer."""
-        self._clearing = _Clearing(*self._offered[:2], position, contributors)
+        """Act on the clearing position that answers the latest offer."""
+        with self._lock:
+            day = self._day_at(now_s := self._clock())
+            for bus in day.members if day else ():
+                if bus in self._sites:
+                    self._sites[bus].on_signal(position, self._offered_s, contributors)
+            self._step_sites(now_s)
         self.changed.set()
-
-    def live_summand(self) -> Summand | None:
-        """Return the sum of the present offers of this process's sites, if there are any."""
-        made_s, offers, total_mw = self._offers
-        if not offers or self._clock() - made_s > SUM_AGE_MAX_S:
-            return None
-
-        def on_sum(sums_mw: Floats, contributors: int) -> None:
-            self._clearing = _Clearing(made_s, offers, clearing_position(sums_mw), contributors)
-            self.changed.set()
-
-        return Summand(total_mw, on_sum, total_mw.shape)
 
     def plans_without_sums(self) -> dict[str, int]:
         """Return the length of the summand of each current plan that has not been submitted."""
         return {
-            day.run_id: DAY_AHEAD_ROWS * len(day.sites[day.members[0]].model.load_p)
+            day.run_id: DAY_AHEAD_ROWS * _interval_count(day)
             for day in self._days.values()
             if day.members and not day.has_contributed_to_sums and day.end_s > self._clock()
         }
@@ -205,28 +192,27 @@ class Controller:
         day = next((day for day in self._days.values() if day.run_id == run_id), None)
         if day is None or day.has_contributed_to_sums or not day.members:
             return None
-        path, base_mva = self._sums_path(run_id), day.base_kw / 1e3
-        path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-        write_file(path, b"null", mode=PRIVATE_FILE)
-        day.has_contributed_to_sums = True
+        store, base_mva = self._settings.state, day.base_kw / 1e3
+        is_first, day.has_contributed_to_sums = store.claim(PLAN_SUMS, run_id), True
 
         def on_sum(sums_mw: Floats, contributors: int) -> None:
             day.sums = sums = sums_mw / base_mva
-            write_file(path, json.dumps(sums.tolist()).encode(), mode=PRIVATE_FILE)
+            store.save(PLAN_SUMS, sums.tolist(), run_id)
             _log.info(
                 "%s: the day-ahead sums of %d site processes have arrived", run_id, contributors
             )
 
         total_mw = base_mva * np.sum([*map(day.contribution, day.members)], axis=0)
-        return Summand(total_mw, on_sum, total_mw.shape)
+        return Summand(total_mw, on_sum, total_mw.shape) if is_first else None
 
     def plans_without_envelopes(self) -> tuple[str, ...]:
         """Return the current plans whose operating envelopes still lack this process's input."""
-        days = self._days.values() if self._settings.deployment.risk else ()
         return tuple(
             day.run_id
-            for day in days
-            if not day.has_contributed_to_envelopes and day.end_s > self._clock()
+            for day in self._days.values()
+            if day.needs_envelopes
+            and not day.has_contributed_to_envelopes
+            and day.end_s > self._clock()
         )
 
     def take_envelope_summand(self, run_id: str) -> Summand | None:
@@ -234,134 +220,135 @@ class Controller:
         day = next((day for day in self._days.values() if day.run_id == run_id), None)
         if day is None or run_id not in self.plans_without_envelopes():
             return None
-        risk = self._settings.deployment.risk
         save_envelopes(self._settings, day)
         day.has_contributed_to_envelopes = True
 
         # The positions say how far all sites may widen their import and export limits.
         def on_positions(positions: Floats, _contributors: int) -> None:
-            day.envelopes = derive_envelopes(day, risk, positions)
+            day.envelopes = derive_envelopes(day, positions)
             save_envelopes(self._settings, day)
             _log.info("%s: the operating envelopes have arrived", run_id)
             unsafe_count = int((positions.min(axis=0) < 0.0).sum())
             problem = f"{run_id}: no envelope is safe in {unsafe_count} intervals"
             self._status.set_warning("network_limits", problem if unsafe_count else "")
 
-        count = round((day.end_s - day.start_s) / (3600 * day.interval_hours))
-        return Summand(envelope_summand(day, risk), on_positions, (2, count))
+        return Summand(envelope_summand(day), on_positions, (2, _interval_count(day)))
 
     def step(self) -> None:
-        """Load new plans, and compute the offer and the set-points of each site with readings."""
+        """Load new plans, step the controllers that are due, and store what must last."""
         if abs(self._clock() - self._scanned_s) >= _PLAN_SCAN_INTERVAL_S:
             self._load_plans()
             self._scanned_s = self._clock()
-        readings, now_s = dict(self._readings), self._clock()
-        day, modes = self._day_at(now_s), dict.fromkeys(readings, "plan")
-        offers, setpoints = dict[str, DemandCurve](), dict[str, LiveSetpoint]()
-        for bus, (read_s, reading) in readings.items():
-            if day is None or bus not in day.sites or now_s - read_s > READING_AGE_MAX_S:
-                continue
-            if _find_mismatch(day.sites[bus].model, reading, day.base_kw):
-                continue  # A new day has other devices.
-            until = datetime.fromtimestamp(int(min(read_s + READING_AGE_MAX_S, day.end_s)), UTC)
-            offers[bus], powers_kw, contributors = self._control_site(day, bus, reading, now_s)
-            modes[bus] = "live" if contributors else "self-consumption"
-            # A generator that does not report its available power controls itself, because a
-            # limit at its present output would never rise again.
-            model = day.sites[bus].model
-            renewable = [model.spans[group].device for group in model.renewable]
-            for name, power_kw in powers_kw.items():
-                is_self_controlled = (
-                    name in renewable and reading.devices[name].available_kw is None
-                )
-                mode = "local" if is_self_controlled else modes[bus]
-                setpoints[name] = LiveSetpoint(mode, round(power_kw, 4) + 0.0, until, contributors)
-        base_mva = 0.0 if day is None else day.base_kw / 1e3
-        total_mw = base_mva * np.sum([offer.demands for offer in offers.values()], axis=0)
-        self._offers, self._setpoints = (now_s, offers, total_mw), setpoints
-        self._report_modes(day, modes, now_s)
+        if (day := self._nearest_day(self._clock())) is not None:
+            self._set_schedules(day)
+        with self._lock:
+            self._step_sites(now_s := self._clock())
+            stored_kwh = self._stationary_kwh(day, now_s) if day else {}
+            self._report_notices()
+            self._report_fallbacks(self._day_at(now_s), now_s)
+        self._stored_energy.update(stored_kwh, now_s)
+        self._save(now_s)
+
+    def _set_schedules(self, day: PlannedDay) -> None:
+        if self._memory is None:
+            self._memory = self._settings.state.load(WRITE_BUDGETS, _Memory) or {}
+        period_s = self._settings.deployment.signal_period_s
+        for bus in day.sites:
+            if (devices := _devices_at(day, bus)) or bus in day.members:
+                # A new policy takes a while, in which readings and offers must not wait.
+                schedule = day.schedule(bus, self._day_at(day.end_s))
+                with self._lock:
+                    site = self._sites.get(bus) or LiveSite(period_s, self._memory.get(bus, {}))
+                    site.set_schedule(schedule, devices)
+                    self._sites[bus] = site
+
+    def _step_sites(self, now_s: float) -> None:
+        day = self._day_at(now_s)
+        end_s = now_s if day is None else (self._day_at(day.end_s) or day).end_s
+        for bus, site in self._sites.items():
+            if day is not None and bus in day.sites:
+                self._has_unsaved_writes |= site.step(now_s, end_s)
+            else:
+                site.setpoints = {}
+
+    def _stationary_kwh(self, day: PlannedDay, now_s: float) -> dict[str, float]:
+        """Return each stationary store's energy, within its bounds so that a re-plan is feasible.
+
+        A charging session is left out, because a car that is late or absent could not catch up.
+        """
+        stored_kwh = {}
+        for bus in self._sites.keys() & day.sites.keys():
+            measured = self._sites[bus].measured_kwh(now_s)
+            for store in day.sites[bus].model.stores:
+                if store.device in measured and not store.has_window:
+                    bounds = day.base_kw * store.lower.min(), day.base_kw * store.upper.max()
+                    stored_kwh[store.device] = float(np.clip(measured[store.device], *bounds))
+        return stored_kwh
+
+    def _save(self, now_s: float) -> None:
+        """Store the write budgets and the history. A full disk stops no control."""
         try:
+            if self._has_unsaved_writes:
+                with self._lock:
+                    memory = {bus: site.controller.state() for bus, site in self._sites.items()}
+                    self._has_unsaved_writes = False
+                self._settings.state.save(WRITE_BUDGETS, memory)
             if self.history.save_if_due(now_s):
-                self._status.set_warning("meter_history", "")
+                self._status.set_warning("disk", "")
         except StateError as error:
-            self._status.set_warning("meter_history", f"{error}; the readings are kept in memory")
+            self._status.set_warning("disk", f"{error}; readings are kept in memory meanwhile")
 
-    def _control_site(
-        self, day: PlannedDay, bus: str, reading: MeterReading, now_s: float
-    ) -> tuple[DemandCurve, dict[str, float], int]:
-        """Return a site's offer, its devices' feed-in in kW, and the sum's contributor count."""
-        elapsed_intervals = (now_s - day.start_s) / (3600 * day.interval_hours)
-        t, remaining = int(elapsed_intervals), max(1.0 - elapsed_intervals % 1.0, 1e-3)
-        policy = day.policy(bus, self._day_at(day.end_s))
-        model = _with_reading(day.sites[bus].model, t, reading, day.base_kw)
-        stored_kwh = [reading.devices[store.device].kwh for store in model.stores]
-        state = SiteState(np.array(stored_kwh, float) / day.base_kw)
-        offer, clearing = compute_demand_curve(policy, model, t, state, remaining), self._clearing
-        summed_offer = (
-            clearing.offers.get(bus) if now_s - clearing.made_s <= SUM_AGE_MAX_S else None
-        )
-        if summed_offer is None:
-            setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
-        else:
-            setpoints = dispatch_cleared(
-                policy,
-                model,
-                t,
-                state,
-                offer,
-                clearing.position,
-                summed_curve=summed_offer,
-                remaining=remaining,
-            )
-        powers_kw = {span.device: 0.0 for span in model.spans}
-        for span, power in zip(model.spans, -model.demand_p[:, t] * setpoints, strict=True):
-            powers_kw[span.device] += float(power) * day.base_kw
-        return offer, powers_kw, 0 if summed_offer is None else clearing.contributors
+    def _report_notices(self) -> None:
+        texts: dict[str, list[str]] = {}
+        for bus, site in self._sites.items():
+            for notice in site.controller.notices:
+                key = _METER_READINGS if notice.kind == "no_readings" else f"device_{notice.kind}"
+                texts.setdefault(key, []).append(f"{bus}: {notice.text}")
+        for key in self._notice_keys | texts.keys():
+            self._status.set_warning(key, " ".join(texts.get(key, ())))
+        self._notice_keys = set(texts)
 
-    def _report_modes(self, day: PlannedDay | None, modes: dict[str, str], now_s: float) -> None:
+    def _report_fallbacks(self, day: PlannedDay | None, now_s: float) -> None:
         """Log changes of the control mode, and warn of the fallbacks that are in use."""
-        for bus, mode in modes.items():
-            if self._modes.get(bus, ("", 0.0))[0] != mode:
-                self._modes[bus] = mode, now_s
-                _log.info("the control mode of %s is now %s", bus, mode)
-        buses_by_mode: dict[str, list[str]] = {"plan": [], "self-consumption": [], "live": []}
-        for bus, (mode, since_s) in self._modes.items():
-            if day is not None and now_s - since_s > WARNING_DELAY_S:
-                buses_by_mode[mode].append(bus)
+        for bus, site in self._sites.items():
+            if site.is_metered and self._modes.get(bus, ("", 0.0))[0] != site.mode:
+                self._modes[bus] = site.mode, now_s
+                _log.info("the control mode of %s is now %s", bus, site.mode)
         members = [] if day is None else day.members
-        without_forecast = [bus for bus in members if day and not day.sites[bus].has_forecast]
+        delay_s = WARNING_DELAY_S + self._settings.deployment.signal_period_s
+        without_signal = [
+            bus
+            for bus, (mode, since_s) in self._modes.items()
+            if bus in members and mode == "self-consumption" and now_s - since_s > delay_s
+        ]
         # The sums and the envelopes are computed a few seconds after the plan.
         is_new = day is not None and now_s - self._loaded_s[day.run_id] <= WARNING_DELAY_S
         waiting = [] if is_new else members
-        without_sums = waiting if day and day.sums is None else []
-        without_envelope = (
-            waiting if day and self._settings.deployment.risk and not day.envelopes else []
-        )
         cause = f"; {self.fallback_cause}" if self.fallback_cause else ""
         for service, buses, problem in (
             (
                 ENVELOPES,
-                without_envelope,
-                "today has no operating envelope, so the stated risk is not kept",
-            ),
-            (
-                "meter_readings",
-                buses_by_mode["plan"],
-                "no fresh readings arrive, so the plan is followed",
+                waiting if day and day.needs_envelopes and not day.envelopes else [],
+                "today has no operating envelope, so line and voltage limits have no margin",
             ),
             (
                 LIVE_SUMS,
-                buses_by_mode["self-consumption"],
-                f"no live sum arrives, so batteries follow the site's own meter{cause}",
+                without_signal,
+                f"no live signal arrives, so devices follow the site's own tariff{cause}",
             ),
             (
                 DAY_SUMS,
-                without_sums,
+                waiting if day and day.sums is None else [],
                 "today's sums are missing, so stored energy is valued as for a stand-alone site",
             ),
             (
+                "joint_plan",
+                members if day and not day.has_joint_plan else [],
+                "no joint plan meets today's limits, so live control starts from the site's own",
+            ),
+            (
                 "forecast",
-                without_forecast,
+                [bus for bus in members if day and not day.sites[bus].has_forecast],
                 "today's plan is based on the typical day or a table, and not on a forecast",
             ),
         ):
@@ -370,70 +357,41 @@ class Controller:
     def _day_at(self, time_s: float) -> PlannedDay | None:
         return next((day for day in self._days.values() if day.start_s <= time_s < day.end_s), None)
 
-    def _sums_path(self, run_id: str) -> Path:
-        return self._settings.state_folder / SUMS_FOLDER / f"{run_id}.json"
+    def _nearest_day(self, time_s: float) -> PlannedDay | None:
+        """Return the day that covers a time, or else the latest one."""
+        return self._day_at(time_s) or next(reversed(self._days.values()), None)
 
     def _load_plans(self) -> None:
         days: dict[tuple[Path, int], PlannedDay] = {}
-        for plan_path, data_folder in list(plan_files(self._settings).values())[-2:]:
+        for plan_path, data_folder in list(controlled_days(self._settings).values())[-2:]:
             key = plan_path, plan_path.stat().st_mtime_ns
             day = self._days.get(key) or self._load_plan(plan_path, data_folder)
             days |= {key: day} if day.sites else {}
-        self._days, now_s = days, self._clock()
+        now_s = self._clock()
         self._loaded_s = {
             day.run_id: self._loaded_s.get(day.run_id, now_s) for day in days.values()
         }
+        self._days = days
 
     def _load_plan(self, plan_path: Path, data_folder: Path) -> PlannedDay:
-        day = load_planned_day(self._settings, plan_path, data_folder)
-        if (path := self._sums_path(day.run_id)).exists():
-            sums = json.loads(path.read_bytes())
-            day.has_contributed_to_sums, day.sums = True, None if sums is None else np.array(sums)
+        day, store = load_planned_day(self._settings, plan_path, data_folder), self._settings.state
+        day.has_contributed_to_sums = store.exists(PLAN_SUMS, day.run_id)
+        sums = np.array(store.load(PLAN_SUMS, list[list[float]], day.run_id) or [])
+        # Earlier releases summed other rows, which today's valuation cannot use.
+        day.sums = sums if sums.shape == (DAY_AHEAD_ROWS, _interval_count(day)) else None
         return day
 
 
-def _find_mismatch(model: SiteModel, reading: MeterReading, base_kw: float) -> str:
-    """Return why a reading does not describe the planned devices; empty if it does."""
-    planned = {span.device for span in model.spans}
-    if not planned <= reading.devices.keys():
-        return f"must list all of the site's planned devices: {', '.join(sorted(planned))}"
-    for store in model.stores:
-        stored_kwh, capacity_kwh = reading.devices[store.device].kwh, store.upper.max() * base_kw
-        if stored_kwh is None:
-            return f"lacks kwh for {store.device}"
-        if stored_kwh > 1.01 * capacity_kwh and not store.has_window:
-            return (
-                f"has {stored_kwh:g} kWh for {store.device}, which holds {capacity_kwh:g} at most"
-            )
-    return ""
+def _interval_count(day: PlannedDay) -> int:
+    return round((day.end_s - day.start_s) / (3600 * day.interval_hours))
 
 
-def _stored_kwh(model: SiteModel, reading: MeterReading, base_kw: float) -> dict[str, float]:
-    """Return the energy of each stationary store, within its bounds so that a re-plan is feasible.
-
-    A charging session is left out, because a car that is late or absent could not catch up.
-    """
-    return {
-        store.device: float(np.clip(kwh, store.lower.min() * base_kw, store.upper.max() * base_kw))
-        for store in model.stores
-        if not store.has_window and (kwh := reading.devices[store.device].kwh) is not None
-    }
+def _devices_at(day: PlannedDay, bus: str) -> list[Device]:
+    return [device for device in day.sites[bus].forecast.devices if device.bus == bus]
 
 
-def _with_reading(model: SiteModel, t: int, reading: MeterReading, base_kw: float) -> SiteModel:
-    """Return the model with the measured load and available generation in one interval.
-
-    A device that is not planned yet counts as part of the load.
-    """
-    load, lower, upper = model.load_p.copy(), model.lower.copy(), model.upper.copy()
-    planned = {span.device for span in model.spans}
-    load[t] = (reading.grid_kw + sum(reading.devices[name].kw for name in planned)) / base_kw
-    for group in model.renewable:
-        device, total = reading.devices[model.spans[group].device], model.upper[group].sum()
-        must_run = model.lower[group].sum() / total if total > 0.0 else 0.0
-        if device.available_kw is None:
-            lower[group, t] = upper[group, t] = max(device.kw, 0.0) / base_kw
-        else:
-            upper[group, t] = device.available_kw / base_kw
-            lower[group, t] = must_run * upper[group, t]
-    return replace(model, load_p=load, lower=lower, upper=upper)
+def _as_stored_energy(sample: Sample, site: LiveSite | None) -> Sample:
+    """Return a state of charge or a temperature as the energy that the controller derives."""
+    is_converted = site is not None and sample.key in ("soc_percent", "temperature_c")
+    kwh = site.controller.stored_kwh().get(sample.device) if site and is_converted else None
+    return sample if kwh is None else sample._replace(key="kwh", value=kwh)

@@ -4,12 +4,14 @@ Each sensor is integrated on its own, so sensors may have different periods. Ene
 precedence over sampled powers, because they miss nothing between two readings.
 """
 
+import math
 import threading
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from veilgrid.deploy.devices.readings import GRID, Sample
 from veilgrid.deploy.settings import Settings
@@ -35,10 +37,12 @@ HOLD_S: Final = 1020.0
 A period's history is therefore complete only this long after its end.
 """
 _LOAD_TABLE, _AVAILABLE_TABLE = "load_p_mw", "available_mw"
+_POTENTIAL_TABLE, _PLANNED_TABLE = "potential_mw", "planned"
+"""The reported available generation, and the time in which a plan has had a device."""
 _SAMPLED_TABLES: Final = {
     "grid_kw": GRID_TABLE,
     "kw": DEVICE_TABLE,
-    "available_kw": _AVAILABLE_TABLE,
+    "available_kw": _POTENTIAL_TABLE,
     "kwh": ENERGY_TABLE,
 }
 _COUNTER_TABLES: Final = {
@@ -74,16 +78,28 @@ class MeterHistory:
         self._saved_bin = 0
         self._lock = threading.RLock()
 
-    def add(self, bus: str, samples: Iterable[Sample], power_max_kw: float = np.inf) -> None:
-        """Record the time since each sensor's previous sample. Samples out of order are dropped."""
+    def add(
+        self,
+        bus: str,
+        samples: Iterable[Sample],
+        power_max_kw: float = np.inf,
+        planned: Collection[str] = (),
+    ) -> None:
+        """Record the time since each sensor's previous sample. Samples out of order are dropped.
+
+        The site's load is known only while its ``planned`` devices report their power.
+        """
         with self._lock:
             for sample in samples:
                 column = bus if sample.device == GRID else f"{bus}{_SEPARATOR}{sample.device}"
                 if sample.key in _OPPOSITE:
                     self._add_counter(column, sample, power_max_kw)
                 elif table := _SAMPLED_TABLES.get(sample.key):
-                    is_power = table in _COUNTER_TABLES
-                    self._add_sampled(f"{table} {column if is_power else sample.device}", sample)
+                    name = sample.device if table == ENERGY_TABLE else column
+                    self._add_sampled(f"{table} {name}", sample)
+                for device in planned if sample.device == GRID else ():
+                    series = f"{_PLANNED_TABLE} {bus}{_SEPARATOR}{device}"
+                    self._add_sampled(series, sample._replace(value=0.0))
 
     def _add_sampled(self, series: str, sample: Sample) -> None:
         since_s, previous = self._sampled.get(series, (-np.inf, 0.0))
@@ -249,31 +265,38 @@ def _with_loads(
     """
     loads = {bus: values for (table, bus), values in means.items() if table == GRID_TABLE}
     derived: dict[tuple[str, str], Floats] = {}
-    for table, column in [key for key in means if key[0] == DEVICE_TABLE]:
+    tables = DEVICE_TABLE, _POTENTIAL_TABLE, _PLANNED_TABLE
+    for column, count in {
+        c: len(values) for (t, c), values in means.items() if t in tables
+    }.items():
         bus, _, device = column.partition(_SEPARATOR)
-        power = derived[DEVICE_TABLE, device] = means.pop((table, column))
-        filled = _fill_idle(power, intervals_per_day)
-        is_known = np.maximum.accumulate(np.isfinite(power))
-        derived[_AVAILABLE_TABLE, device] = np.where(is_known, np.maximum(filled, 0.0), np.nan)
-        if bus in loads:
-            loads[bus] = loads[bus] + filled
-            derived[_AVAILABLE_TABLE, device][np.isnan(loads[bus]) & np.isnan(power)] = np.nan
+        missing = np.full(count, np.nan)
+        power, potential, planned = (means.pop((table, column), missing) for table in tables)
+        # A plant that reports only its available power is taken to generate it.
+        power = derived[DEVICE_TABLE, device] = np.where(np.isnan(power), potential, power)
+        filled = _fill_idle(power, np.isfinite(planned), intervals_per_day)
+        loads[bus] = loads.get(bus, missing) + filled
+        is_asleep = np.maximum.accumulate(np.isfinite(power)) & np.isfinite(loads[bus])
+        generated = np.maximum(np.where(is_asleep, filled, power), 0.0)
+        derived[_AVAILABLE_TABLE, device] = np.where(np.isnan(potential), generated, potential)
     derived |= {(_LOAD_TABLE, bus): load for bus, load in loads.items()}
     for key, values in derived.items():
         means[key] = np.where(np.isnan(recorded := means.get(key, values)), values, recorded)
     return means
 
 
-def _fill_idle(power: Floats, intervals_per_day: int) -> Floats:
+def _fill_idle(power: Floats, is_planned: NDArray[np.bool_], intervals_per_day: int) -> Floats:
     """Return a device's power with zeros where its silence is no gap in the load.
 
-    A device that has not reported for a day counts as part of the load. One whose last power was
-    about zero is asleep, like a PV inverter at night.
+    A device whose last power was about zero is asleep, like a PV inverter at night. One that is
+    silent for more than a day counts as part of the load, unless plans count it on its own.
     """
-    index = np.arange(len(power))
-    last = np.maximum.accumulate(np.where(np.isfinite(power), index, -1))
-    is_idle = (last < 0) | (index - last > intervals_per_day) | (np.abs(power[last]) < _IDLE_MW)
-    return np.where(np.isnan(power) & is_idle, 0.0, power)
+    index, is_read = np.arange(len(power)), np.isfinite(power)
+    last = np.maximum.accumulate(np.where(is_read, index, -1))
+    first = int(is_read.argmax()) if is_read.any() else math.inf
+    is_recent = np.where(last < 0, first - index, index - last) <= intervals_per_day
+    is_idle = np.where(is_recent, (last < 0) | (np.abs(power[last]) < _IDLE_MW), ~is_planned)
+    return np.where(is_idle & ~is_read, 0.0, power)
 
 
 def _add_to_bin(bins: _Bins, series: str, start: int, integral: float, seconds: float) -> None:

@@ -22,14 +22,14 @@ from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.node.health import ThreadServer
-from veilgrid.deploy.service.bills import BILLS_FOLDER, Archive, BillRenderer
+from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRenderer
+from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.service.operator import OperatorService
 from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.periods import billing_rules
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import SiteService
 from veilgrid.deploy.service.status import ServiceStatus

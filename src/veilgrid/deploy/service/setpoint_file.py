@@ -63,7 +63,9 @@ class SetpointFile:
         """Store the set-points if that is due. On a full disk, the dashboard shows the plan."""
         reports = dict(sites or {})
         modes = {device: setpoint.mode for device, setpoint in setpoints.items()}
-        commands = {name: s.command for name, s in setpoints.items() if s.command != "power"}
+        commands = {
+            n: s.command for n, s in setpoints.items() if s.command not in ("power", "normal")
+        }
         summary = modes, commands, {bus: report.notices for bus, report in reports.items()}
         is_due = bool(modes or reports) and abs(now_s - self._written_s) >= _WRITE_INTERVAL_S
         if not is_due and summary == self._summary:
