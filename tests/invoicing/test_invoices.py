@@ -364,3 +364,22 @@ def test_without_the_extra_the_period_is_closed_and_invoiced_later(
     arguments = [period, "--addresses", str(office.table), "--json"]
     result = CliRunner().invoke(invoice_command, arguments, catch_exceptions=False)
     assert len(json.loads(result.stdout)["documents"]) == 4
+
+
+def test_a_bill_of_shared_energy_without_a_tariff_claims_no_saving(office):
+    plain = bill_of()
+    zeros = (0.0,) * len(plain.terms.buy)
+    terms = msgspec.structs.replace(plain.terms, shared_only=True, buy=zeros, sell=zeros)
+    totals = PeriodTotals(members=tuple(s.totals for s in plain.statements), missing={})
+    for result, archive in (
+        (plain, office.table.parent / "plain"),
+        (make_bill(terms, totals), office.archive),
+    ):
+        folder = save_bill(result, archive).folder
+        for path in (folder / "accounts.html", *folder.glob("statements/*anna.html")):
+            assert ("at the grid tariff" in path.read_text("utf-8")) == (result is plain)
+        [table] = folder.glob("statements/*anna.csv")
+        assert ("saving" in table.read_text()) == (result is plain)
+    text = text_of(office.issue().folder, "cafe")
+    assert "Amount to pay 23.23 EUR" in text  # (16.20 + 2.16 + 1.00) * 1.2
+    assert "from the grid" not in text
