@@ -171,7 +171,7 @@ def test_members_join_and_leave_and_pay_the_fee_for_their_days():
     members = pd.DataFrame(
         {
             "member": ["anna", "ben", "cafe", "school", "dora"],
-            "share": ["25 %", "25 %", "50 %", "0 %", "0 %"],
+            "share": [1, 1, 2, 0, 0],
             "start": ["2026-06-16", "", "", "2020-01-01", "2026-07-01"],
             "end": ["", "2026-06-15", "", "", ""],
         }
@@ -273,7 +273,7 @@ def test_a_member_verifies_its_statement(files, tmp_path):
     [
         (june(2), {"members": pd.DataFrame({"member": june(1).columns})}, []),
         (june(2).assign(anna=262.0), {}, ["readings column anna"]),
-        (june(2), {"network_fee": "2 EUR/kWh"}, ["--network-fee"]),
+        (june(2), {"network_fee": "2 EUR/kWh"}, ["--network-fee"] * 2 + ["--community-price"]),
     ],
 )
 def test_only_doubtful_input_gives_a_warning(frame, options, expected):

@@ -1,6 +1,6 @@
 """Bill a synthetic month on shares and print the wall time and the resources of each process.
 
-Usage: python -m tests.support.billing_month KEY MEMBERS [--round-trip-ms 20]
+Usage: python -m tests.support.billing_month KEY MEMBERS [--round-trip-ms 20] [--dynamic]
 """
 
 import argparse
@@ -26,8 +26,9 @@ def synthetic_month(members, days=31):
     return (load - size[:, None] * sun).round(3)
 
 
-def main(key, members, round_trip_ms):
-    terms, readings = community_terms(synthetic_month(members), key)
+def main(key, members, round_trip_ms, dynamic):
+    rule = "dynamic" if dynamic else None
+    terms, readings = community_terms(synthetic_month(members), key, price_rule=rule)
     started_s = time.perf_counter()
     with Relays(round_trip_ms / 2000) if round_trip_ms else nullcontext() as wiring:
         run = run_under_mpc(terms, readings, None, 3, wiring=wiring)
@@ -50,4 +51,5 @@ if __name__ == "__main__":
     parser.add_argument("key", choices=SHARING_KEYS)
     parser.add_argument("members", type=int)
     parser.add_argument("--round-trip-ms", type=float, default=0.0, help="Delay on every link.")
+    parser.add_argument("--dynamic", action="store_true", help="Bill at the dynamic price.")
     main(**vars(parser.parse_args()))

@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from veilgrid.billing.statements import Bill, Statement
-from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
+from veilgrid.billing.terms import TERMS_FORMAT, Assignment, BillingTerms, Member
 from veilgrid.billing.totals import Reconciliation, Totals
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
@@ -89,6 +89,24 @@ def load_revisions(period_folder: Path) -> list[ClosedBill]:
     return [_load_bill(folder) for folder in _revision_folders(period_folder)]
 
 
+def load_closed(terms: BillingTerms, archive: Path) -> Bill | None:
+    """Return the bill in force for the period of some terms, if that period is closed."""
+    folder = archive / terms.period()
+    return load_period(folder).bill if folder.exists() else None
+
+
+def earlier_producers(terms: BillingTerms, archive: Path) -> set[str]:
+    """Return the members that fed in more than they drew in the last period before these terms."""
+    folders = [path.parent for path in archive.glob(f"[0-9]*/{BILL_FILE}")]
+    earlier = [folder for folder in folders if folder.name < terms.period()]
+    if not earlier:
+        return set()
+    bill = load_period(max(earlier)).bill
+    return {s.member for s in bill.statements if s.totals.fed_in > s.totals.drawn} | set(
+        bill.terms.producers
+    )
+
+
 def _revision_folders(period_folder: Path) -> list[Path]:
     folders = [period_folder]
     while (later := period_folder / f"correction-{len(folders)}").is_dir():
@@ -125,7 +143,9 @@ def close_period(
     if folder.exists():
         closed = load_period(folder)
         if _is_unchanged(closed.bill, bill):
-            return replace(closed, bill=replace(closed.bill, remarks=bill.remarks))
+            return replace(
+                closed, bill=replace(closed.bill, remarks=bill.remarks, meters=bill.meters)
+            )
         bill = _as_correction(bill, closed.bill, folder)
         folder /= f"correction-{bill.revision}"
     stored = _BillFile(
@@ -154,7 +174,7 @@ def check_same_terms(terms: BillingTerms, archive: Path) -> None:
     if not folder.exists():
         return
     closed = load_period(folder)
-    if changes := _changed_terms(closed.bill.terms, terms):
+    if changes := _changed_terms(_agreed_terms(closed.bill.terms), _agreed_terms(terms)):
         problem = f"was closed on other terms: {'; '.join(changes)}"
         advice = "repeat the earlier options, or add --change-terms to correct the terms as well"
         raise InputError([Finding(str(closed.folder), problem, advice)])
@@ -216,10 +236,24 @@ def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> N
 
 def _agreed_terms(terms: BillingTerms) -> BillingTerms:
     """Return the terms without what follows from the readings, their order, or the computation."""
-    members = tuple(sorted(terms.members, key=lambda member: member.name))
+    members = tuple(sorted(map(_without_meter_name, terms.members), key=lambda m: m.name))
     return msgspec.structs.replace(
-        terms, members=members, party_keys=(), separate_directions=False, producers=()
+        terms,
+        members=members,
+        party_keys=(),
+        separate_directions=False,
+        producers=(),
+        shared_only=terms.shared_only or not terms.has_tariff,
     )
+
+
+def _without_meter_name(member: Member) -> Member:
+    """Return a member without an assignment that only names its one meter."""
+    plain = [
+        Assignment(a.meter, member.first, member.end, member.share) for a in member.assignments[:1]
+    ]
+    is_plain = list(member.assignments) == plain
+    return msgspec.structs.replace(member, assignments=()) if is_plain else member
 
 
 def _has_same_totals(old: Totals, new: Totals) -> bool:

@@ -100,7 +100,8 @@ class MemberRates:
 
 def price_units(prices: ArrayLike) -> Integers:
     """Return prices as whole multiples of their resolution."""
-    return np.rint(np.asarray(prices) * 10**PRICE_DECIMALS).astype(np.int64)
+    units: Integers = np.rint(np.asarray(prices) * 10**PRICE_DECIMALS).astype(np.int64)
+    return units
 
 
 class RateTable:

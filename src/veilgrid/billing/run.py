@@ -1,61 +1,35 @@
-"""Bill a community from tables: read and check the input, compute totals, write statements.
+"""Bill a community from its tables: read the input, compute the totals, and make statements."""
 
-The *terms* are the public inputs of a bill: its period, members, prices, fees and allocation rule.
-*Shared energy* is the feed-in of some members that this rule, the sharing *key*, allocates to
-others. A member's *share* is its agreed part of the feed-in.
-"""
-
-import math
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import date, timedelta
+from datetime import date
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
 
-import numpy as np
+import msgspec
 
-from veilgrid.billing import terms_input
 from veilgrid.billing.addresses import read_addresses, with_addresses
-from veilgrid.billing.readings import (
-    Readings,
-    check_plausible,
-    fill_gaps,
-    meter_columns,
-    raise_errors,
-    read_header,
-    read_readings,
-    readings_file,
-    warn_of_unusual_size,
-)
-from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
+from veilgrid.billing.archive import earlier_producers, load_closed
+from veilgrid.billing.inputs import meters, options, prices
+from veilgrid.billing.inputs.members import Contracts, listed_names, read_contracts
+from veilgrid.billing.inputs.options import TableSource
+from veilgrid.billing.readings import raise_errors
+from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.statements import Bill, make_bill
 from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
-from veilgrid.billing.time_axis import has_offsets, infer_horizon
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.errors import Finding, InputError
-from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.price_formula import warn_of_high_price
-from veilgrid.tables.reader import Diagnostics, merge_repeated_findings, suggest_name
-from veilgrid.tables.units import unit_of
-
-if TYPE_CHECKING:
-    import pandas as pd
-
-TableSource: TypeAlias = "str | PathLike[str] | pd.DataFrame"
-SUBSTATION: Final = "substation"
-LAST_DAY_OPTION: Final = "--to"
-"""The option that a warning names (as ``where``) if the readings end before their month does."""
-_POWER_LIMIT_KW: Final = 100_000.0
+from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
 
 
 def bill(
-    readings: TableSource,
-    tariff: TableSource,
+    readings: "TableSource | Sequence[TableSource]",
+    tariff: "TableSource | None" = None,
     *,
-    community_price: str,
+    community_price: str = "",
     key: SharingKey = "pro-rata",
     members: "TableSource | None" = None,
     network_fee: str = "",
@@ -72,6 +46,11 @@ def bill(
     addresses: "TableSource | None" = None,
     parties: int = 0,
     seed: int | None = None,
+    shared_only: bool = False,
+    direction: str = "",
+    confirm_missing: bool = False,
+    archive: str | PathLike[str] | None = None,
+    change_terms: bool = False,
 ) -> Bill:
     """Bill the members of a community for one period.
 
@@ -79,20 +58,24 @@ def bill(
 
     Parameters
     ----------
-    readings, tariff, members
-        Files or DataFrames, as docs/billing.md describes them. Without ``members``, every column
-        of the readings is a member with an equal share for the whole period.
+    readings
+        Meter files, folders of them, or DataFrames, as docs/meter-files.md describes them.
+    tariff, members
+        Files or DataFrames, as docs/billing.md describes them. Without ``members``, every meter is
+        a member with an equal share for the whole period.
     community_price, network_fee, membership_fee
-        Amounts with units: ``"0.12 EUR/kWh"`` for shared energy, ``"2 EUR"`` per month.
+        Amounts with units: ``"0.12 EUR/kWh"`` for shared energy, ``"2 EUR"`` per month. The price
+        may also be ``"dynamic"`` or ``"mean"``.
     key
         The rule that allocates the feed-in: ``pro-rata`` (in proportion to demand), ``static`` (by
         fixed shares), ``hybrid`` (static, then the rest pro rata) or ``repeated`` (water-filling).
     vat_percent
-        The tax on all charges; credits for feed-in carry none.
+        The tax on all charges; credits for feed-in carry none unless ``members`` says so.
     first_day, last_day
         The period, with both days included. The default is the span of the readings.
-    zone, unit, currency
-        The time zone and unit of the readings and the currency, where the input does not say.
+    zone, unit, direction, currency
+        The time zone, unit and direction (``import``, ``export`` or ``net``) of the readings, and
+        the currency, where the input does not say.
     substation
         The column of the substation's meter. The default is the column ``substation``, if any.
     power_max_kw
@@ -104,6 +87,14 @@ def bill(
     parties, seed
         With 3 to 7 parties, local processes compute the totals by secure multi-party computation
         (MPC) and sign them. With a random seed, they run reproducibly in this process instead.
+    shared_only
+        Bill only shared energy and fees. This is implied if there are no grid prices.
+    confirm_missing
+        Accept that a producer without readings feeds in nothing.
+    archive, change_terms
+        The folder of closed periods. It shows who is a producer. A period that is closed in it
+        keeps the way in which its shares and missing readings were treated, unless
+        ``change_terms`` is true.
 
     Raises
     ------
@@ -113,222 +104,122 @@ def bill(
         If the parties end without a result.
     """
     diagnostics = Diagnostics()
-    _check_options(key, vat_percent, power_max_kw, parties, unit)
-    currency = terms_input.currency_of(community_price, currency)
-    file = readings_file(*_read_source(readings, "readings"), unit, diagnostics)
-    header = read_header(file)
-    days = _parse_day(first_day, "--from"), _parse_day(last_day, "--to")
-    horizon = infer_horizon(header, zone, *days, diagnostics)
-    if last_day is None:
-        _warn_of_incomplete_month(horizon, file.name, diagnostics)
-    columns = meter_columns(header, diagnostics)
-    table = read_readings(file, columns, horizon, diagnostics)
-    substation_kwh = _substation_readings(table, substation, diagnostics)
-    period_members = _read_period_members(members, table, horizon, key, diagnostics)
-    is_zone_known = bool(zone) or has_offsets(header)
-    buy, sell = terms_input.read_prices(
-        InputFile(*_read_source(tariff, "tariff")),
-        horizon,
-        currency,
-        diagnostics,
-        is_zone_known=is_zone_known,
+    options.check_options(key, vat_percent, power_max_kw, parties)
+    tariff_file = None if tariff is None else options.open_table(tariff, "tariff")
+    members_file = None if members is None else options.open_table(members, "members")
+    fees = (network_fee, membership_fee)
+    currency = prices.find_currency(currency, community_price, fees, tariff_file, diagnostics)
+    sources = options.meter_sources(readings)
+    listed = listed_names(members_file) if members_file else []
+    is_one_file = len(sources) == 1 and not (isinstance(sources[0], Path) and sources[0].is_dir())
+    meter_options = MeterOptions(
+        unit=unit,
+        zone=zone,
+        direction=direction,
+        names=[*listed, *filter(None, [substation])],
+        power_max_kw=power_max_kw,
+        # The file of a member that joins or leaves covers only a part of the period.
+        allows_gaps=bool(listed) and not is_one_file,
     )
-    parse = terms_input.parse_amount
-    price, price_rule = terms_input.parse_community_price(community_price, currency)
+    data = read_meters(
+        sources,
+        meter_options,
+        diagnostics,
+        first_day=options.parse_day(first_day, "--from"),
+        last_day=options.parse_day(last_day, "--to"),
+    )
+    if last_day is None:
+        options.warn_of_incomplete_month(data.horizon, data.source, diagnostics)
+    understood, main_meter = data.summary(), meters.find_substation(data, substation, diagnostics)
+    data = replace(data, meters={n: m for n, m in data.meters.items() if m is not main_meter})
+    if members_file is None:
+        count = data.horizon.interval_count
+        contracts = Contracts(tuple(Member(name, 1.0, 0, count) for name in data.meters))
+    else:
+        contracts = read_contracts(members_file, data.horizon, key, diagnostics, currency)
+    if not contracts.members:
+        diagnostics.add_error(data.source, "has no column for any member of this period")
+    raise_errors(diagnostics)
     terms = BillingTerms(
         community=community,
         currency=currency,
-        horizon=horizon,
+        horizon=data.horizon,
         key=key,
-        members=tuple(period_members),
-        buy=tuple(buy.tolist()),
-        sell=tuple(sell.tolist()),
-        community_price=price,
-        price_rule=price_rule,
-        network_fee=parse(network_fee, "--network-fee", currency, per_kwh=True),
-        membership_fee=parse(membership_fee, "--membership-fee", currency, per_kwh=False),
-        vat_percent=float(vat_percent),
+        members=contracts.members,
+        share_total=contracts.share_total,
         power_max_kw=float(power_max_kw),
+        shared_only=shared_only,
+        **prices.read_price_terms(
+            data,
+            tariff_file,
+            currency,
+            diagnostics,
+            community_price=community_price,
+            network_fee=network_fee,
+            membership_fee=membership_fee,
+            vat_percent=vat_percent,
+        ),
     )
-    warn_of_high_price("--community-price", terms.community_price, currency, diagnostics)
-    warn_of_high_price("--network-fee", terms.network_fee, currency, diagnostics)
-    warn_of_unusual_size(table, horizon.hours, diagnostics)
-    if substation_kwh is not None and np.abs(
-        substation_kwh
-    ).max() > power_max_kw * horizon.hours * len(period_members):
-        diagnostics.add_error(
-            table.file, "has substation readings above the limit of all members together"
-        )
-    series = _member_series(table, terms, diagnostics)
+    folder = None if archive is None else Path(archive)
+    closed = None if folder is None or change_terms else load_closed(terms, folder)
+    terms = _settle_scope(terms, closed, diagnostics)
+    diagnostics.warnings += prices.losing_price_warnings(terms)
+    substation_kwh = meters.substation_series(main_meter, terms, diagnostics)
+    matched = meters.match_meters(data, terms)
+    table_name = members_file.name if members_file else ""
+    meters.check_assignment(data, terms, matched, listed, table_name, diagnostics)
+    series = meters.complete_series(terms, matched)
     if not series:
-        raise InputError([Finding(table.file, "has no readings of any member in the period")])
+        raise InputError([Finding(data.source, "has no readings of any member in the period")])
+    known = earlier_producers(terms, folder) if folder else ()
+    producers = meters.missing_producers(terms, matched, series, contracts.is_producer, known)
+    if closed and not confirm_missing:
+        producers = meters.keep_estimates(producers, closed, series, diagnostics)
+    confirmed = producers if confirm_missing else closed.terms.producers if closed else ()
+    meters.warn_of_missing_energy(terms, series, producers, confirmed, diagnostics)
+    terms = msgspec.structs.replace(
+        terms,
+        producers=tuple(producers),
+        separate_directions=any(own.two_way_kwh is not None for own in series.values()),
+    )
     address_by_member = {}
     if addresses is not None:
-        names = [member.name for member in period_members]
-        address_by_member = read_addresses(
-            InputFile(*_read_source(addresses, "addresses")), names, diagnostics
-        )
+        names = [member.name for member in terms.members]
+        file = options.open_table(addresses, "addresses")
+        address_by_member = read_addresses(file, names, diagnostics)
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
+    result = _compute(terms, series, substation_kwh, warnings, parties, seed)
+    return replace(with_addresses(result, address_by_member), meters=tuple(understood))
+
+
+def _settle_scope(
+    terms: BillingTerms, closed: Bill | None, diagnostics: Diagnostics
+) -> BillingTerms:
+    """Bill only shared energy without grid prices, and keep what a closed period was billed on."""
+    if not terms.has_tariff and not terms.shared_only:
+        problem = "gives no grid prices, so only shared energy is billed and no saving is stated"
+        diagnostics.add_warning("--tariff", problem)
+        terms = msgspec.structs.replace(terms, shared_only=True)
+    has_same_members = closed and set(closed.terms.members) == set(terms.members)
+    if closed and has_same_members and terms.share_total and not closed.terms.share_total:
+        problem = "was closed with its shares scaled to 100 %, and they stay so"
+        advice = "add --change-terms to bill them as fixed parts of the feed-in"
+        diagnostics.add_warning(f"period {terms.period()}", problem, advice)
+        terms = msgspec.structs.replace(terms, share_total=None)
+    return terms
+
+
+def _compute(
+    terms: BillingTerms,
+    series: dict[str, MeterSeries],
+    substation_kwh: Floats | None,
+    warnings: Sequence[Finding],
+    parties: int,
+    seed: int | None,
+) -> Bill:
     if not parties:
-        totals = compute_totals(terms, series, substation_kwh)
-        return with_addresses(make_bill(terms, totals, warnings=warnings), address_by_member)
+        return make_bill(terms, compute_totals(terms, series, substation_kwh), warnings=warnings)
     from veilgrid.billing.run_local import run_under_mpc
 
     run = run_under_mpc(terms, series, substation_kwh, parties, seed)
-    result = make_bill(run.terms, run.result.totals, run.result.proofs, warnings)
-    return with_addresses(result, address_by_member)
-
-
-def read_own_readings(
-    source: TableSource,
-    terms: BillingTerms,
-    members: Sequence[str],
-    diagnostics: Diagnostics,
-    unit: str = "",
-) -> dict[str, MeterSeries]:
-    """Read, check and complete the readings of some members for the period of the terms.
-
-    A member without any reading is left out. If one member is asked for and the table has one
-    column of readings, that column is the member's, whatever its name.
-
-    Raises
-    ------
-    InputError
-        With every error in the table.
-    """
-    file = readings_file(*_read_source(source, "readings"), unit, diagnostics)
-    columns = meter_columns(read_header(file), diagnostics)
-    names = {name: name for name in members}
-    others = {member.name for member in terms.members} | {SUBSTATION}
-    if len(members) == len(columns) == 1 and columns[0] not in others:
-        names = {columns[0]: members[0]}
-    table = read_readings(file, list(names), terms.horizon, diagnostics)
-    by_member = {names[column]: values for column, values in table.net_kwh.items()}
-    power_columns = frozenset(names[column] for column in table.power_columns)
-    return _member_series(
-        replace(table, net_kwh=by_member, power_columns=power_columns), terms, diagnostics
-    )
-
-
-def _check_options(key: str, vat: float, power_max_kw: float, parties: int, unit: str) -> None:
-    diagnostics = Diagnostics()
-    if key not in SHARING_KEYS:
-        diagnostics.add_error("--key", f"is {key!r}", f"choose one of {', '.join(SHARING_KEYS)}")
-    if math.isnan(vat) or not (vat == 0 or 1 <= vat <= 100):
-        diagnostics.add_error(
-            "--vat", f"is {vat:g}", "give a percentage from 1 to 100, such as 20, or 0"
-        )
-    if not 1 <= power_max_kw <= _POWER_LIMIT_KW:
-        diagnostics.add_error(
-            "--max-power", f"is {power_max_kw:g}", f"give 1 to {_POWER_LIMIT_KW:g} kW"
-        )
-    if parties and not 3 <= parties <= 7:
-        diagnostics.add_error("--parties", f"is {parties}", "give 3 to 7")
-    if unit and getattr(unit_of(unit), "kind", "") not in ("energy", "power"):
-        diagnostics.add_error(
-            "--unit", f"is {unit!r}", "give a unit of energy or power, such as kWh"
-        )
-    raise_errors(diagnostics)
-
-
-def _read_source(source: TableSource, label: str) -> tuple[str, bytes]:
-    """Return the name and the bytes of a file, or of a DataFrame written as CSV."""
-    if not isinstance(source, str | PathLike):
-        import pandas as pd
-
-        is_dated = isinstance(source.index, pd.DatetimeIndex)
-        has_index = is_dated or source.index.name is not None
-        text = source.to_csv(index=has_index, index_label="time" if is_dated else None)
-        return label, text.encode()
-    try:
-        return Path(source).name, Path(source).read_bytes()
-    except OSError as error:
-        raise InputError([Finding(str(source), f"cannot be read: {error.strerror}")]) from None
-
-
-def _parse_day(value: date | str | None, option: str) -> date | None:
-    try:
-        return None if value is None else date.fromisoformat(str(value)[:10])
-    except ValueError:
-        raise InputError([Finding(option, f"is {value!r}", "write it as 2026-06-01")]) from None
-
-
-def _warn_of_incomplete_month(horizon: Horizon, file: str, diagnostics: Diagnostics) -> None:
-    """Warn if more than a week of readings ends within a month, as an early export does."""
-    start, end = horizon.local_time(0), horizon.local_time(horizon.interval_count)
-    if end - start > timedelta(days=7) and f"{end:%d %H:%M}" != "01 00:00":
-        last = horizon.local_time(horizon.interval_count - 1)
-        problem = f"is not given, and {file} ends at {end:%Y-%m-%d %H:%M}, within a month"
-        advice = (
-            f"add the remaining readings, or confirm the period with --to {last:%Y-%m-%d}; "
-            "a closed period cannot be extended"
-        )
-        diagnostics.add_warning(LAST_DAY_OPTION, problem, advice)
-
-
-def _substation_readings(table: Readings, column: str, diagnostics: Diagnostics) -> Floats | None:
-    """Remove the substation's column from the table; return it unless it is absent or has gaps."""
-    default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
-    substation_kwh = table.net_kwh.pop(column or default, None)
-    if substation_kwh is None and column:
-        diagnostics.add_error(
-            table.file, f"has no column {column}", suggest_name(column, table.net_kwh)
-        )
-    if substation_kwh is not None and np.isnan(substation_kwh).any():
-        where = table.cell_location(int(np.isnan(substation_kwh).argmax()), column or default)
-        diagnostics.add_warning(
-            where, "is empty, so the bill is not reconciled with the substation"
-        )
-        return None
-    return substation_kwh
-
-
-def _read_period_members(
-    source: "TableSource | None",
-    table: Readings,
-    horizon: Horizon,
-    key: SharingKey,
-    diagnostics: Diagnostics,
-) -> list[Member]:
-    """Return the members of the period, and check that every column belongs to a member."""
-    if source is None:
-        members = [Member(name, 1.0, 0, horizon.interval_count) for name in table.net_kwh]
-    else:
-        file = InputFile(*_read_source(source, "members"))
-        members = terms_input.read_members(file, horizon, diagnostics)
-        names = [member.name for member in members]
-        for column in [column for column in table.net_kwh if column not in names]:
-            advice = (
-                suggest_name(column, set(names) - table.net_kwh.keys()) or f"add it to {file.name}"
-            )
-            diagnostics.add_error(f"{table.file} column {column}", "is not a member", advice)
-        for member in [member for member in members if member.first == member.end]:
-            diagnostics.add_warning(file.name, f"{member.name} is not a member in this period")
-        members = [member for member in members if member.first < member.end]
-        if members and key != "pro-rata":
-            terms_input.check_shares(members, file.name, diagnostics)
-        elif len({member.share for member in members}) > 1:
-            problem = "has shares, which the pro-rata key does not use"
-            diagnostics.add_warning(file.name, problem, "choose --key static, hybrid or repeated")
-    if not members:
-        diagnostics.add_error(table.file, "has no column for any member of this period")
-    raise_errors(diagnostics)
-    return members
-
-
-def _member_series(
-    table: Readings, terms: BillingTerms, diagnostics: Diagnostics
-) -> dict[str, MeterSeries]:
-    """Check the members' columns and fill their gaps."""
-    presence = dict(zip([m.name for m in terms.members], terms.membership_mask(), strict=True))
-    names = [name for name in presence if name in table.net_kwh]
-    check_plausible(table, names, terms.horizon.hours, terms.power_max_kw, diagnostics)
-    raise_errors(diagnostics)
-    series = {}
-    for name in names:
-        if np.nan_to_num(table.net_kwh[name][~presence[name]]).any():
-            problem = "has readings outside the membership, which are not billed"
-            diagnostics.add_warning(f"{table.file} column {name}", problem)
-        if filled := fill_gaps(table.net_kwh[name], presence[name], terms.horizon):
-            series[name] = filled
-    return series
+    return make_bill(run.terms, run.result.totals, run.result.proofs, warnings)

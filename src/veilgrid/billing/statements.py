@@ -159,6 +159,8 @@ class Bill:
         0 for the first bill of a period, and then the number of the correction.
     remarks
         Warnings about the input, estimates, and a difference at the substation.
+    meters
+        What the meter reader understood of each meter. It is not archived.
     """
 
     terms: BillingTerms = field(repr=False)
@@ -166,6 +168,7 @@ class Bill:
     reconciliation: Reconciliation | None = None
     revision: int = 0
     remarks: tuple[Finding, ...] = ()
+    meters: tuple[dict[str, Any], ...] = field(default=(), repr=False)
 
     @property
     def members(self) -> "pd.DataFrame":
@@ -210,6 +213,7 @@ class Bill:
                 if reconciliation.absolute is None
                 else reconciliation.absolute / MICRO,
             },
+            "meters": list(self.meters),
             "remarks": [str(warning) for warning in self.remarks],
         }
 

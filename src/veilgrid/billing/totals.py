@@ -171,7 +171,7 @@ def compute_flows(table: RateTable, readings: Mapping[str, MeterSeries]) -> Flow
     names = [connection.name for connection in table.connections]
     has_readings = np.array([name in readings for name in names])
     drawn, fed_in = np.zeros((2, *presence.shape), np.int64)
-    for row in np.flatnonzero(has_readings):
+    for row in np.flatnonzero(has_readings).tolist():
         directions = readings[names[row]].directions(is_separate=terms.separate_directions)
         drawn[row], fed_in[row] = np.array(directions) * presence[row]
     average = drawn.sum(axis=0) // presence[has_readings].sum(axis=0).clip(min=1)

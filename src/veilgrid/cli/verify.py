@@ -47,10 +47,17 @@ def _parse_digest(text: str | None) -> bytes | None:
 )
 @click.option(
     "--readings",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Your own meter readings, to compare with a statement.",
+    multiple=True,
+    type=click.Path(exists=True, path_type=Path),
+    help="A file or folder of your own meter readings, to compare with a statement; may be "
+    "repeated.",
 )
 @click.option("--unit", default="", help="Unit of the readings, if the file does not state it.")
+@click.option(
+    "--direction",
+    type=click.Choice(["import", "export", "net"]),
+    help="What positive readings mean, if the file does not state it.",
+)
 @click.option(
     "--terms",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -105,8 +112,9 @@ def _parse_digest(text: str | None) -> bytes | None:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(
     export: Path | None,
-    readings: Path | None,
+    readings: tuple[Path, ...],
     unit: str,
+    direction: str | None,
     terms: Path | None,
     prove_record: int | None,
     prove_prefix: int | None,
@@ -136,10 +144,12 @@ def verify(
         return _check_member_folder(export, as_json=as_json)
     if export is not None and (readings or terms or _is_statement(export)):
         from veilgrid.cli.billing.verify_statement import check_statement
+        from veilgrid.scenario.meters.model import MeterOptions
 
         if proofs or evidence or ledger or is_proving:
             raise click.UsageError("the options for ledgers and attestation need a ledger export")
-        return check_statement(export, terms, readings, unit, as_json=as_json)
+        options = MeterOptions(unit=unit, direction=direction or "")
+        return check_statement(export, terms, readings, options, as_json=as_json)
     if is_proving and (out is None or (prove_record is None) == (prove_prefix is None)):
         raise click.UsageError("a proof needs --out and either --prove-record or --prove-prefix")
     attestations = []

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -64,12 +64,15 @@ class Contracts:
         The names of all meters in the table, including those of other periods.
     is_producer
         Whether a meter is a pure producer, by meter, where the table states its role.
+    absent
+        The members that have rows, but none in the period.
     """
 
     members: tuple[Member, ...]
     share_total: float | None = None
     meters: tuple[str, ...] = ()
     is_producer: Mapping[str, bool] = field(default_factory=dict)
+    absent: tuple[str, ...] = ()
 
 
 class _Entry(NamedTuple):
@@ -106,7 +109,7 @@ def read_contracts(
     for index, row in enumerate(table.rows):
         name, share = _name_and_share(table, row, diagnostics)
         meter = row.cells.get(headers.get("meter", ""), "") or name
-        own = {role: column[index] for role, column in rates.items()}
+        own: dict[str, Any] = {role: column[index] for role, column in rates.items()}
         fee = own.pop("membership_fee", None)
         if own.get("factor") == 1:
             del own["factor"]
@@ -124,13 +127,14 @@ def read_contracts(
     by_member: dict[str, list[_Entry]] = {entry.member: [] for entry in entries}
     for entry in billed:
         by_member[entry.member].append(entry)
-    for name in [name for name, own_entries in by_member.items() if not own_entries]:
+    absent = tuple(name for name, own_entries in by_member.items() if not own_entries)
+    for name in absent:
         diagnostics.add_warning(file.name, f"{name} is not a member in this period")
     members = [_member(own, file.name, diagnostics) for own in by_member.values() if own]
     total = _share_total(file, table, [e.assignment for e in billed], key, diagnostics)
     raise_errors(diagnostics)
     meters = tuple(dict.fromkeys(entry.assignment.meter for entry in entries))
-    return Contracts(tuple(members), total, meters, roles)
+    return Contracts(tuple(members), total, meters, roles, absent)
 
 
 def listed_names(file: InputFile) -> list[str]:

@@ -1,22 +1,27 @@
 """Assign the meters of the meter reader to members, and complete their series for billing."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.billing.readings import fill_gaps, raise_errors
+from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import BillingTerms, Connection
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.meters.model import Meter, MeterData
+from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 SUBSTATION: Final = "substation"
 MISSING_OPTION: Final = "--confirm-missing"
 """The option that a warning names (as ``where``) if a producer has no readings."""
+_STATED_ROLE: Final = "its role is producer"
 
 
 def find_substation(data: MeterData, name: str, diagnostics: Diagnostics) -> Meter | None:
@@ -27,8 +32,12 @@ def find_substation(data: MeterData, name: str, diagnostics: Diagnostics) -> Met
     return meter
 
 
-def substation_series(meter: Meter, terms: BillingTerms, diagnostics: Diagnostics) -> Floats | None:
-    """Return the substation's net import, unless it has gaps."""
+def substation_series(
+    meter: Meter | None, terms: BillingTerms, diagnostics: Diagnostics
+) -> Floats | None:
+    """Return the substation's net import, unless it has no meter or its readings have gaps."""
+    if meter is None:
+        return None
     net_kwh = meter.net_kwh
     if np.isnan(net_kwh).any():
         where = meter.location(int(np.isnan(net_kwh).argmax()))
@@ -105,6 +114,46 @@ def meter_series(
     return MeterSeries(net.net_kwh, net.estimated_intervals, both.net_kwh if both else None)
 
 
+def read_own_readings(
+    sources: Sequence[Path],
+    terms: BillingTerms,
+    member: str,
+    options: MeterOptions,
+    diagnostics: Diagnostics,
+) -> dict[str, MeterSeries]:
+    """Read one member's meters for the period of the terms, by the names of its connections.
+
+    If the member has one meter and so have the files, its name does not matter, unless it is that
+    of another member.
+
+    Raises
+    ------
+    InputError
+        With every error in the files, or if a meter has no readings.
+    """
+    connections = terms.connections()
+    own = [c for c in connections if terms.members[c.member].name == member]
+    is_partial = not terms.connection_mask()[[connections.index(c) for c in own]].all()
+    names = list(dict.fromkeys(name for c in own for name in (c.meter, c.name)))
+    options = replace(
+        options,
+        names=names,
+        only_names=True,
+        power_max_kw=terms.power_max_kw,
+        allows_gaps=is_partial,
+    )
+    data = read_meters(sources, options, diagnostics, horizon=terms.horizon)
+    matched = match_meters(data, terms)
+    if len(own) == len(data.meters) == 1 and not matched and not data.find(SUBSTATION):
+        matched = {own[0].name: next(iter(data.meters.values()))}
+    series = complete_series(terms, {c.name: matched[c.name] for c in own if c.name in matched})
+    if absent := [c.meter for c in own if c.name not in series]:
+        advice = f"its meters are {format_names(list(data.meters))}" if data.meters else ""
+        diagnostics.add_error(data.source, f"has no readings of {format_names(absent)}", advice)
+    raise_errors(diagnostics)
+    return series
+
+
 def missing_producers(
     terms: BillingTerms,
     meters: Mapping[str, Meter],
@@ -122,7 +171,7 @@ def missing_producers(
     def reason(connection: Connection) -> str:
         meter, assignments = meters.get(connection.name), connection.assignments
         if connection.meter in roles:
-            return "its role is producer" if roles[connection.meter] else ""
+            return _STATED_ROLE if roles[connection.meter] else ""
         if meter is not None and meter.directions in (("import",), ("export",)):
             return "its meter measures feed-in" if meter.directions == ("export",) else ""
         signs = {
@@ -141,6 +190,26 @@ def missing_producers(
     return {name: text for name, text in reasons.items() if text}
 
 
+def keep_estimates(
+    producers: Mapping[str, str],
+    closed: Bill,
+    series: Collection[str],
+    diagnostics: Diagnostics,
+) -> dict[str, str]:
+    """Return `missing_producers` for a closed period, in which only a stated role changes them."""
+    kept = dict.fromkeys(closed.terms.producers, "it did when the period was closed")
+    kept = {name: reason for name, reason in kept.items() if name not in series}
+    estimated = {s.member for s in closed.statements if s.missing and s.totals.drawn}
+    for name, reason in producers.items():
+        if name in estimated and reason != _STATED_ROLE:
+            problem = f"was closed with the estimated draw of a consumer, although {reason}"
+            advice = f"add {MISSING_OPTION} to correct that"
+            diagnostics.add_warning(f"meter {name}", problem, advice)
+        else:
+            kept[name] = reason
+    return kept
+
+
 def _has_feed_in(series: Mapping[str, MeterSeries]) -> bool:
     return any((s.net_kwh < 0).any() or s.two_way_kwh is not None for s in series.values())
 
@@ -149,14 +218,13 @@ def warn_of_missing_energy(
     terms: BillingTerms,
     series: Mapping[str, MeterSeries],
     producers: Mapping[str, str],
+    confirmed: Collection[str],
     diagnostics: Diagnostics,
-    *,
-    is_confirmed: bool,
 ) -> None:
     """Report meters without readings, and a period in which nothing is fed in."""
     for name, reason in producers.items():
         problem = f"has no readings and counts as a producer that feeds in nothing, as {reason}"
-        if is_confirmed:
+        if name in confirmed:
             diagnostics.add_warning(f"meter {name}", problem)
         else:
             advice = (

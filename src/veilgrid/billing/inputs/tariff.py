@@ -9,6 +9,7 @@ import io
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from datetime import date, datetime, time, timedelta
 from typing import Final
 
 import numpy as np
@@ -19,15 +20,16 @@ from veilgrid.billing.readings import explain_for_billing, raise_errors
 from veilgrid.billing.terms import PRICE_DECIMALS
 from veilgrid.billing.terms_input import PRICE_MAX, price_max
 from veilgrid.billing.time_axis import has_offsets
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, RowsOutsideHorizon
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.time_columns import TIME_ALIASES
 from veilgrid.scenario.files.time_series import read_tariff
 from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import Diagnostics, Table, TableSchema, read_table
+from veilgrid.tables.reader import Cells, Diagnostics, Row, Table, TableSchema, read_table
 from veilgrid.tables.units import stem_and_unit
 
 _GRID_ROLES: Final = ("buy", "sell")
@@ -84,9 +86,11 @@ def read_tariff_rates(
         return _read_weekly(table, days, headers, horizon, currency, defaults, diagnostics)
     times = list(find_columns(table, _time_names(), Diagnostics()).values())
     rates = {}
+    extended = _extend_last_row(table, times, horizon, diagnostics)
+    table, is_rewritten = extended or table, bool(extended or headers)
     if not headers or len(table.header) > len(times) + len(headers):
         kept = [header for header in table.header if header not in headers.values()]
-        grid_file = _rewritten(table, kept, {}) if headers else file
+        grid_file = _rewritten(table, kept, {}) if is_rewritten else file
         prices = prices_of(grid_file, diagnostics)
         _check_plausible(file.name, prices, currency, diagnostics)
         rates = dict(zip(_GRID_ROLES, prices, strict=True))
@@ -111,6 +115,31 @@ def _raw_table(file: InputFile) -> Table | None:
     )
     table = read_table(file.name, file.data, schema, diagnostics)
     return None if diagnostics.errors else table
+
+
+def _extend_last_row(
+    table: Table, times: Sequence[str], horizon: Horizon, diagnostics: Diagnostics
+) -> Table | None:
+    """Repeat the last row of a list of price changes after the period, so that it holds until then.
+
+    Such a list has dates that are more than a day apart. For any other table, return ``None``.
+    """
+    if len(times) != 1 or not table.rows:
+        return None
+    pairs = [parse_time(row.cells[times[0]], date.min) for row in table.rows]
+    moments = [moment for pair in pairs if (moment := pair[0] or pair[1])]
+    if len(moments) < len(pairs) or any(m.time() != time() or m.year == 1 for m in moments):
+        return None
+    days, end = [m.toordinal() for m in moments], horizon.local_time(horizon.interval_count)
+    if (np.diff(days) <= 1).any() or days[-1] >= end.toordinal():
+        return None
+    last = table.rows[-1]
+    where = f"{table.file} row {last.line}"
+    diagnostics.add_warning(where, "is the last change and holds until the end of the period")
+    later = datetime.combine(end.date() + timedelta(days=1), time(), moments[-1].tzinfo)
+    texts = [later.isoformat() if h == times[0] else last.cells[h] for h in table.header]
+    cells = Cells(texts, {header: (index, {}) for index, header in enumerate(table.header)})
+    return replace(table, rows=(*table.rows, Row(last.line, cells)))
 
 
 def _rewritten(table: Table, kept: Sequence[str], added: Mapping[str, Sequence[str]]) -> InputFile:
@@ -211,7 +240,9 @@ def _read_prices(
     per_mwh = read_tariff(scenario)
     diagnostics.errors += explain_for_billing(scenario.diagnostics.errors, horizon)
     diagnostics.warnings += [
-        warning for warning in scenario.diagnostics.warnings if "outside the" not in warning.problem
+        warning
+        for warning in scenario.diagnostics.warnings
+        if not isinstance(warning, RowsOutsideHorizon)
     ]
     raise_errors(diagnostics)
     if not np.array_equal(np.array(per_mwh), np.array(read_tariff(reader("MWh")))):

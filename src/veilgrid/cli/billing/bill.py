@@ -17,27 +17,39 @@ from rich.text import Text
 
 from veilgrid.billing import run
 from veilgrid.billing.archive import check_same_terms
+from veilgrid.billing.inputs.meters import MISSING_OPTION
+from veilgrid.billing.inputs.options import LAST_DAY_OPTION
 from veilgrid.billing.sharing import SHARING_KEYS
-from veilgrid.billing.statements import Bill
+from veilgrid.billing.statements import Bill, saving_baseline
 from veilgrid.billing.terms import POWER_MAX_KW
 from veilgrid.cli.billing.invoice import date_options, invoice_bill
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import InputError
 from veilgrid.report.statements import period_text, save_bill
+from veilgrid.scenario.meters.model import DIRECTIONS, describe_meter
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command()
-@click.argument("readings", type=_FILE)
+@click.argument("readings", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
 @click.option(
-    "--tariff", type=_FILE, required=True, help="Table of the grid's buy and sell prices."
+    "--tariff",
+    type=_FILE,
+    help="Table of the grid's buy and sell prices. Without it, only shared energy is billed.",
 )
 @click.option(
     "--community-price",
-    required=True,
+    default="",
     metavar="PRICE",
-    help='Price of shared energy with its unit, such as "0.12 EUR/kWh".',
+    help='Price of shared energy with its unit, such as "0.12 EUR/kWh"; dynamic, which follows '
+    "the ratio of demand to feed-in; or mean, the middle of the tariff's buy and sell prices. "
+    "Required unless the tariff has a column community.",
+)
+@click.option(
+    "--shared-only",
+    is_flag=True,
+    help="Bill only shared energy and fees, because the members' suppliers bill the rest.",
 )
 @click.option(
     "--key",
@@ -52,7 +64,8 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     "--members",
     "--shares",
     type=_FILE,
-    help="Table of members with their shares and their first and last days. Default: equal shares.",
+    help="Table of members with their meters, days, shares, participation factors, prices and VAT. "
+    "Default: each meter is a member with an equal share.",
 )
 @click.option(
     "--network-fee",
@@ -71,6 +84,11 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option("--to", "last_day", metavar="DATE", help="Last day, included. Default: last reading.")
 @click.option("--zone", default="", help="Time zone of the readings, such as Europe/Vienna.")
 @click.option("--unit", default="", help="Unit of the readings, if the file does not state it.")
+@click.option(
+    "--direction",
+    type=click.Choice(DIRECTIONS),
+    help="What positive readings mean, if the file does not state it.",
+)
 @click.option("--currency", default="", help="Currency, if the community price does not name it.")
 @click.option(
     "--substation",
@@ -107,6 +125,11 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     is_flag=True,
     help="Allow the correction of a closed period to change its prices, fees, key or members.",
 )
+@click.option(
+    "--confirm-missing",
+    is_flag=True,
+    help="Close the period although a producer has no readings; it then feeds in nothing.",
+)
 @date_options
 @click.option("--no-invoices", is_flag=True, help="Write statements only, and issue no invoices.")
 @click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
@@ -123,12 +146,16 @@ def bill(
 ) -> int:
     """Bill the members of an energy community from their meter readings.
 
-    READINGS has a time column and each member's net demand; feed-in is negative. Its name or its
-    header states the unit, as in readings_kwh.csv.
+    READINGS are meter files or folders of them: exports of grid operators and meters, or a table
+    with a time column and each member's net demand, in which feed-in is negative. The command
+    prints what it has understood of each meter.
     """
-    result = run.bill(parties=parties or 0, **options)
-    unconfirmed = [warning for warning in result.remarks if warning.where == run.LAST_DAY_OPTION]
-    if unconfirmed and out is not None and not (out / result.terms.period()).exists():
+    options["direction"] = options["direction"] or ""
+    result = run.bill(parties=parties or 0, archive=out, change_terms=change_terms, **options)
+    is_closed = out is not None and (out / result.terms.period()).exists()
+    confirmations = (MISSING_OPTION,) if is_closed else (MISSING_OPTION, LAST_DAY_OPTION)
+    unconfirmed = [warning for warning in result.remarks if warning.where in confirmations]
+    if unconfirmed and out is not None:
         raise InputError(unconfirmed)
     print_warnings(result.remarks)
     folder, message = None, "This is a preview. Add --out DIR to close the period."
@@ -160,11 +187,13 @@ def bill(
 
 
 def _print(result: Bill) -> None:
-    terms = result.terms
+    terms, baseline = result.terms, saving_baseline(result.terms)
+    for meter in result.meters:
+        click.echo(describe_meter(meter))
     columns = {"received_kwh": "received kWh", "supplied_kwh": "supplied kWh"}
-    amounts = ("total", "saving", "due") if result.revision else ("total", "saving")
+    amounts = ["total", *["saving"] * bool(baseline), *["due"] * bool(result.revision)]
     columns |= {name: f"{name} {terms.currency}" for name in amounts}
-    rows = [statement.to_dict() for statement in result.statements]
+    rows = result.rows()
     table = Table(title=f"{period_text(terms.horizon)}, {terms.key} key", show_footer=True)
     table.add_column("member", "all", overflow="fold")
     for name, title in columns.items():
@@ -173,3 +202,5 @@ def _print(result: Bill) -> None:
         member = row["member"] + (" (estimated)" if row["estimated_intervals"] else "")
         table.add_row(Text(member), *(f"{row[name]:z,.2f}" for name in columns))
     Console(highlight=False).print(table)
+    if baseline:
+        click.echo(f"The saving compares with {baseline}.")

@@ -5,21 +5,28 @@ parties that signed its totals.
 """
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
 from veilgrid.billing.archive import TERMS_FILE, load, load_terms
-from veilgrid.billing.run import read_own_readings
+from veilgrid.billing.inputs.meters import read_own_readings
 from veilgrid.billing.statements import STATEMENT_FORMAT, Statement
 from veilgrid.billing.verification import verify_statement
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.tables.reader import Diagnostics
 
 
 def check_statement(
-    path: Path, terms_path: Path | None, readings: Path | None, unit: str, *, as_json: bool
+    path: Path,
+    terms_path: Path | None,
+    readings: Sequence[Path],
+    options: MeterOptions,
+    *,
+    as_json: bool,
 ) -> int:
     """Check a statement, print the outcome, and return the exit code."""
     statement = load(path, Statement, STATEMENT_FORMAT)
@@ -33,12 +40,9 @@ def check_statement(
             [Finding(str(path), f"has no {TERMS_FILE} next to it or one folder up", advice)]
         )
     terms, series, diagnostics = load_terms(terms_file), None, Diagnostics()
-    if readings is not None and statement.member in [member.name for member in terms.members]:
-        by_member = read_own_readings(readings, terms, [statement.member], diagnostics, unit)
+    if readings and statement.member in [member.name for member in terms.members]:
+        series = read_own_readings(readings, terms, statement.member, options, diagnostics)
         print_warnings(diagnostics.warnings)
-        if not by_member:
-            raise InputError([Finding(readings.name, f"has no readings of {statement.member}")])
-        series = by_member[statement.member]
     result = verify_statement(statement, terms, series)
     if terms_path is None:
         result.unchecked.append(

@@ -1,0 +1,126 @@
+"""Combine the options and the tariff into the prices, fees and VAT rates of the billing terms."""
+
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.billing.inputs.tariff import read_tariff_rates, tariff_currency
+from veilgrid.billing.rates import RateTable, price_warnings
+from veilgrid.billing.readings import raise_errors
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms
+from veilgrid.billing.terms_input import (
+    currency_of,
+    named_currency,
+    parse_amount,
+    parse_community_price,
+    price_rule_of,
+)
+from veilgrid.errors import Finding
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.downloads.price_formula import warn_of_high_price
+from veilgrid.scenario.meters.model import MeterData
+from veilgrid.tables.reader import Diagnostics, format_names
+
+_DATED: Final = {
+    "price": ("--community-price", "community_price", "community_prices"),
+    "network_fee": ("--network-fee", "network_fee", "network_fees"),
+    "vat_percent": ("--vat", "vat_percent", "vat_percents"),
+}
+"""For each column of the tariff: its option, and its single and its dated field in the terms."""
+
+
+def find_currency(
+    stated: str,
+    price: str,
+    fees: tuple[str, ...],
+    tariff: InputFile | None,
+    diagnostics: Diagnostics,
+) -> str:
+    """Return the currency of the option, of a fixed price, or else of the tariff or the fees."""
+    if stated or (price and not price_rule_of(price)):
+        return currency_of(price, stated)
+    found = [tariff_currency(tariff) if tariff else "", *map(named_currency, fees)]
+    if not any(found):
+        diagnostics.add_warning("--currency", "is not given, so the bill is in EUR")
+    return next(filter(None, found), "EUR")
+
+
+def read_price_terms(
+    data: MeterData,
+    tariff: InputFile | None,
+    currency: str,
+    diagnostics: Diagnostics,
+    *,
+    community_price: str,
+    network_fee: str,
+    membership_fee: str,
+    vat_percent: float,
+) -> dict[str, Any]:
+    """Return the fields of `BillingTerms` that hold prices, fees and VAT rates.
+
+    Raises
+    ------
+    InputError
+        If a price is invalid or missing, or a price rule lacks the grid's prices.
+    """
+    price, rule = parse_community_price(community_price, currency)
+    options = {
+        "price": price if community_price and not rule else None,
+        "network_fee": parse_amount(network_fee, "--network-fee", currency, per_kwh=True),
+        "vat_percent": float(vat_percent),
+    }
+    rates = {}
+    if tariff is not None:
+        rates = read_tariff_rates(
+            tariff, data.horizon, currency, options, diagnostics, is_zone_known=data.is_zone_known
+        )
+    zeros = np.zeros(data.horizon.interval_count)
+    fields: dict[str, Any] = {
+        name: tuple(rates.get(name, zeros).tolist()) for name in ("buy", "sell")
+    }
+    if rule and "price" in rates:
+        problem = f"is {rule}, but the tariff has a column of community prices"
+        diagnostics.add_error("--community-price", problem, "leave out one of them")
+    elif rule and not any(fields["buy"] + fields["sell"]):
+        problem = f"is {rule}, which follows from the grid's buying and selling prices"
+        diagnostics.add_error("--community-price", problem, "give them with --tariff")
+    elif not community_price and "price" not in rates:
+        advice = f'give a price such as "0.12 {currency}/kWh", dynamic or mean'
+        diagnostics.add_error("--community-price", "is missing", advice)
+    raise_errors(diagnostics)
+    for role, (option, single, dated) in _DATED.items():
+        values = rates.get(role, np.array([options[role] or 0.0]))
+        fields[single] = float(values[0])
+        if np.ptp(values):
+            fields[dated] = tuple(values.tolist())
+        if options[role] and (values != options[role]).any():
+            diagnostics.add_warning(option, "is not used where the tariff states another value")
+    warn_of_high_price("--community-price", price, currency, diagnostics)
+    warn_of_high_price("--network-fee", options["network_fee"] or 0.0, currency, diagnostics)
+    fee = parse_amount(membership_fee, "--membership-fee", currency, per_kwh=False)
+    return fields | {"price_rule": rule, "membership_fee": fee}
+
+
+def losing_price_warnings(terms: BillingTerms) -> list[Finding]:
+    """Return `price_warnings` for the community's prices and for the members' own ones."""
+    table = RateTable(terms)
+    price = terms.community_prices or terms.community_price
+    warnings = price_warnings(
+        table.buy, table.sell, price, terms.price_rule, table.network_fee, terms.currency
+    )
+    losers: dict[str, None] = {}
+    for row, connection in enumerate(table.connections if terms.has_tariff else ()):
+        own_prices = (
+            (a.price, a.credit_price, a.network_fee, a.buy, a.sell) for a in connection.assignments
+        )
+        if any(value is not None for values in own_prices for value in values):
+            own = table.of_connection(row)
+            highest = table.sell + table.spread_units() / 10**PRICE_DECIMALS
+            paid = np.where(np.isnan(own.price), highest, own.price) + own.network_fee
+            earned = np.where(np.isnan(own.credit_price), table.sell, own.credit_price)
+            if (np.maximum(paid - own.buy, own.sell - earned)[own.is_billed] > 1e-9).any():
+                losers[terms.members[connection.member].name] = None
+    if losers:
+        problem = f"has prices at which {format_names(list(losers))} can lose against the tariff"
+        warnings.append(Finding("--members", problem))
+    return warnings
