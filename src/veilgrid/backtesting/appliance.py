@@ -5,7 +5,7 @@ from collections import deque
 from typing import Final
 
 from veilgrid.control.site.messages import Command
-from veilgrid.control.site.role import Role, StoreRole
+from veilgrid.control.site.role import Role, StoreRole, clip
 from veilgrid.control.site.settings import DeviceSettings
 
 _OWN_PAUSE_S: Final = 1200.0
@@ -46,10 +46,10 @@ class Appliance:
         role, (_, mode, kw, _) = self.role.store, self.command
         if role is None:
             wanted = self.own_kw if mode == "normal" else -kw
-            self.demand = min(max(wanted, self.low_kw), self.high_kw)
+            self.demand = clip(wanted, self.low_kw, self.high_kw)
             return self.demand
         idle = role.idle(self.energy, hours, role.drain_kw)
-        high = min(max(role.power_for(role.full - idle, hours), 0.0), role.high_kw)
+        high = clip(role.power_for(role.full - idle, hours), 0.0, role.high_kw)
         if not self.is_present:
             self.demand = 0.0
         elif self.settings.kind == "heat_pump":
@@ -60,9 +60,9 @@ class Appliance:
                 wanted = max(-others_kw, role.power_for(role.empty - idle, hours))
             else:
                 wanted = -kw if mode == "power" else 0.0 if mode == "hold" else high
-            reserve = min(role.empty, idle) if role.is_home_battery else 0.0
-            low = max(role.power_for(min(reserve - idle, 0.0), hours), role.low_kw)
-            self.demand = min(max(wanted, low), high)
+            usable = idle - role.empty if role.is_home_battery else idle
+            low = role.power_for(-usable, hours) if usable > 0.0 else 0.0
+            self.demand = clip(wanted, low if low > role.low_kw else role.low_kw, high)
         return self.demand
 
     def _heat(self, role: StoreRole, now_s: float, needed: float, high: float) -> float:
@@ -91,7 +91,7 @@ class Appliance:
         if (role := self.role.store) is None:
             return
         energy = role.idle(self.energy, hours, role.drain_kw) + hours * role.gain(demand)
-        self.energy = max(energy, 0.0)
+        self.energy = energy if energy > 0.0 else 0.0
         if self.settings.kind != "heat_pump":
             return
         self.unmet_kwh -= energy if energy < -1e-9 else 0.0

@@ -7,9 +7,11 @@ demand shows only in the thermal store.
 
 import math
 import random
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 import numpy as np
@@ -19,7 +21,7 @@ from veilgrid.backtesting.hardware import Hardware
 from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.rows import enforce_rows
 from veilgrid.control.site.messages import GRID, Command, Reading
-from veilgrid.control.site.role import Roles
+from veilgrid.control.site.role import Roles, clip
 from veilgrid.control.site.settings import device_settings
 from veilgrid.forecast.rolling import device_name, expand_sessions, has_window
 from veilgrid.grid.devices import Device
@@ -34,6 +36,8 @@ PULSE_KW, PULSE_S, PULSES_PER_DAY = 2.0, 180.0, 40.0
 
 CLOUD_FRACTION: Final = 0.2
 """Generation varies by up to this fraction, in spells as long as a pulse."""
+
+_TIME: Final = attrgetter("time_s")
 
 
 @dataclass(slots=True)
@@ -153,8 +157,9 @@ class Household:
             while inbox and inbox[0][0] <= now_s:
                 command = inbox.popleft()[1]
                 self.appliances[command.device].command = command
-            slot = min(int((now_s - begin_s) / slot_s + 1e-6), self._slot_count - 1)
-            end_s = min(begin_s + (slot + 1) * slot_s, until_s, inbox[0][0] if inbox else until_s)
+            slot = int((now_s - begin_s + 1e-6) / slot_s)
+            end_s = clip(begin_s + (slot + 1) * slot_s, now_s, until_s)
+            end_s = inbox[0][0] if inbox and inbox[0][0] < end_s else end_s
             hours = (end_s - now_s) / 3600.0
             self._settle(slot, hours)
             for sensor in () if is_ideal else self._sensors:
@@ -163,14 +168,17 @@ class Household:
                     sensor.due_s += sensor.period_s
             for appliance in self.appliances.values():
                 appliance.run(now_s, hours)
-            self._imported_kwh += max(self._grid_kw, 0.0) * hours
-            self._exported_kwh -= min(self._grid_kw, 0.0) * hours
+            if self._grid_kw > 0.0:
+                self._imported_kwh += self._grid_kw * hours
+            else:
+                self._exported_kwh -= self._grid_kw * hours
             self.time_s = end_s
             if end_s >= begin_s + self._interval_s - 1e-6:
                 self._end_interval()
-        outbox = sorted(self._outbox, key=lambda reading: reading.time_s)
-        self._outbox = [reading for reading in outbox if reading.time_s > until_s]
-        return outbox[: len(outbox) - len(self._outbox)]
+        self._outbox.sort(key=_TIME)
+        arrived = bisect_right(self._outbox, until_s, key=_TIME)
+        readings, self._outbox = self._outbox[:arrived], self._outbox[arrived:]
+        return readings
 
     def read_now(self) -> list[Reading]:
         """Return a reading of every sensor at the start of an interval, as ideal hardware does."""

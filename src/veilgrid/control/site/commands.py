@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from veilgrid.control.site.device import DeviceState
 from veilgrid.control.site.messages import Mode
 from veilgrid.control.site.needs import Leeway
-from veilgrid.control.site.role import StoreRole
+from veilgrid.control.site.role import StoreRole, clip
 
 GAP_S: Final = 115.0
 URGENT_GAP_S: Final = 55.0
@@ -59,8 +59,8 @@ class Wish(NamedTuple):
 
 def deadband_of(device: DeviceState) -> float:
     """Return the deadband, which widens as the write budget runs low so that it never runs out."""
-    scarcity = device.burst / max(device.writes_left, 1.0)
-    return max(device.settings.deadband_kw * scarcity * math.sqrt(scarcity), _TOLERANCE)
+    scarcity = device.burst / clip(device.writes_left, 1.0, math.inf)
+    return device.settings.deadband_kw * scarcity * math.sqrt(scarcity) + _TOLERANCE
 
 
 def may_write(device: DeviceState, now_s: float, *, is_urgent: bool, is_closing: bool) -> bool:
@@ -102,7 +102,7 @@ def choose_for_store(
         chosen = _choose_among(options, present, device, wish)
     else:
         chosen = _choose_power(device, role, wish, present)
-    if chosen == present:
+    if chosen == present or chosen.mode == mode != "power":
         return None
     is_switching = (chosen.demand > 0.0 or chosen.mode == "normal") != device.is_on
     if is_switching and lock_s(device, now_s) > 0.0 and not leeway.is_pressing:
@@ -153,6 +153,8 @@ def _choose_among(
 ) -> Option:
     """Choose between the two options next to the wish, by the cost of the energy that is missed."""
     demand, settings, leeway = wish.demand, device.settings, wish.leeway
+    if present.demand == demand and present == options[0]:
+        return present
     deadband = deadband_of(device)
     below = [option for option in options if option.demand <= demand + _TOLERANCE]
     above = [option for option in options if option.demand >= demand - _TOLERANCE]

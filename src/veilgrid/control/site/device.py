@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from veilgrid.control.site.messages import Command, Mode, Notice, Reading
 from veilgrid.control.site.meter import FRESH_PERIODS, PERIOD_MAX_S, PowerSensor
-from veilgrid.control.site.role import Role
+from veilgrid.control.site.role import Role, clip
 from veilgrid.control.site.settings import DeviceSettings
 
 DAY_S: Final = 86400.0
@@ -91,7 +91,32 @@ class DeviceState:
     @property
     def drain_kw(self) -> float:
         """The estimate of the heat demand."""
-        return max(self.role.store.drain_kw + self.extra_drain_kw, 0.0) if self.role.store else 0.0
+        drain_kw = self.role.store.drain_kw + self.extra_drain_kw if self.role.store else 0.0
+        return drain_kw if drain_kw > 0.0 else 0.0
+
+    def takes_commands(self, now_s: float) -> bool:
+        """Return whether it is to be commanded now, rather than left to its own control."""
+        settings, store = self.settings, self.role.store
+        if settings.interface == "none" or now_s < self.released_until_s:
+            return False
+        if store is not None and settings.kind == "heat_pump":  # Its store must bridge a rest.
+            bridged_kwh = store.gain(0.5 * settings.draw_kw) * settings.min_off_s / 3600.0
+            return self.energy is not None and settings.capacity_kwh > bridged_kwh
+        return store is None or self.energy is not None
+
+    def own_demand(self, others_kw: float, hours: float) -> float:
+        """Return its mean demand under its own control, beside that of the rest of the site."""
+        store, energy = self.role.store, self.energy
+        if store is None or energy is None:
+            return self.power
+        if self.settings.kind == "heat_pump":
+            return min(self.drain_kw / store.charge_gain, store.high_kw)
+        idle = store.idle(energy, hours, 0.0)
+        if store.is_home_battery and others_kw > 0.0:
+            least = clip(store.power_for(store.empty - idle, hours), store.low_kw, store.high_kw)
+            return least if least > -others_kw else -others_kw
+        most = clip(store.power_for(store.full - idle, hours), 0.0, store.high_kw)
+        return -others_kw if store.is_home_battery and -others_kw < most else most
 
     def advance(self, now_s: float) -> bool:
         """Extrapolate the energy; return whether the store has stopped at one of its bounds."""
@@ -101,12 +126,12 @@ class DeviceState:
         self.time_s, store = now_s, self.role.store
         if self.writes_left < (burst := self.burst):
             rate = (self.settings.writes_per_day - burst) / DAY_S
-            self.writes_left = min(self.writes_left + rate * elapsed_s, burst)
+            self.writes_left = clip(self.writes_left + rate * elapsed_s, -burst, burst)
         if store is None or self.energy is None or elapsed_s == math.inf:
             return False
         hours, power = elapsed_s / 3600.0, self.power
         energy = store.idle(self.energy, hours, self.drain_kw) + hours * store.gain(power)
-        self.energy = min(max(energy, 0.0), store.full)
+        self.energy = clip(energy, 0.0, store.full)
         has_stopped = (power > 0.0 and energy > store.full) or (power < 0.0 and energy < 0.0)
         if has_stopped and self.settings.kind != "heat_pump":
             self._before, self._disturbed_s, self.power = (min(power, 0), max(power, 0)), now_s, 0.0
@@ -143,7 +168,7 @@ class DeviceState:
         time_s, _, quantity, value = reading
         settings = self.settings
         if quantity == "kw":
-            if abs(value) > 2.0 * max(settings.draw_kw, settings.feed_kw) + 1.0:
+            if abs(value) > 2.0 * settings.rating_kw + 1.0:
                 return f"has {value:g} kW for {self.name}, far beyond its rating; the unit is kW"
             self.sensor.note_power(time_s)
             self._read_power(time_s, -value)
@@ -193,7 +218,7 @@ class DeviceState:
                 return f"has a state of charge of {value:g} for {self.name}, not one from 0 to 1"
             value *= capacity
             if self.energy is not None and 0.0 < value < capacity:  # It is rounded to percent.
-                value = min(max(self.energy, value - 0.005 * capacity), value + 0.005 * capacity)
+                value = clip(self.energy, value - 0.005 * capacity, value + 0.005 * capacity)
         elif capacity and value > 1.01 * capacity:
             return f"has {value:g} kWh for {self.name}, which holds {capacity:g} at most"
         is_power_known = self.command.mode != "normal" or time_s < self.sensor.fresh_until_s
@@ -223,7 +248,7 @@ class DeviceState:
                 high = max(high, store.high_kw if self.energy < store.full else 0.0)
         elif self.energy + margin * store.gain(high) > store.full:
             low = min(low, 0.0)
-        elif self.energy + margin * store.gain(low) < min(store.empty, self.energy):
+        elif low < 0.0 and self.energy + margin * store.gain(low) < store.empty:
             high = max(high, 0.0)
         return low, high
 
@@ -239,7 +264,7 @@ class DeviceState:
         if mode == "normal":
             self._deviating_s = None
         swing, settings = demand - self.target, self.settings
-        if abs(swing) >= 0.5 * max(settings.draw_kw, settings.feed_kw) and not settings.is_ideal:
+        if abs(swing) >= 0.5 * settings.rating_kw and not settings.is_ideal:
             if swing * self._direction < 0.0:
                 self._reversals.append(now_s)
             self._direction = swing
@@ -263,8 +288,10 @@ class DeviceState:
     def _supervise(self, time_s: float, demand: float) -> None:
         """Release a device whose power stays far from its command without a reason."""
         target, store, energy = self.target, self.role.store, self.energy
-        rating = max(self.settings.draw_kw, self.settings.feed_kw)
-        is_explained = abs(demand - target) <= max(0.3, 0.1 * rating, 0.3 * abs(target))
+        if abs(demand - target) <= 0.3:
+            self._deviating_s = None
+            return
+        is_explained = abs(demand - target) <= max(0.1 * self.settings.rating_kw, 0.3 * abs(target))
         if store is not None and energy is not None:
             # A store tapers near its bounds, and a thermostat refills an empty one.
             margin = 0.1 * store.full

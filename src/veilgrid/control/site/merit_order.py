@@ -6,6 +6,7 @@ levels over the rest of the interval, and adds the energy that the meter has cou
 powers are in kW, and demand is positive.
 """
 
+from bisect import bisect_left
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -23,6 +24,7 @@ from veilgrid.control.model import Store
 from veilgrid.control.policy import StoreValue
 from veilgrid.control.rows import cancel_simultaneous_flow, enforce_conditional_rows, enforce_rows
 from veilgrid.control.site.messages import ControlDay
+from veilgrid.control.site.role import clip
 from veilgrid.control.terms import TIE_BREAK
 from veilgrid.grid.network import Floats
 
@@ -71,7 +73,7 @@ class DemandCurve(NamedTuple):
     ----------
     demands : (CURVE_LENGTH,)
     setpoints : (group, point)
-        The powers in the rest of the interval, for falling prices.
+        The powers in the rest of the interval, for rising net demands.
     totals : (point,)
         The interval's mean net demand with each of them.
     """
@@ -88,19 +90,18 @@ class DemandCurve(NamedTuple):
 
     def at_own_tariff(self) -> float:
         """Return the mean net demand that is best for a site without a community."""
-        return min(max(0.0, self.demands[BUY_POSITION]), self.demands[SELL_POSITION])
+        return clip(0.0, self.demands[BUY_POSITION], self.demands[SELL_POSITION])
 
     def dispatch(self, demand: float) -> list[float]:
         """Return the set-points, (group,), that come closest to a mean net demand."""
         totals = self.totals
-        order = sorted(range(len(totals)), key=totals.__getitem__)
-        rank = next((rank for rank, point in enumerate(order) if totals[point] >= demand), -1)
-        above = order[rank]
-        below = order[rank - 1] if rank > 0 else above
-        width = totals[above] - totals[below]
-        weight = (totals[above] - demand) / width if width > 0.0 else 0.0
-        highest = self.setpoints[:, above]
-        return list((highest + weight * (self.setpoints[:, below] - highest)).tolist())
+        above = min(bisect_left(totals, demand), len(totals) - 1)
+        highest: list[float] = self.setpoints[:, above].tolist()
+        if above == 0 or totals[above] <= demand:
+            return highest
+        weight = (totals[above] - demand) / (totals[above] - totals[above - 1])
+        lowest = self.setpoints[:, above - 1].tolist()
+        return [high + weight * (low - high) for low, high in zip(lowest, highest, strict=True)]
 
 
 class MeritOrder:
@@ -132,7 +133,7 @@ class MeritOrder:
             quadratic = model.quadratic[group, t]
             fixed[group] = base * gain / quadratic if quadratic else np.sign(gain) * _UNBOUNDED
         self._may_overlap = False
-        for index, store in enumerate(model.stores):
+        for index in range(len(model.stores)):
             self._add_store(index, energies[index] / base, planned[index] / base, fixed, levels)
         # Between two prices, stores stop discharging before any starts to charge.
         self._fixed, self._levels = (np.repeat(part, 2, axis=1)[:, :-1] for part in (fixed, levels))
@@ -195,12 +196,12 @@ class MeritOrder:
                 proportional, *sorted(power[[between[0] - 1, between[-1] + 1]])
             )
 
-    def mismatch_costs(self, index: int, energy: float, *, is_charge: bool) -> tuple[float, float]:
+    def mismatch_costs(self, index: int, energy: float, demand: float) -> tuple[float, float]:
         """Return what a kW too much and a kW too little of a store's demand cost."""
         day, t = self._day, self._t
         store: Store = day.model.stores[index]
         value, terms = day.policy.values[index], day.policy.terms
-        gain = store.charge_gain[t] if is_charge else store.discharge_gain[t]
+        gain = store.charge_gain[t] if demand > 0.0 else store.discharge_gain[t]
         worth = float(gain * value.marginal[t, _section(value, t, energy / day.base_kw)])
         buy, sell = (float(prices[t]) for prices in terms.own_prices)
         least = 0.02 * self._scale
@@ -208,25 +209,41 @@ class MeritOrder:
 
     def curve(self, situation: Situation, limits: tuple[float, float]) -> DemandCurve:
         """Return the demand curve within the site's lowest and highest net demand."""
-        metered, remaining, load = situation[:3]
-        idle, lower, upper = np.array(situation[3:6])[:, :, np.newaxis]
-        points = (self._levels - idle) * (self._rates / remaining) + self._fixed
-        points = np.minimum(np.maximum(points, lower), upper)
+        metered, remaining, load, *state, peak = situation
+        idle, lower, upper = np.array(state)[:, :, np.newaxis]
+        points = self._levels - idle
+        points *= self._rates / remaining
+        points += self._fixed
+        np.minimum(np.maximum(points, lower, out=points), upper, out=points)
         if self._may_overlap:
             cancel_simultaneous_flow(self._day.model, points)
         if self._has_rows:
             self._enforce_rows(points, load, lower[:, 0], upper[:, 0])
-        totals = (metered + remaining * load + remaining * (self._demand @ points)).tolist()
+        sums = (self._demand[:, np.newaxis] * points).sum(axis=0)
+        totals = by_price = (remaining * sums + (metered + remaining * load)).tolist()
+        if self._has_rows or self._may_overlap:
+            order = np.argsort(sums, kind="stable")
+            points, totals = points[:, order], sorted(by_price)
         # A limit applies to the interval's mean, and also to the power that catches up on it.
-        least, most = min(totals), max(totals)
-        floor = min(max(limits[0], metered + remaining * limits[0], least), most)
-        ceiling = max(min(limits[1], metered + remaining * limits[1], most), least)
+        floor, ceiling = totals[0], totals[-1]
+        if limits[0] > -np.inf:
+            floor = clip(max(limits[0], metered + remaining * limits[0]), floor, totals[-1])
+        if limits[1] < np.inf:
+            ceiling = clip(min(limits[1], metered + remaining * limits[1]), totals[0], ceiling)
+        demands = self._demands(by_price, peak)
+        for knot, demand in enumerate(demands):
+            floor = demand if demand > floor else floor
+            demands[knot] = floor if floor < ceiling else ceiling
+        return DemandCurve(demands, points, totals)
+
+    def _demands(self, totals: list[float], peak: float) -> list[float]:
+        """Return the net demand at each knot, at which import and export have their own prices."""
         importing, exporting, *with_peak = self._columns
-        demands, paid_peak = [0.0] * CURVE_LENGTH, max(self._paid_peak, situation.peak)
+        demands = [0.0] * CURVE_LENGTH
         for step, knot in enumerate(_STEP_KNOTS):
             bought, sold = totals[importing[step]], totals[exporting[step]]
             if with_peak:
-                bought = max(min(bought, paid_peak), totals[with_peak[0][step]])
+                bought = max(min(bought, max(self._paid_peak, peak)), totals[with_peak[0][step]])
             if bought > 0.0 and bought > -sold:
                 demands[knot] = bought
             elif sold < 0.0:
@@ -234,11 +251,8 @@ class MeritOrder:
         for step, knot in enumerate(_MIDWAY_KNOTS, BUY_STEP):
             # A site that pays fees on shared energy passes through self-consumption.
             midway = 0.0 if self._has_wedge else totals[exporting[step] + 1]
-            demands[knot] = min(max(midway, demands[knot - 1]), demands[knot + 1])
-        for knot, demand in enumerate(demands):
-            floor = demand if demand > floor else floor
-            demands[knot] = floor if floor < ceiling else ceiling
-        return DemandCurve(demands, points, totals)
+            demands[knot] = clip(midway, demands[knot - 1], demands[knot + 1])
+        return demands
 
     def _enforce_rows(self, points: Floats, load: float, lower: Floats, upper: Floats) -> None:
         model, t, base = self._day.model, self._t, self._day.base_kw

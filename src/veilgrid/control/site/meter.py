@@ -11,6 +11,7 @@ import math
 from typing import Final
 
 from veilgrid.control.site.messages import Reading
+from veilgrid.control.site.role import clip
 
 PERIOD_MAX_S: Final = 900.0
 """The longest period of a sensor."""
@@ -78,9 +79,9 @@ class PowerSensor:
     def _note(self, time_s: float) -> None:
         gap_s = time_s - self.read_s
         if 0.0 < gap_s < math.inf:
-            self._period_s = min(max(gap_s, 0.7 * self._period_s), PERIOD_MAX_S)
+            self._period_s = clip(gap_s, 0.7 * self._period_s, PERIOD_MAX_S)
         self.read_s = time_s
-        self.fresh_until_s = time_s + max(FRESH_MIN_S, FRESH_PERIODS * self._period_s)
+        self.fresh_until_s = time_s + clip(FRESH_PERIODS * self._period_s, FRESH_MIN_S, math.inf)
 
 
 class IntervalMeter:
@@ -180,13 +181,13 @@ class IntervalMeter:
         self, time_s: float, likely: float, low: float, high: float, hindsight: float = 1.0
     ) -> None:
         """Move the baseline into a range, and correct the energy since the previous reading."""
-        elapsed_s = max(time_s - self._sampled_s, 0.0)
+        elapsed_s = clip(time_s - self._sampled_s, 0.0, math.inf)
         if elapsed_s > FRESH_PERIODS * PERIOD_MAX_S:  # The earlier estimate is worthless.
             latest, hindsight = likely, 1.0
         else:
-            latest = min(max(self._latest_kw, low), high)
+            latest = clip(self._latest_kw, low, high)
         if self._start_s > -math.inf:
-            since_s = max(min(elapsed_s, self._time_s - self._start_s), 0.0)
+            since_s = clip(self._time_s - self._start_s, 0.0, elapsed_s)
             self.energy_kws += hindsight * (latest - self._latest_kw) * since_s
         weight = elapsed_s / self._smoothing_s if elapsed_s < self._smoothing_s else 1.0
         self.baseline_kw += weight * (latest - self.baseline_kw)

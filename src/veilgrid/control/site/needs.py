@@ -7,7 +7,7 @@ import numpy as np
 from veilgrid.control.policy import HEAT_RESERVE_FACTOR
 from veilgrid.control.site.device import DeviceState
 from veilgrid.control.site.messages import ControlDay, Notice
-from veilgrid.control.site.role import Roles, StoreRole
+from veilgrid.control.site.role import Roles, StoreRole, clip
 
 HEAT_RESERVE_HOURS: Final = 0.5
 HEAT_RESERVE_FRACTION: Final = 0.3
@@ -67,10 +67,10 @@ def find_needs(
 def find_leeway(
     device: DeviceState, role: StoreRole, needs: Needs, energy: float, now_s: float, hours: float
 ) -> Leeway:
-    """Return a store's leeway in the remaining hours, and tell the owner of a need that is unmet."""
+    """Return a store's leeway in the remaining hours, and tell the owner of an unmet need."""
     idle, name = role.idle(energy, hours, device.drain_kw), device.name
-    low = min(max(role.power_for(needs.floor - idle, hours), role.low_kw), role.high_kw)
-    high = min(max(role.power_for(needs.ceiling - idle, hours), low), role.high_kw)
+    low = clip(role.power_for(needs.floor - idle, hours), role.low_kw, role.high_kw)
+    high = clip(role.power_for(needs.ceiling - idle, hours), low, role.high_kw)
     if device.settings.kind == "heat_pump":
         if energy <= 0.01 * role.full and device.power > 0.9 * role.high_kw:
             text = f"The thermal store of {name} is empty although it runs at full power."

@@ -9,7 +9,12 @@ from veilgrid.control.site.settings import DeviceSettings
 from veilgrid.forecast.rolling import device_name
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
+def clip(value: float, low: float, high: float) -> float:
+    """Return the nearest value within bounds; this is several times faster than min and max."""
+    return high if value > high else low if value < low else value
+
+
+@dataclass(kw_only=True, slots=True)
 class StoreRole:
     """A store in one interval.
 
@@ -86,6 +91,11 @@ class Roles:
             for store in model.stores
         ]
         """Whether each store is connected, (interval,) by store."""
+        self.must_run = {
+            group: float(model.lower[group].sum() / (model.upper[group].sum() or 1.0))
+            for group in model.renewable
+        }
+        """The fraction of the available generation that cannot be curtailed, by group."""
 
     def at(self, t: int) -> dict[str, Role]:
         """Return the roles in an interval, by device."""

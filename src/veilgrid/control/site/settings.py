@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, Final
 
 from veilgrid.forecast.rolling import device_name
@@ -62,6 +63,11 @@ class DeviceSettings:
     min_off_s: float = 0.0
     temperatures: tuple[float, float] | None = None
     is_ideal: bool = False
+
+    @cached_property
+    def rating_kw(self) -> float:
+        """The highest power in either direction."""
+        return max(self.draw_kw, self.feed_kw)
 
     def idealised(self) -> "DeviceSettings":
         """Return the settings of a device that takes any power at any time."""
