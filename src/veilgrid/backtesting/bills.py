@@ -87,10 +87,11 @@ class Billing:
         )
 
     def lowest_costs(self, flows: FlowRecord) -> Floats:
-        """Return the unrounded cost of flows, (interval,), if every possible kWh is shared."""
+        """Return the unrounded cost of flows, (interval,), if all is shared where that pays."""
         terms = replace(self.terms, key="pro-rata", share_total=None)
-        bills = member_costs(terms, self._readings_kwh(flows)).by_interval
-        return np.asarray(bills.sum(axis=0) + np.sum(self._other_costs(flows), axis=(0, 1)))
+        billed = member_costs(terms, self._readings_kwh(flows))
+        bills = np.minimum(billed.by_interval.sum(axis=0), billed.alone_by_interval.sum(axis=0))
+        return np.asarray(bills + np.sum(self._other_costs(flows), axis=(0, 1)))
 
     def _readings_kwh(self, flows: FlowRecord) -> Floats:
         """Return the readings with the resolution that ``meters.csv`` has."""
