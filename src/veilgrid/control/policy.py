@@ -37,7 +37,7 @@ CAPACITY_HOURS_MAX: Final = 2.0
 HEAT_RESERVE_FACTOR: Final = 1.25
 """A store keeps enough energy for a demand that is this multiple of the forecast."""
 
-ERROR_WEIGHT: Final = 0.6
+ERROR_WEIGHT: Final = 0.5
 """The fraction of the sampled errors that counts, except against the limits at the substation.
 
 Fourteen whole days overstate what is unknown at the time of a decision, and one week of rain among
@@ -112,7 +112,8 @@ def day_ahead_contribution(model: SiteModel, plan: Floats, errors: Floats, hours
     that the site's load leaves over, and the capacity of its stores.
     """
     capacity = sum((_capacity(model, store, hours) for store in model.stores), 0.0 * model.load_p)
-    net_demand = _net_samples(model, _with_idle_batteries(model, plan), errors).mean(axis=0)
+    plan, bias = _with_idle_batteries(model, plan), ERROR_WEIGHT * errors.mean(axis=0)
+    net_demand = model.net_demand(plan)[0] - model.curtailment(plan) + bias
     return np.vstack([net_demand, np.maximum(-model.baseline, 0.0), capacity])
 
 
@@ -150,9 +151,11 @@ def make_policy(
     sums = own if sums is None else sums
     terms = replace(terms, demand_ratio=_demand_ratio(own, sums, hours))
     base_plan, deviations = _with_idle_batteries(model, plan), errors - errors.mean(axis=0)
-    # The site's own errors stand in for the community's, since its neighbours share its weather.
+    # The site's errors stand in for the community's. Its neighbours share its weather, but their
+    # loads err independently.
     sites = np.divide(sums[2], own[2], out=np.ones_like(own[2]), where=own[2] > 0.0)
-    outlook = _Outlook(own[0], deviations, sums[0], deviations * np.maximum(sites, 1.0))
+    scale = np.maximum(sites, 1.0) ** np.where(model.baseline < model.load_p, 1.0, 0.5)
+    outlook = _Outlook(own[0], deviations, sums[0], deviations * scale)
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
     values, initial_energy_costs, persistence = [], {}, _persistence(deviations)
@@ -212,10 +215,6 @@ def _persistence(deviations: Floats) -> Floats:
     norms = np.sqrt((deviations**2).sum(axis=0))
     products = (deviations[:, 1:] * deviations[:, :-1]).sum(axis=0)
     return np.append(np.clip(products / np.maximum(norms[1:] * norms[:-1], 1e-24), 0.0, 1.0), 0.0)
-
-
-def _net_samples(model: SiteModel, plan: Floats, errors: Floats) -> Floats:
-    return np.asarray(model.net_demand(plan)[0] - model.curtailment(plan) + errors)
 
 
 def _capacity(model: SiteModel, store: Store, hours: float) -> Floats:
