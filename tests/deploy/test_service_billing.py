@@ -25,7 +25,8 @@ from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_revisions
 from veilgrid.deploy.daily import member
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.service.billing.bill_tables import SubstationMeter, read_member_shares
+from veilgrid.deploy.service.billing.bill_tables import SubstationMeter
+from veilgrid.deploy.service.billing.contracts import read_member_shares
 from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
 from veilgrid.deploy.service.billing.terms_check import (
     site_rejection_reason,
@@ -258,9 +259,9 @@ def test_a_member_rejects_shares_that_differ_from_its_own_copy(week, anna):
     table = anna.deployment_path.with_name("shares.csv")
     assert objection_of(week, anna) == ""
     table.write_text(SHARES.replace("40", "45"))
-    assert "the shares differ" in objection_of(week, anna)
+    assert "the shares or contracts differ" in objection_of(week, anna)
     table.unlink()
-    assert "the shares differ" in objection_of(week, anna)
+    assert "the shares or contracts differ" in objection_of(week, anna)
 
 
 def test_unlisted_unknown_and_unused_shares_are_reported(week, anna):

@@ -60,6 +60,12 @@ EVENTS_FILE = "events.jsonl"
 @click.option(
     "--read-only", is_flag=True, help="Only show results; do not allow planning from the browser."
 )
+@click.option(
+    "--statements",
+    is_flag=True,
+    help="Serve only the private links of `veilgrid member link`, instead of the dashboard. The "
+    "operator's folder is FOLDER, or that of --deployment.",
+)
 @click.option("--seed", type=int, help="Ignored: tokens are always random.")
 @click.option(
     "--json",
@@ -76,6 +82,7 @@ def serve(
     deployment: Path | None,
     names: tuple[str, ...],
     read_only: bool,
+    statements: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
@@ -94,14 +101,16 @@ def serve(
     if not folder.is_dir():
         advice = "create it, or give the folder that you passed to --out"
         raise InputError([Finding(str(folder), "is not a folder", advice)])
+    hosts = (*LOOPBACK, host.lower(), *(name.lower() for name in names))
+    if statements:
+        return _serve_statements(deployment or folder, host, port, hosts, as_json=as_json)
     monitor = None if deployment is None else ProcessMonitor(deployment)
     token_text = (
         secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
     )
     token = Token(Secret(token_text))
     with _listen(host, port) as listener:
-        url_host = f"[{host}]" if ":" in host else host
-        url = f"http://{url_host}:{listener.getsockname()[1]}/"
+        url = _url_of(host, listener)
         is_exposed = not is_loopback(host)
         planning = PlanningSettings(token=token, schemes=tuple(SCHEMES), command=job_command)
         feed = EventFeed()
@@ -110,7 +119,7 @@ def serve(
             feed,
             planning=None if read_only else planning,
             events=events or folder / EVENTS_FILE,
-            hosts=(*LOOPBACK, host.lower(), *(name.lower() for name in names)),
+            hosts=hosts,
             read_token=token if is_exposed else None,
             watch=monitor,
         )
@@ -132,6 +141,32 @@ def serve(
         sys.stdout.flush()
         _run_server(app, listener, feed)
     return 0
+
+
+def _serve_statements(
+    folder: Path, host: str, port: int, hosts: Sequence[str], *, as_json: bool
+) -> int:
+    from veilgrid.deploy.service.billing.links import operator_settings
+    from veilgrid.web.statement_links import create_statement_app
+
+    app = create_statement_app(operator_settings(folder), hosts)
+    with _listen(host, port) as listener:
+        url = _url_of(host, listener)
+        click.echo(json.dumps({"url": url}) if as_json else f"statements: {url}")
+        if not is_loopback(host):
+            click.echo(
+                "warning: this server has no TLS, so the network can read links and statements; "
+                "put it behind an HTTPS proxy",
+                err=True,
+            )
+        sys.stdout.flush()
+        _run_server(app, listener, EventFeed())
+    return 0
+
+
+def _url_of(host: str, listener: socket.socket) -> str:
+    url_host = f"[{host}]" if ":" in host else host
+    return f"http://{url_host}:{listener.getsockname()[1]}/"
 
 
 def job_command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:

@@ -48,6 +48,8 @@ POWER_LIMIT_KW: Final = 100_000
 FORMAT: Final = 1
 DEPLOYMENT_FILE: Final = "deployment.toml"
 INPUTS_FILE: Final = "inputs.toml"
+METER_FILES_FOLDER: Final = "inputs/meters"
+"""The folder on the operator's host for the grid operator's meter files."""
 POLICY_FILE: Final = "attestation.toml"
 VALIDATORS_MIN: Final = 4
 PARTIES_MIN: Final = 3
@@ -156,6 +158,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     hosted_members
         The buses of members that run no process of their own: the operator runs their sites, and
         they are billed.
+    partial_meter_files
+        Whether the grid operator's files replace the readings of members with their own process
+        even if they lack some of these members. Those can then be probed through the others.
     """
 
     format: int
@@ -195,6 +200,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     billing_period: Literal["month", "week", "day"] = "month"
     billing_wait_hours: float = 48.0
     hosted_members: tuple[str, ...] = ()
+    partial_meter_files: bool = False
     changing_sources: bool = False
     process: tuple[ProcessEntry, ...]
 

@@ -6,7 +6,6 @@ only their public part (name, horizon and tariff) is applied when the member's d
 """
 
 import hashlib
-import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -14,7 +13,7 @@ from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, Interpretation
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.pki import write_private
 
@@ -26,11 +25,6 @@ HISTORY_FOLDER: Final = "history"
 """The scenario folder, inside a member's own, whose tables hold earlier days."""
 _TEMPLATE_SUFFIX: Final = ".offered"
 _TEMPLATE_NOTE: Final = "provides the name, start and tariff; the rest is your own"
-_ROUTINE_NOTE: Final = re.compile(
-    "has times without a date|each holds until the next one|minutes, held for|which are averaged"
-    f"|their time-weighted mean|has no rows for the night|{_TEMPLATE_NOTE}"
-)
-"""Matches the warnings that only say how an input was interpreted, with nothing left out."""
 
 
 def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
@@ -96,7 +90,7 @@ def open_member_data(data_folder: Path, buses: tuple[str, ...] | None = None) ->
                 )
             ]
         )
-    warning = Finding(str(template_folder), _TEMPLATE_NOTE)
+    warning = Interpretation(str(template_folder), _TEMPLATE_NOTE)
     return replace(
         scenario,
         name=public.name,
@@ -109,7 +103,7 @@ def open_member_data(data_folder: Path, buses: tuple[str, ...] | None = None) ->
 
 def needing_attention(warnings: Iterable[Finding]) -> list[Finding]:
     """Return the warnings about input that is ignored, estimated or implausible."""
-    return [warning for warning in warnings if not _ROUTINE_NOTE.search(warning.problem)]
+    return [warning for warning in warnings if not isinstance(warning, Interpretation)]
 
 
 def foreign_data_warnings(scenario: "Scenario") -> Iterator[Finding]:

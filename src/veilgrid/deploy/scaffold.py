@@ -20,6 +20,7 @@ import msgspec
 from veilgrid.attest.policy import POLICY_HEADER, development_policy
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.deploy.attestation import DEVELOPMENT_SUFFIX
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.folder_files import (
     PORT_MAX,
@@ -50,6 +51,7 @@ from veilgrid.deploy.settings import (
     read_settings,
 )
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER, make_folder
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.plan.schemes import MPC_SCHEME, get_scheme
 
@@ -303,6 +305,8 @@ def _write_files(
         write_public(folder / PUBLIC_PARAMETERS_FILE, spec.encoded_parameters)
     if spec.inputs_text and spec.scenario_files_for is not None:
         write_public_scenario(folder, spec.scenario_files_for(()), spec.inputs_text)
+    if spec.services:
+        make_folder(folder / METER_FILES_FOLDER, mode=PRIVATE_FOLDER)
     write_private(
         folder / ".gitignore", b"inputs*\nkeys/\nauthority*/\nsites/\nstate/\nbundles/\nplans/\n"
     )

@@ -97,8 +97,10 @@ STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False
 SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
 # Billing.
 PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)
+SUPPLIED_READINGS: Final = StateKind("supplied/{}.msgpack", _FAIL, _HISTORY_DAYS, "msgpack")
 BILLING_STATUS: Final = StateKind("billing/status.json", _IGNORE, is_flushed=False)
 LAST_BILLING_RUN: Final = StateKind("last-billing-run", _FAIL)
+STATEMENT_LINKS: Final = StateKind("statement-links.json", _FAIL)
 
 KINDS: Final = tuple(value for value in list(globals().values()) if isinstance(value, StateKind))
 
@@ -370,7 +372,7 @@ def _keyed_entry(kind: StateKind) -> tuple[str, str]:
 def _encode(kind: StateKind, value: Any) -> bytes:
     if kind.encoding == "bytes":
         return bytes(value)
-    return (msgspec.json if kind.encoding == "json" else msgspec.msgpack).encode(value)
+    return msgspec.json.encode(value) if kind.encoding == "json" else msgspec.msgpack.encode(value)
 
 
 def _decode(kind: StateKind, content: Any, content_type: type[T]) -> T:

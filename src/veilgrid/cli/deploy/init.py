@@ -178,6 +178,7 @@ _MASKED_WARNING = (
 @click.pass_context
 def init(
     context: click.Context,
+    /,
     folder: Path,
     scenario: str,
     name: str | None,
@@ -380,6 +381,7 @@ def _services(
         "community_price": price,
         "currency": scenario.currency,
         "billing_period": "month",
+        "separate_directions": True,
         "hosted_members": list(dict.fromkeys(rules["hosted"])) or ([] if requested else customers),
         **{key: rules[key] for key in optional if rules[key]},
         **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),

@@ -8,6 +8,7 @@ with an *invitation*, a one-time credential, or sends a certificate *request* an
 
 import json
 import time
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -120,6 +121,59 @@ def leave(folder: Path, as_json: bool) -> int:
     for settings in sites:
         leave_community(settings)
     _report([settings.me.node for settings in sites], as_json=as_json)
+    return 0
+
+
+@member.command()
+@_FOLDER
+@click.argument("buses", metavar="BUS...", nargs=-1, required=True)
+@click.option(
+    "--url",
+    default="http://127.0.0.1:8383/",
+    help="Address at which members reach `veilgrid serve DIR --statements`. "
+    "Default: http://127.0.0.1:8383/.",
+)
+@click.option(
+    "--since",
+    type=click.DateTime(["%Y-%m-%d"]),
+    metavar="DATE",
+    help="Show only statements that begin on or after this day, as for a new tenant. "
+    "Default: as for the earlier link of the bus, or else all.",
+)
+@click.option("--revoke", is_flag=True, help="End the links instead of creating new ones.")
+@_SEED
+@_JSON
+def link(
+    folder: Path,
+    buses: tuple[str, ...],
+    url: str,
+    since: datetime | None,
+    revoke: bool,
+    as_json: bool,
+) -> int:
+    """Print a private link to the statements of each BUS of a member without a computer.
+
+    DIR is the operator's folder. A link is shown only once, and ends the earlier link of its bus.
+
+    Example:
+      veilgrid member link dso home-2 --url https://bills.example.org/
+    """
+    from veilgrid.deploy.service.billing.links import create_links, operator_settings, revoke_links
+
+    operator = operator_settings(folder)
+    if revoke:
+        revoke_links(operator, buses)
+        text = f"the link of {', '.join(buses)} no longer works"
+        click.echo(json.dumps({"revoked": buses}) if as_json else text)
+        return 0
+    tokens = create_links(operator, buses, since.date() if since else None)
+    links = {bus: f"{url.partition('#')[0].rstrip('/')}/#{token}" for bus, token in tokens.items()}
+    if as_json:
+        click.echo(json.dumps({"links": links}))
+        return 0
+    click.echo("Send each member its link privately. Give a new tenant's link --since.", err=True)
+    for bus, address in links.items():
+        click.echo(f"{bus} {address}")
     return 0
 
 

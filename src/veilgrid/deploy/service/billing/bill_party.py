@@ -5,6 +5,7 @@ from typing import Any
 from veilgrid.billing.machines import PartyMachine
 from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.service.billing.bill_messages import BillJob
+from veilgrid.deploy.service.billing.supplied import with_supplied_keys
 from veilgrid.deploy.service.billing.terms_check import party_rejection_reason
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.state import LAST_BILLING_RUN, StateError
@@ -45,7 +46,7 @@ class PartyBilling:
         return PartyMachine(
             self._host.settings.node,
             job.terms,
-            self._host.roster(job),
+            with_supplied_keys(self._host.roster(job), job),
             decryption_key=derive_decryption_key(self._host.signer),
             signer=self._host.signer,
             randomness=SystemRandomness(),

@@ -23,12 +23,19 @@ from veilgrid.billing.machines import OperatorMachine
 from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
 from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
 from veilgrid.billing.totals import MICRO, PeriodTotals, Totals
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.service.billing.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
 from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.bill_status import RunState, RunStatus
 from veilgrid.deploy.service.billing.bill_tables import SubstationMeter, read_operator_addresses
 from veilgrid.deploy.service.billing.bills import Archive, PeriodRecord, PeriodRecords
 from veilgrid.deploy.service.billing.periods import Period, ended_periods, make_bill_job
+from veilgrid.deploy.service.billing.supplied import (
+    Supply,
+    supplied_series,
+    with_supplied_keys,
+)
+from veilgrid.deploy.service.billing.supply_monitor import SupplyMonitor
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus
 from veilgrid.deploy.settings import parties_needed
@@ -59,7 +66,9 @@ class _Run:
     retry_s
         The time after which it is repeated if it fails and no readings change.
     versions
-        The version of each site's readings.
+        The version of each site's readings, and of the supplied ones under the operator's name.
+    supply
+        The readings from the grid operator's files.
     """
 
     period: Period
@@ -68,6 +77,7 @@ class _Run:
     versions: dict[str, float]
     addresses: dict[str, Address]
     warnings: list[Finding]
+    supply: Supply
 
     def retry_notice(self) -> str:
         """Return a sentence that says when this run is repeated."""
@@ -83,6 +93,7 @@ class OperatorBilling:
         self._host, self._directory, self._settings = host, host.directory, host.settings
         self._archive, self._records = archive, PeriodRecords(self._settings)
         self._substation = SubstationMeter(self._settings)
+        self._supplies = SupplyMonitor(self._directory, host.status)
         self._site_statuses: Mapping[NodeId, SiteStatus] = {}
         self._statuses: dict[str, RunStatus] = {}
         self._saved_statuses: dict[str, RunStatus] = {}
@@ -128,6 +139,8 @@ class OperatorBilling:
         self._last_attempts = {
             key: run for key, run in self._last_attempts.items() if key in labels
         }
+        if not self._supplies.refresh(periods):
+            return []
         for period in sorted(periods, key=self._priority):
             try:
                 if effects := self._start_if_due(period, now_s):
@@ -147,15 +160,23 @@ class OperatorBilling:
             last.started_s if last else 0.0,
         )
 
-    def _reading_versions(self, label: str, record: PeriodRecord) -> dict[str, float]:
-        """Return the version of the readings of each connected site that has some."""
+    def _reading_versions(self, label: str, job: BillJob, supply: Supply) -> dict[str, float]:
+        """Return the version of the supplied readings, and of each connected site that has some."""
+        reporting = job.reporting_nodes()
         versions = {
-            str(node): self._site_statuses[node].readings.get(label, 0.0)
-            for node in record.site_nodes() & self._site_statuses.keys()
+            str(node): site.readings.get(label, 0.0)
+            for node, site in self._site_statuses.items()
+            if node in reporting
         }
+        versions |= {self._settings.node: supply.version} if supply.members else {}
         return {node: version for node, version in versions.items() if 0 < abs(version) < math.inf}
 
-    def _awaited_sites(self, label: str, record: PeriodRecord) -> set[str]:
+    def _submitters(self, job: BillJob) -> dict[str, str]:
+        """Return the process that submits each member's readings."""
+        nodes = {member: account.node for member, account in job.accounts.items()}
+        return nodes | dict.fromkeys(job.supplied, self._settings.node)
+
+    def _awaited_sites(self, label: str, record: PeriodRecord, job: BillJob) -> set[str]:
         """Return the sites whose readings a correction must wait for, until the wait times out."""
         deployment, now_s = self._settings.deployment, self._host.clock()
         wait_s = max(3600 * deployment.billing_wait_hours, deployment.timeout_s)
@@ -164,7 +185,8 @@ class OperatorBilling:
             or now_s >= self._correction_due_s.setdefault(label, now_s) + wait_s
         ):
             return set()
-        return {node for node, version in record.billed_versions.items() if version}
+        billed = {node for node, version in record.billed_versions.items() if version}
+        return billed & set(self._submitters(job).values())
 
     def _start_if_due(self, period: Period, now_s: float) -> list[Effect]:
         """Start a run if all readings are there, the wait is over, or some have changed."""
@@ -177,7 +199,9 @@ class OperatorBilling:
                 return []
             record = PeriodRecord(make_bill_job(self._directory, period, diagnostics))
             record = replace(record, warnings=tuple(diagnostics.warnings))
-        versions = self._reading_versions(period.label, record)
+        supply = self._supplies.of(period.label, record.job, self._site_statuses)
+        job = replace(record.job, issued_s=now_s, supplied=supply.members)
+        versions = self._reading_versions(period.label, job, supply)
         last = self._last_attempts.get(period.label)
         retry_s = _RETRY_S
         if last and versions.items() <= last.versions.items():
@@ -192,12 +216,11 @@ class OperatorBilling:
             self._correction_due_s.pop(period.label, None)
             self._set_status(period, "closed")
             return []
-        if reason := self._reason_to_wait(period, record, versions, now_s):
+        if reason := self._reason_to_wait(period, record, job, versions, supply):
             self._set_status(period, "waiting", reason)
             return []
-        accounts = record.job.accounts.values()
-        needed = min(GROUP_SIZE_MIN, len(accounts))
-        if sum(account.node in versions for account in accounts) < needed:
+        needed = min(GROUP_SIZE_MIN, len(job.accounts))
+        if sum(node in versions for node in self._submitters(job).values()) < needed:
             # The parties would reject the run, and it would still count towards the limit.
             detail = (
                 f"There is no result: fewer than {needed} members have submitted valid readings. "
@@ -208,26 +231,31 @@ class OperatorBilling:
         diagnostics = Diagnostics()
         addresses = read_operator_addresses(self._settings, list(record.job.accounts), diagnostics)
         self._records.save(period.label, record)
-        self._run = _Run(
-            period, now_s, retry_s, versions, addresses, [*record.warnings, *diagnostics.warnings]
-        )
+        warnings = [*record.warnings, *diagnostics.warnings, *supply.warnings]
+        self._run = _Run(period, now_s, retry_s, versions, addresses, warnings, supply)
         self._last_attempts[period.label] = self._run
         self._set_status(period, "running")
-        return self._announce(period, replace(record.job, issued_s=now_s))
+        return self._announce(period, job, supply)
 
     def _reason_to_wait(
-        self, period: Period, record: PeriodRecord, versions: Mapping[str, float], now_s: float
+        self,
+        period: Period,
+        record: PeriodRecord,
+        job: BillJob,
+        versions: Mapping[str, float],
+        supply: Supply,
     ) -> str:
         """Return a sentence that says what a run waits for, or an empty string if it can start."""
         deployment, zone = self._settings.deployment, record.job.terms.horizon.zone
-        if now_s < (earliest_s := next_run_s(record) + _LIMIT_MARGIN_S):
+        now_s, earliest_s = job.issued_s, next_run_s(record) + _LIMIT_MARGIN_S
+        if job.reporting_nodes() and now_s < earliest_s:
             earliest = datetime.fromtimestamp(earliest_s, zone)
             return (
                 f"The bill has been computed {record.round_count} times. To protect single "
                 f"readings, the next run starts on {earliest.day} {earliest:%B at %H:%M}."
             )
         if record.billed_versions is not None:
-            if offline := self._awaited_sites(period.label, record) - versions.keys():
+            if offline := self._awaited_sites(period.label, record, job) - versions.keys():
                 return (
                     f"A correction needs the readings of {_format_nodes(offline)}, who is offline."
                 )
@@ -238,7 +266,8 @@ class OperatorBilling:
             end = datetime.combine(period.end, datetime.min.time(), zone)
             deadline_s = end.timestamp() + 3600 * deployment.billing_wait_hours
             is_past_startup = now_s - self._started_s > deployment.timeout_s
-            late = record.site_nodes() - complete
+            late = job.reporting_nodes() - complete
+            late |= {f"{member} in {METER_FILES_FOLDER}" for member in supply.incomplete}
             if late and not (now_s >= deadline_s and is_past_startup and versions):
                 if now_s >= deadline_s:
                     return (
@@ -255,15 +284,15 @@ class OperatorBilling:
             return f"Too few parties are connected; missing: {_format_nodes(absent)}."
         return ""
 
-    def _announce(self, period: Period, job: BillJob) -> list[Effect]:
+    def _announce(self, period: Period, job: BillJob, supply: Supply) -> list[Effect]:
         _log.info("billing %s under MPC", job.terms.period())
-        roster = self._host.roster(job)
+        roster = with_supplied_keys(self._host.roster(job), job)
 
         round_numbers = itertools.count(1)
 
         def on_round() -> None:
-            if next(round_numbers) > ROUNDS_PER_RUN_MAX:  # The sites no longer submit.
-                return
+            if next(round_numbers) > ROUNDS_PER_RUN_MAX or not roster.member_nodes:
+                return  # No site submits.
             try:
                 count_round(self._records, period.label, self._host.clock())
             except StateError as error:
@@ -276,6 +305,7 @@ class OperatorBilling:
             signer=self._host.signer,
             randomness=SystemRandomness(),
             on_round=on_round,
+            readings=supplied_series(job.terms, supply.meters),
         )
         self._unannounced = dict.fromkeys((*roster.parties, *roster.member_nodes), job)
         return [*self._pending_announcements(), *self._host.start(job, machine)]
@@ -292,9 +322,10 @@ class OperatorBilling:
     def _close_period(self, job: BillJob, run: _Run, result: OpenedResult) -> None:
         name, label = job.terms.period(), run.period.label
         record = self._records.by_label[label]
-        missed = {job.accounts[member].node for member in result.totals.missing}
+        submitters = self._submitters(job)
+        missed = {submitters[member] for member in result.totals.missing}
         missed &= run.versions.keys()
-        if absent := missed & self._awaited_sites(label, record):
+        if absent := missed & self._awaited_sites(label, record, job):
             detail = (
                 "The correction lacks the readings of "
                 f"{_format_nodes(absent)}. {run.retry_notice()}"
@@ -307,7 +338,8 @@ class OperatorBilling:
             bill = self._make_bill(
                 job, run, result, is_correction=record.billed_versions is not None
             )
-            folder, is_new = self._archive.close_period(bill)
+            folder, is_new = self._archive.close_period(bill, run.supply.meters)
+            self._supplies.mark_billed(label, run.supply)
             self._records.save(label, replace(record, billed_versions=billed))
         except (VeilgridError, OSError) as error:
             detail = f"The bill cannot be stored: {error}. {run.retry_notice()}"

@@ -19,11 +19,14 @@ from veilgrid.deploy.service.billing.bills import (
     PeriodRecord,
     PeriodRecords,
     check_delivery,
+)
+from veilgrid.deploy.service.billing.periods import ended_periods, period_of_terms
+from veilgrid.deploy.service.billing.site_readings import (
     has_complete_readings,
     load_local_readings,
     readings_version,
 )
-from veilgrid.deploy.service.billing.periods import ended_periods, period_of_terms
+from veilgrid.deploy.service.billing.supplied import supply_rejection_reason, with_supplied_keys
 from veilgrid.deploy.service.billing.terms_check import site_rejection_reason
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus
@@ -52,15 +55,17 @@ class SiteBilling:
 
     def readiness(self) -> SiteStatus:
         """Return which readings and statements this process has."""
-        now_s, settings = self._host.clock(), self._host.settings
+        now_s, directory = self._host.clock(), self._host.directory
         if abs(now_s - self._last_scan_s) >= _SCAN_INTERVAL_S:
             self._last_scan_s = now_s
-            periods = ended_periods(self._host.directory, now_s)
+            periods = ended_periods(directory, now_s)
             self._reading_versions = {
-                period.label: readings_version(settings, period) for period in periods
+                period.label: readings_version(directory, period, now_s) for period in periods
             }
             self._complete_periods = tuple(
-                period.label for period in periods if has_complete_readings(settings, period)
+                period.label
+                for period in periods
+                if has_complete_readings(directory, period, now_s)
             )
         records = self._records.by_label
         return SiteStatus(
@@ -92,7 +97,7 @@ class SiteBilling:
             The terms are not acceptable.
         """
         label = period_of_terms(self._host.settings.deployment, job.terms).label
-        record, undated_job = self._records.by_label.get(label), replace(job, issued_s=0.0)
+        record, undated_job = self._records.by_label.get(label), job.of_period()
         problem = (
             site_rejection_reason(self._host.directory, job, self._host.clock())
             if record is None
@@ -118,6 +123,11 @@ class SiteBilling:
             for period in ended_periods(self._host.directory, self._host.clock())
         ):
             raise SetupError(f"the period from {label} is too old to be billed again")
+        settings = self._host.settings
+        if problem := supply_rejection_reason(settings.deployment, job, settings.node):
+            raise SetupError(
+                f"the operator's run for the period from {label} is rejected: {problem}"
+            )
         if self._host.clock() < next_run_s(record):
             raise SetupError(
                 f"the operator asks again for the readings of the period from {label}, which were "
@@ -144,7 +154,7 @@ class SiteBilling:
 
         machine = member_machine(
             job.terms,
-            self._host.roster(job),
+            with_supplied_keys(self._host.roster(job), job),
             readings,
             signer=self._host.signer,
             randomness=SystemRandomness(),

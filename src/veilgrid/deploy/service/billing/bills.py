@@ -1,15 +1,12 @@
-"""Billing files of a deployment: each period's terms, a member's readings, and stored bills.
+"""Billing files of a deployment: each period's record, and the stored bills.
 
-The *terms* are the public inputs of a bill: time axis, community members, prices and fees. A period
-is *closed* once its first bill is stored, and a later revision is a *correction*. The *version* of
-a process's readings is the time of their last change.
+A period is *closed* once its first bill is stored, and a later revision is a *correction*.
 """
 
 import re
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import date
 from pathlib import Path
 from typing import Final
 
@@ -17,41 +14,29 @@ import msgspec
 import numpy as np
 
 from veilgrid.billing.archive import close_period, load, load_period
-from veilgrid.billing.readings import (
-    check_plausible,
-    fill_gaps,
-    raise_errors,
-    read_readings,
-    readings_file,
-)
 from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement, small_group_warnings
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.billing.verification import verify_statement
-from veilgrid.deploy.service.billing.bill_messages import BillJob, StatementDelivery
-from veilgrid.deploy.service.billing.periods import (
-    Period,
-    day_horizon,
-    interval_at,
-    period_of_terms,
-)
+from veilgrid.deploy.service.billing.bill_messages import BillJob, StatementDelivery, SuppliedMeter
+from veilgrid.deploy.service.billing.site_readings import load_local_readings, read_own_meters
+from veilgrid.deploy.service.billing.supplied import energies_kwh, readings_tables, supplied_series
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.meters import GRID_TABLE, MeterHistory
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import METER_HISTORY, PERIOD_RECORDS
-from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.deploy.state import PERIOD_RECORDS
+from veilgrid.errors import Finding, SetupError
 from veilgrid.files import make_folder, sync_folder
-from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
-from veilgrid.scenario.for_date import is_readings_file
 from veilgrid.tables.reader import Diagnostics
 
 BILLS_FOLDER: Final = "bills"
 BillRenderer = Callable[[Bill], Mapping[str, bytes]]
 """Returns the printable files of a bill by relative path."""
-_COVERAGE_MIN: Final = 0.9
-"""Live readings must cover this fraction of an interval for it to be billed from them."""
+READINGS_SUFFIX: Final = ".readings.csv"
+"""The ending of the table beside a statement with the supplied readings that it rests on."""
+_SUPPLIED_FILE: Final = "supplied.msgpack"
+_DEVIATION_MAX: Final = 0.05
+"""A member is warned if the supplied readings differ from its own by this part of their energy."""
 _STATEMENT_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
 """A statement's number becomes part of a file name."""
 
@@ -64,7 +49,7 @@ class PeriodRecord(msgspec.Struct, frozen=True):
     billed_versions
         On the operator's host, the version of each site process's readings in the last run; None
         before the first. It is 0 for a process whose readings were billed earlier, but were missing
-        from the latest correction.
+        from the latest correction. The supplied readings have a version under the operator's name.
     stored_revisions
         On a member's host, the number of bills and corrections that it has received.
     warnings
@@ -110,9 +95,14 @@ class Archive:
     folder: Path
     render: BillRenderer
 
-    def close_period(self, bill: Bill) -> tuple[Path, bool]:
+    def close_period(self, bill: Bill, supplied: Mapping[str, SuppliedMeter]) -> tuple[Path, bool]:
         """Store the operator's bill; return its folder, and whether it differs from the last."""
-        closed = close_period(bill, self.folder, self.render)
+
+        def render(numbered: Bill) -> dict[str, bytes]:
+            stored = {_SUPPLIED_FILE: msgspec.msgpack.encode(supplied)} if supplied else {}
+            return self._render(numbered, supplied) | stored
+
+        closed = close_period(bill, self.folder, render)
         return closed.folder, closed.is_new
 
     def latest_bill(self, terms: BillingTerms) -> Bill:
@@ -127,7 +117,12 @@ class Archive:
         paths = sorted(folder.glob("statements/*.json"))
         statements = [load(path, Statement, STATEMENT_FORMAT) for path in paths]
         members = {name for name, account in job.accounts.items() if account.node == node}
-        return StatementDelivery(job, tuple(s for s in statements if s.member in members), revision)
+        own = {
+            c.name for c in job.terms.connections() if job.terms.members[c.member].name in members
+        }
+        readings = _load_supplied(folder, own)
+        statements = [statement for statement in statements if statement.member in members]
+        return StatementDelivery(job, tuple(statements), revision, readings)
 
     def store(self, delivery: StatementDelivery, warnings: Sequence[Finding] = ()) -> Path:
         """Store a member's statements as the operator has numbered them; replace nothing."""
@@ -140,82 +135,40 @@ class Archive:
             revision=delivery.revision,
             remarks=(*warnings, *small_group_warnings(delivery.job.terms)),
         )
-        files = {name: data for name, data in self.render(bill).items() if "/" in name}
+        rendered = self._render(bill, delivery.readings)
+        files = {name: data for name, data in rendered.items() if "/" in name}
         make_folder(target.parent)
         with tempfile.TemporaryDirectory(prefix=".part-", dir=self.folder) as scratch:
             close_period(bill, Path(scratch), lambda _: files).folder.rename(target)
             sync_folder(target.parent)
         return target
 
+    def _render(self, bill: Bill, supplied: Mapping[str, SuppliedMeter]) -> dict[str, bytes]:
+        tables = readings_tables(bill.terms, supplied)
+        return dict(self.render(bill)) | {
+            f"statements/{statement.file_stem}{READINGS_SUFFIX}": tables[statement.member]
+            for statement in bill.statements
+            if statement.member in tables
+        }
+
     def _folder_of(self, terms: BillingTerms, revision: int) -> Path:
         period_folder = self.folder / terms.period()
         return period_folder / f"correction-{revision}" if revision else period_folder
 
 
-def readings_version(settings: Settings, period: Period) -> float:
-    """Return when a site process's readings of a period last changed; 0 if it has none."""
-    days = period.days()
-    modified_times = [
-        path.stat().st_mtime for day in days for path in _reading_files(settings, day)
-    ]
-    is_recorded = any(settings.state.exists(METER_HISTORY, str(day)) for day in days)
-    return max(modified_times, default=float(is_recorded))
-
-
-def has_complete_readings(settings: Settings, period: Period) -> bool:
-    """Return whether the readings of a period's last day are available.
-
-    If the member has supplied a file for an earlier day, recorded live readings do not suffice.
-    """
-    *earlier, last = period.days()
-    if _reading_files(settings, last):
-        return True
-    writes_files = any(_reading_files(settings, day) for day in earlier)
-    return not writes_files and settings.state.exists(METER_HISTORY, str(last))
-
-
-def load_local_readings(
-    directory: Directory, job: BillJob, diagnostics: Diagnostics
-) -> dict[str, MeterSeries]:
-    """Return the checked readings of this process's members, without those that have none.
-
-    A day's file takes precedence over the recorded live readings. An invalid file is left out, and
-    its errors are added to ``diagnostics``.
-    """
-    settings, terms = directory.settings, job.terms
-    buses = {
-        name: account.bus for name, account in job.accounts.items() if account.node == settings.node
-    }
-    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE_MIN)
-    all_missing = np.full(terms.horizon.interval_count, np.nan)
-    net_kwh = {
-        bus: recorded.get((GRID_TABLE, bus), all_missing) * 1e3 * terms.horizon.hours
-        for bus in buses.values()
-    }
-    period = period_of_terms(settings.deployment, terms)
-    for day in period.days():
-        horizon = day_horizon(terms.horizon, day)
-        start = interval_at(terms.horizon, horizon)
-        if not 0 <= start <= len(all_missing) - horizon.interval_count:
-            continue
-        try:
-            columns = _read_day(
-                _reading_files(settings, day), list(net_kwh), horizon, terms.power_max_kw
-            )
-        except InputError as error:
-            for finding in error.findings:
-                diagnostics.add_error(f"{day}/{finding.where}", finding.problem, finding.advice)
-            continue
-        for bus, values in columns.items():
-            day_kwh = net_kwh[bus][start : start + len(values)]
-            day_kwh[:] = np.where(np.isnan(values), day_kwh, values)
-    presence = dict(
-        zip([member.name for member in terms.members], terms.membership_mask(), strict=True)
-    )
-    filled = {
-        name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()
-    }
-    return {name: series for name, series in filled.items() if series is not None}
+def _load_supplied(folder: Path, names: Collection[str]) -> dict[str, SuppliedMeter]:
+    path = folder / _SUPPLIED_FILE
+    try:
+        encoded = msgspec.msgpack.decode(path.read_bytes(), type=dict[str, msgspec.Raw])
+        return {
+            name: msgspec.msgpack.decode(meter, type=SuppliedMeter)
+            for name, meter in encoded.items()
+            if name in names
+        }
+    except FileNotFoundError:
+        return {}
+    except (OSError, msgspec.DecodeError) as error:
+        raise SetupError(f"{path} cannot be read ({error}); restore it") from None
 
 
 def check_delivery(
@@ -225,17 +178,23 @@ def check_delivery(
 
     A statement that differs from the present readings is no error: the process may have been
     offline during the run, or its readings may have changed since. A correction is then due.
+    A statement that comes with supplied readings must follow from them.
 
     Raises
     ------
     SetupError
         No honest operator could have issued these statements.
     """
-    job, node, warnings = delivery.job, directory.settings.node, []
+    job, node, warnings = delivery.job.of_period(), directory.settings.node, list[Finding]()
     expected = sorted(name for name, account in job.accounts.items() if account.node == node)
     earlier = archive.load_delivery(job, node, delivery.revision - 1) if delivery.revision else None
     previous = {statement.member: statement for statement in earlier.statements} if earlier else {}
     readings, problems = load_local_readings(directory, job, Diagnostics()), []
+    count = job.terms.horizon.interval_count
+    if any({len(m.drawn), len(m.fed_in)} != {count} for m in delivery.readings.values()):
+        raise SetupError(f"the statement of {job.terms.period()} comes with malformed readings")
+    supplied = supplied_series(job.terms, delivery.readings)
+    warnings += _deviation_warnings(directory.settings, delivery)
     if sorted(statement.member for statement in delivery.statements) != expected:
         problems.append("it is for other members")
     for statement in delivery.statements:
@@ -251,7 +210,13 @@ def check_delivery(
             problems.append("the amount billed before is not that of the previous statement")
         if statement.missing and old and not old.missing:
             problems.append("it replaces billed readings with an estimate")
-        series = readings.get(statement.member)
+        if supplied_own := _of_member(job.terms, statement.member, supplied):
+            problems += [
+                f"it does not follow from the grid operator's readings that came with it: {problem}"
+                for problem in verify_statement(statement, job.terms, supplied_own).problems
+            ]
+            continue
+        series = _of_member(job.terms, statement.member, readings)
         if series and (differences := verify_statement(statement, job.terms, series).problems):
             problem = (
                 "is an estimate, but you have readings" if statement.missing else differences[0]
@@ -262,20 +227,27 @@ def check_delivery(
     return warnings
 
 
-def _reading_files(settings: Settings, day: date) -> list[Path]:
-    paths = (settings.owner_folder / day.isoformat()).glob("[!.~]*")
-    return sorted(path for path in paths if is_readings_file(path.name))
+def _of_member(
+    terms: BillingTerms, member: str, series: Mapping[str, MeterSeries]
+) -> dict[str, MeterSeries]:
+    names = (c.name for c in terms.connections() if terms.members[c.member].name == member)
+    return {name: series[name] for name in names if name in series}
 
 
-def _read_day(
-    paths: list[Path], buses: list[str], horizon: Horizon, power_max_kw: float
-) -> dict[str, Floats]:
-    if not paths:
-        return {}
-    if len(paths) > 1:
-        raise InputError([Finding(paths[1].name, "is a second file of readings", "keep one")])
-    diagnostics, file = Diagnostics(), readings_file(paths[0].name, paths[0].read_bytes())
-    readings = read_readings(file, buses, horizon, diagnostics)
-    check_plausible(readings, list(readings.net_kwh), horizon.hours, power_max_kw, diagnostics)
-    raise_errors(diagnostics)
-    return readings.net_kwh
+def _deviation_warnings(settings: Settings, delivery: StatementDelivery) -> Iterator[Finding]:
+    """Compare the supplied readings with the member's own, interval by interval."""
+    own = read_own_meters(settings, delivery.job, Diagnostics()) if delivery.readings else {}
+    for name in sorted(own.keys() & delivery.readings.keys()):
+        net_kwh, supplied_kwh = (
+            kwh[0] - kwh[1] for kwh in (own[name].kwh, energies_kwh(delivery.readings[name]))
+        )
+        deviation_kwh = np.abs(net_kwh - supplied_kwh)
+        total_kwh = np.abs(net_kwh)[~np.isnan(deviation_kwh)].sum()
+        if np.nansum(deviation_kwh) > _DEVIATION_MAX * max(total_kwh, 1.0):
+            worst = delivery.job.terms.horizon.local_time(int(np.nanargmax(deviation_kwh)))
+            yield Finding(
+                f"readings of {name}",
+                "are billed from the grid operator's file, which differs from your own readings by "
+                f"{np.nansum(deviation_kwh):.3f} kWh in all, and most at {worst:%Y-%m-%d %H:%M}",
+                f"compare the table *{READINGS_SUFFIX} with your grid operator's data",
+            )

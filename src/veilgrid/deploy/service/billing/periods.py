@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
-from veilgrid.deploy.service.billing.bill_tables import with_contracts
+from veilgrid.deploy.service.billing.contracts import deployment_during, with_contracts
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.directory import Directory, RecordedDay, member_buses
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry
@@ -104,18 +104,19 @@ def make_bill_job(
     InputError
         Prices are missing for more than a week, there is no member, or the shares are invalid.
     """
-    deployment, diagnostics = directory.settings.deployment, diagnostics or Diagnostics()
+    diagnostics = diagnostics or Diagnostics()
     where = f"billing period from {period.label}"
-    days = [
-        billed_day(
-            deployment, directory.days.get(day) or _substitute_day(directory, day, diagnostics)
-        )
+    recorded = [
+        directory.days.get(day) or _substitute_day(directory, day, diagnostics)
         for day in period.days()
         if min(directory.days, default=date.max) <= day <= max(directory.days, default=date.min)
     ]
-    if not days:
+    if not recorded:
         raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
-    return with_contracts(directory.settings, build_job(directory, days), diagnostics)
+    horizon = _joined_horizon(recorded[0].inputs.horizon, recorded[-1].inputs.horizon)
+    deployment = deployment_during(directory.settings, horizon)
+    job = build_job(directory, [billed_day(deployment, day) for day in recorded])
+    return with_contracts(directory.settings, job, diagnostics)
 
 
 def billed_day(deployment: DeploymentFile, recorded: RecordedDay) -> BilledDay:
@@ -144,14 +145,8 @@ def build_job(directory: Directory, days: Sequence[BilledDay]) -> BillJob:
     InputError
         The days leave a gap, or list no member.
     """
-    first, last = days[0].horizon, days[-1].horizon
-    where = f"billing period from {first.local_time(0).date()}"
-    horizon = Horizon(
-        start=first.start,
-        interval_minutes=first.interval_minutes,
-        interval_count=interval_at(first, last) + last.interval_count,
-        time_zone=first.time_zone,
-    )
+    horizon = _joined_horizon(days[0].horizon, days[-1].horizon)
+    where = f"billing period from {horizon.local_time(0).date()}"
     prices, spans = np.full((2, horizon.interval_count), np.nan), dict[Account, tuple[int, int]]()
     for day in days:
         start = interval_at(horizon, day.horizon)
@@ -185,6 +180,15 @@ def build_job(directory: Directory, days: Sequence[BilledDay]) -> BillJob:
         **billing_rules(directory.settings.deployment),
     )
     return BillJob(issued_s=0.0, terms=terms, accounts=accounts)
+
+
+def _joined_horizon(first: Horizon, last: Horizon) -> Horizon:
+    return Horizon(
+        start=first.start,
+        interval_minutes=first.interval_minutes,
+        interval_count=interval_at(first, last) + last.interval_count,
+        time_zone=first.time_zone,
+    )
 
 
 def _substitute_day(directory: Directory, day: date, diagnostics: Diagnostics) -> RecordedDay:

@@ -13,11 +13,16 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.terms import BillingTerms, Member
 from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
-from veilgrid.deploy.service.billing.bill_tables import SHARES_FILE, with_contracts
+from veilgrid.deploy.service.billing.contracts import (
+    MEMBERS_FILE,
+    SHARES_FILE,
+    deployment_during,
+    with_contracts,
+)
 from veilgrid.deploy.service.billing.periods import (
     BilledDay,
     Period,
@@ -35,8 +40,8 @@ from veilgrid.errors import InputError, SetupError
 from veilgrid.tables.reader import Diagnostics
 
 _OTHER_AXIS: Final = "their days, interval length or time zone are not those that were published"
-_OTHER_SHARES: Final = (
-    f"the shares differ from this host's {SHARES_FILE}, or are not equal if it has none"
+_OTHER_CONTRACTS: Final = (
+    f"the shares or contracts differ from this host's {SHARES_FILE} or {MEMBERS_FILE}"
 )
 
 
@@ -50,9 +55,10 @@ def site_rejection_reason(directory: Directory, job: BillJob, now_s: float) -> s
     Raises
     ------
     InputError
-        This host's own table of shares is invalid.
+        This host's own table of shares or members is invalid.
     """
-    terms, settings = job.terms, directory.settings
+    stated, job, settings = job, _as_listed(job), directory.settings
+    terms = job.terms
     if problem := _check_well_formed(directory, job):
         return problem
     if period_of_terms(settings.deployment, terms) not in ended_periods(directory, now_s):
@@ -66,17 +72,20 @@ def site_rejection_reason(directory: Directory, job: BillJob, now_s: float) -> s
     joined = [_day_at(terms, member.first) for member in own]
     try:
         derived = _derive_job(
-            directory, settings.deployment, job, min(*joined, *directory.days, date.max)
+            directory,
+            deployment_during(settings, terms.horizon),
+            job,
+            min(*joined, *directory.days, date.max),
         )
     except _Rejection as rejection:
         return str(rejection)
-    expected = with_contracts(settings, derived, Diagnostics()).terms
+    expected = with_contracts(settings, derived, Diagnostics())
     for field in msgspec.structs.fields(BillingTerms):
-        if getattr(terms, field.name) != getattr(expected, field.name):
-            if field.name == "members":
-                return _OTHER_SHARES
+        if getattr(stated.terms, field.name) != getattr(expected.terms, field.name):
+            if field.name in ("members", "share_total", "producers"):
+                return _OTHER_CONTRACTS
             return f"{field.name} differs from deployment.toml"
-    return ""
+    return "" if stated.listed == expected.listed else _OTHER_CONTRACTS
 
 
 def party_rejection_reason(directory: Directory, job: BillJob) -> str:
@@ -86,6 +95,7 @@ def party_rejection_reason(directory: Directory, job: BillJob) -> str:
     Fees, contracts and the members whose sites the operator runs (``hosted_members``) may have
     changed since the period, so it leaves those to the members.
     """
+    job = _as_listed(job)
     if problem := _check_well_formed(directory, job):
         return problem
     hosted = tuple(a.bus for a in job.accounts.values() if is_run_by_operator(a.node))
@@ -95,6 +105,15 @@ def party_rejection_reason(directory: Directory, job: BillJob) -> str:
     except _Rejection as rejection:
         return str(rejection)
     return ""
+
+
+def _as_listed(job: BillJob) -> BillJob:
+    """Return a job with the memberships as the operator says that the daily inputs list them."""
+    members = tuple(
+        Member(member.name, member.share, *job.listed.get(member.name, (member.first, member.end)))
+        for member in job.terms.members
+    )
+    return replace(job, terms=replace(job.terms, members=members))
 
 
 def _check_well_formed(directory: Directory, job: BillJob) -> str:

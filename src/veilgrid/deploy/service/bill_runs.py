@@ -1,3 +1,0 @@
-"""Moved to `veilgrid.deploy.service.billing.bill_runs`."""
-
-from veilgrid.deploy.service.billing.bill_runs import *  # noqa: F403

@@ -1,0 +1,167 @@
+"""A site process's own readings of a billing period: its daily files and its recorded history.
+
+The *version* of a process's readings is the time of their last change.
+"""
+
+from datetime import date, datetime, time
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.deploy.service.billing.bill_messages import BillJob
+from veilgrid.deploy.service.billing.periods import (
+    Period,
+    day_horizon,
+    interval_at,
+    period_of_terms,
+)
+from veilgrid.deploy.service.billing.supplied import fill_directions
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.meters import GRID_TABLE, HOLD_S, INTERPOLATED_TABLE, MeterHistory
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import METER_HISTORY
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.for_date import is_readings_file
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.tables.reader import Diagnostics
+
+_COVERAGE_MIN: Final = 0.9
+"""Live readings must cover this fraction of an interval for it to be billed from them."""
+_INTERPOLATED_MAX: Final = 0.1
+"""An interval counts as estimated if the counters were silent for more than this fraction of it."""
+
+
+class OwnReadings(NamedTuple):
+    """A meter's import and feed-in (2, interval) with NaN in gaps, and which are estimates."""
+
+    kwh: Floats
+    is_estimate: NDArray[np.bool_]
+
+
+def readings_version(directory: Directory, period: Period, now_s: float) -> float:
+    """Return when a site process's readings of a period last changed; 0 if it has none."""
+    settings, days = directory.settings, period.days()
+    modified_times = [
+        path.stat().st_mtime for day in days for path in _reading_files(settings, day)
+    ]
+    is_recorded = _is_history_final(directory, period, now_s) and any(
+        settings.state.exists(METER_HISTORY, str(day)) for day in days
+    )
+    return max(modified_times, default=float(is_recorded))
+
+
+def has_complete_readings(directory: Directory, period: Period, now_s: float) -> bool:
+    """Return whether the readings of a period's last day are available.
+
+    If the member has supplied a file for an earlier day, recorded live readings do not suffice.
+    """
+    settings, (*earlier, last) = directory.settings, period.days()
+    if _reading_files(settings, last):
+        return True
+    return (
+        not any(_reading_files(settings, day) for day in earlier)
+        and _is_history_final(directory, period, now_s)
+        and settings.state.exists(METER_HISTORY, str(last))
+    )
+
+
+def load_local_readings(
+    directory: Directory, job: BillJob, diagnostics: Diagnostics
+) -> dict[str, MeterSeries]:
+    """Return the readings that this process submits, by connection, with estimates in their gaps.
+
+    A connection without any readings is left out, and so are those that the operator supplies.
+    """
+    terms, series = job.terms, dict[str, MeterSeries]()
+    own = read_own_meters(directory.settings, job, diagnostics)
+    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+        is_supplied = terms.members[connection.member].name in job.supplied
+        if connection.name in own and not is_supplied:
+            filled = fill_directions(terms, *own[connection.name], is_billed)
+            series |= {} if filled is None else {connection.name: filled}
+    return series
+
+
+def read_own_meters(
+    settings: Settings, job: BillJob, diagnostics: Diagnostics
+) -> dict[str, OwnReadings]:
+    """Return the readings of this process's members by connection.
+
+    A day's file takes precedence over the recorded live readings. An invalid file is left out, and
+    its errors are added to ``diagnostics``.
+    """
+    terms, count = job.terms, job.terms.horizon.interval_count
+    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE_MIN)
+    readings, names = dict[str, OwnReadings](), dict[str, list[str]]()
+    for connection in terms.connections():
+        member = terms.members[connection.member].name
+        if (account := job.accounts[member]).node != settings.node:
+            continue
+        # The live readings are those of the whole bus, so they cannot stand for one of its meters.
+        bus = account.bus if connection.name == member else ""
+        names[connection.name] = [job.meter_name(connection), *filter(None, [bus])]
+        net_kwh = (
+            recorded.get((GRID_TABLE, bus), np.full(count, np.nan)) * 1e3 * terms.horizon.hours
+        )
+        interpolated = recorded.get((INTERPOLATED_TABLE, bus), np.zeros(count))
+        readings[connection.name] = OwnReadings(
+            np.maximum([net_kwh, -net_kwh], 0.0), interpolated > _INTERPOLATED_MAX
+        )
+    for day in period_of_terms(settings.deployment, terms).days():
+        horizon = day_horizon(terms.horizon, day)
+        start = interval_at(terms.horizon, horizon)
+        if not 0 <= start <= count - horizon.interval_count:
+            continue
+        try:
+            meters = _read_day(_reading_files(settings, day), names, horizon, terms.power_max_kw)
+        except InputError as error:
+            for finding in error.findings:
+                diagnostics.add_error(f"{day}/{finding.where}", finding.problem, finding.advice)
+            continue
+        for name, meter in meters.items():
+            known = np.flatnonzero(meter.quality != Quality.MISSING)
+            readings[name].kwh[:, start + known] = meter.import_kwh[known], meter.export_kwh[known]
+            readings[name].is_estimate[start + known] = meter.quality[known] == Quality.ESTIMATED
+    return readings
+
+
+def _is_history_final(directory: Directory, period: Period, now_s: float) -> bool:
+    """Return whether the live readings that cover a period's last minutes have had time to come."""
+    zone = directory.days[max(directory.days)].inputs.horizon.zone
+    end = datetime.combine(period.end, time(), zone)
+    return now_s >= end.timestamp() + HOLD_S
+
+
+def _reading_files(settings: Settings, day: date) -> list[Path]:
+    paths = (settings.owner_folder / day.isoformat()).glob("[!.~]*")
+    return sorted(path for path in paths if is_readings_file(path.name))
+
+
+def _read_day(
+    paths: list[Path], names: dict[str, list[str]], horizon: Horizon, power_max_kw: float
+) -> dict[str, Meter]:
+    """Return the meters of a day's file by connection; each has one of its ``names`` there."""
+    if not paths:
+        return {}
+    if len(paths) > 1:
+        raise InputError([Finding(paths[1].name, "is a second file of readings", "keep one")])
+    options = MeterOptions(
+        zone=horizon.time_zone,
+        names=[name for own in names.values() for name in own],
+        only_names=True,
+        power_max_kw=power_max_kw,
+    )
+    file = InputFile(paths[0].name, paths[0].read_bytes())
+    data = read_meters(file, options, Diagnostics(), horizon=horizon)
+    found = {key: next(filter(None, map(data.find, own)), None) for key, own in names.items()}
+    if not any(found.values()):
+        problem = f"has no column {' or '.join(own[0] for own in names.values())}"
+        raise InputError([Finding(file.name, problem)])
+    return {name: meter for name, meter in found.items() if meter}

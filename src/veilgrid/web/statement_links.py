@@ -1,0 +1,114 @@
+"""The application behind the private links of members without a computer.
+
+It is separate from the dashboard, so that publishing it on the internet publishes nothing else. A
+link has its token in the URL's fragment, which a browser does not send. The page posts the token in
+the body of a form instead, so it appears in no access log of this server or of a proxy.
+"""
+
+import logging
+import mimetypes
+from collections.abc import Collection, Iterable
+from importlib import resources
+from typing import Any, Final
+from urllib.parse import parse_qs, quote
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
+from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+from starlette.routing import Route
+
+from veilgrid.deploy.service.billing.bills import READINGS_SUFFIX
+from veilgrid.deploy.service.billing.links import (
+    LinkedStatement,
+    archive_folder,
+    find_link,
+    linked_statements,
+)
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import VeilgridError
+from veilgrid.invoicing.register import REGISTER_FOLDER, load_batches
+from veilgrid.report.page import read_asset
+from veilgrid.report.statements import period_text
+from veilgrid.web.middleware import SecurityMiddleware, ServerLimits
+
+_LIMITS: Final = ServerLimits(requests_per_s=5.0, burst_count=50, body_bytes=4096)
+_log = logging.getLogger("veilgrid.web")
+
+
+def create_statement_app(operator: Settings, hosts: Collection[str]) -> Starlette:
+    """Build the application for an operator's settings and the accepted Host headers."""
+    environment = Environment(
+        loader=PackageLoader("veilgrid.web"), autoescape=True, undefined=StrictUndefined
+    )
+    environment.globals |= {"period_text": period_text, "label_of": _label_of}
+    template = environment.get_template("statement_links.html.j2")
+    script = resources.files("veilgrid.web").joinpath("static/link.js").read_text(encoding="utf-8")
+
+    def page(status: int = 200, **context: Any) -> Response:
+        defaults = {"link": None, "problem": "", "style": read_asset("page.css")}
+        return HTMLResponse(template.render(defaults | context), status)
+
+    def respond(token: str, number: str, name: str) -> Response:
+        if (link := find_link(operator, token)) is None:
+            return page(404, problem="This link is not valid. Ask your community for a new one.")
+        entries = _with_invoices(operator, linked_statements(operator, link))
+        if not name:
+            return page(link=link, token=token, entries=entries, community=operator.deployment.name)
+        for entry in entries:
+            if entry.statement.number == number and name in entry.files:
+                return _download(name, entry.files[name].read_bytes())
+        return page(404, problem="You have no such file.")
+
+    async def on_form(request: Request) -> Response:
+        fields = parse_qs((await request.body()).decode(errors="replace"))
+        values = [fields.get(key, [""])[0].strip() for key in ("token", "number", "file")]
+        try:
+            return await run_in_threadpool(respond, *values)
+        except (VeilgridError, OSError) as error:
+            _log.error("%s", error)
+            return page(500, problem="The statements cannot be read. Please tell your community.")
+
+    return Starlette(
+        routes=[
+            Route("/", lambda _: page()),
+            Route("/", on_form, methods=["POST"]),
+            Route("/link.js", lambda _: Response(script, media_type="text/javascript")),
+        ],
+        middleware=[Middleware(SecurityMiddleware, bounds=_LIMITS, hosts=hosts)],
+    )
+
+
+def _with_invoices(operator: Settings, entries: Iterable[LinkedStatement]) -> list[LinkedStatement]:
+    """Add to each statement's files the invoice that has been issued for it, if any."""
+    register = archive_folder(operator) / REGISTER_FOLDER
+    invoices = {
+        (invoice.member, invoice.statement): {
+            invoice.file_name: register / batch.folder_name / invoice.file_name
+        }
+        for batch in load_batches(register)
+        for invoice in batch.invoices
+    }
+    return [
+        entry._replace(
+            files=invoices.get((entry.statement.member, entry.statement.number), {}) | entry.files
+        )
+        for entry in entries
+    ]
+
+
+def _label_of(name: str) -> str:
+    if name.endswith(READINGS_SUFFIX):
+        return "Readings"
+    extension = name.rpartition(".")[2]
+    labels = {"html": "Statement", "pdf": "Invoice"}
+    return "Terms" if name == "terms.json" else labels.get(extension, extension.upper())
+
+
+def _download(name: str, content: bytes) -> Response:
+    if name.endswith(".html"):
+        return HTMLResponse(content)
+    headers = {"content-disposition": f"attachment; filename*=UTF-8''{quote(name)}"}
+    return Response(content, headers=headers, media_type=mimetypes.guess_type(name)[0])

@@ -1,0 +1,388 @@
+"""Billing from the grid operator's files, and members without a computer, with services in memory.
+
+Anna, ben and cara have their own processes. The buses home-5 and home-6 are hosted.
+"""
+
+import asyncio
+import io
+import json
+import os
+import re
+from dataclasses import replace as replace_field
+from datetime import date, timedelta
+
+import httpx
+import numpy as np
+import pandas as pd
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+import veilgrid
+from tests.support.billing_oracle import allocate_by_definition
+from tests.support.billing_service import BUSES, PARTIES, BillingService, buying_prices, horizon_of
+from veilgrid.billing.archive import load_revisions
+from veilgrid.cli import cli as veilgrid_cli
+from veilgrid.cli.deploy.member import member as member_commands
+from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.service.billing.bill_messages import SuppliedMeter
+from veilgrid.deploy.service.billing.bills import Archive, PeriodRecords, check_delivery
+from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
+from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
+from veilgrid.deploy.service.billing.terms_check import (
+    party_rejection_reason,
+    site_rejection_reason,
+)
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.errors import InputError, SetupError
+from veilgrid.web.statement_links import create_statement_app
+
+DAY, NEXT = date(2026, 10, 21), date(2026, 10, 22)
+INVITED, HOSTED = ["anna", "ben", "cara"], ["home-5", "home-6"]
+ALL = [*(BUSES[name] for name in INVITED), *HOSTED]
+SUN = np.sin(np.pi * (np.arange(24) - 6) / 12).clip(min=0)
+_LOADS = np.random.default_rng(3).uniform(0.2, 1.5, (5, 24))
+TRUE_KWH = dict(zip(ALL, (_LOADS - np.outer([0, 9, 0, 0, 4], SUN)).round(3), strict=True))
+SHIFTED_KWH = (TRUE_KWH["home-1"].sum() * SUN / SUN.sum()).round(6)
+"""Anna's energy, as if she had drawn all of it while the neighbours had a surplus."""
+
+
+@pytest.fixture(scope="module")
+def template(tmp_path_factory):
+    street = BillingService(
+        tmp_path_factory.mktemp("street"),
+        INVITED,
+        billing_period="day",
+        billing_wait_hours=0,
+        patience_s=1,
+        hosted_members=HOSTED,
+        community_price="dynamic",
+        network_fee="3 ct/kWh",
+        member_power_max_kw=30,
+    )
+    street.publish(DAY)
+    street.write_readings("anna", DAY, SHIFTED_KWH)
+    for name in INVITED[1:]:
+        street.write_readings(name, DAY, TRUE_KWH[BUSES[name]])
+    street.set_clock(NEXT, 1)
+    return street
+
+
+@pytest.fixture
+def street(template, tmp_path):
+    return template.copy_to(tmp_path / "copy")
+
+
+def drop(street, name, columns, day=DAY):
+    """Put a file with a column of net demand for each meter into the operator's folder."""
+    folder = street.dso / "inputs" / "meters"
+    latest_s = max((path.stat().st_mtime for path in folder.iterdir()), default=street.now_s)
+    horizon = horizon_of(day)
+    times = [horizon.local_time(t).isoformat() for t in range(len(next(iter(columns.values()))))]
+    pd.DataFrame(columns, pd.Index(times, name="time")).to_csv(folder / name)
+    os.utime(folder / name, (latest_s + 1, latest_s + 1))
+    return folder / name
+
+
+def true(*buses):
+    return {bus: TRUE_KWH[bus] for bus in buses}
+
+
+def set_rule(street, key, value):
+    for path in street.home.glob("*/deployment.toml"):
+        path.write_text(set_toml_keys(path.read_text(), {key: json.dumps(value)}))
+
+
+def revisions(street, host="dso"):
+    folder = street.home / host / "plans" / "bills" / str(DAY)
+    return load_revisions(folder) if folder.is_dir() else []
+
+
+def run_until_revision(street, count, host="anna"):
+    street.run(30, lambda: (street.home / host / "plans/bills" / str(DAY) / count).is_dir())
+    return revisions(street)[-1].bill
+
+
+def statement_of(bill, member):
+    return next(statement for statement in bill.statements if statement.member == member)
+
+
+def totals_by_member(result):
+    return dict(zip(result.members["member"], result.members["total"], strict=True))
+
+
+def assert_billed(bill, net_kwh):
+    net = np.array([net_kwh[statement.member] for statement in bill.statements])
+    received, supplied = allocate_by_definition(net, "pro-rata")
+    expected = np.sum([net.clip(min=0), (-net).clip(min=0), received, supplied], axis=2).T
+    stated = [
+        (t.drawn, t.fed_in, t.received, t.supplied) for t in (s.totals for s in bill.statements)
+    ]
+    assert np.array(stated) / 1e6 == pytest.approx(expected, abs=1e-5)
+
+
+CORRECTED_KWH = TRUE_KWH | {"home-5": TRUE_KWH["home-5"] + (np.arange(24) == 12)}
+
+
+@pytest.fixture(scope="module")
+def billed(template, tmp_path_factory):
+    """Return a street after a file of the hosted members, one of the others, and a correction."""
+    street = template.copy_to(tmp_path_factory.mktemp("billed") / "copy")
+    drop(street, "hosted_kwh.csv", true(*HOSTED))
+    street.start(*street.nodes())
+    run_until_revision(street, "statements")
+    path = drop(street, "invited_kwh.csv", true(*ALL[:3]))
+    run_until_revision(street, "correction-1")
+    path.unlink()
+    drop(street, "amended_kwh.csv", {"home-5": CORRECTED_KWH["home-5"]})
+    run_until_revision(street, "correction-2")
+    street.run(5)
+    return street
+
+
+def test_the_files_take_precedence_and_later_ones_lead_to_corrections(billed):
+    reported, metered, corrected = (closed.bill for closed in revisions(billed))
+    assert_billed(reported, TRUE_KWH | {"home-1": SHIFTED_KWH})
+    assert_billed(metered, TRUE_KWH)
+    assert_billed(corrected, CORRECTED_KWH)  # The removed file's readings stay in force.
+    claimed, owed = (statement_of(bill, "home-1").total_cents for bill in (reported, metered))
+    assert claimed < 0.8 * owed
+    assert "amended_kwh.csv: replaces readings of home-5" in "".join(map(str, corrected.remarks))
+
+
+def test_the_statements_equal_those_of_the_bill_command(billed):
+    times = pd.DatetimeIndex(horizon_of(DAY).local_times())
+    tariff = pd.DataFrame({"buy [EUR/kWh]": buying_prices(DAY), "sell [EUR/kWh]": 0.08}, times)
+    options = {"unit": "kWh", "community_price": "dynamic", "network_fee": "3 ct/kWh"}
+    expected = veilgrid.bill(pd.DataFrame(TRUE_KWH, times), tariff, **options)
+    statements = revisions(billed)[1].bill.statements
+    assert {s.member: s.total_cents / 100 for s in statements} == totals_by_member(expected)
+
+
+def test_no_member_submits_readings_once_the_files_cover_everybody(billed):
+    for node in ("operator", "anna-site", "ben-site"):
+        assert PeriodRecords(billed.settings(node)).by_label[str(DAY)].round_count == 1
+
+
+def test_a_member_gets_only_its_own_supplied_readings_and_a_warning_if_its_own_differ(billed):
+    anna, ben = (revisions(billed, name)[1] for name in ("anna", "ben"))
+    (table,) = anna.folder.glob("statements/*.readings.csv")
+    rows = pd.read_csv(table)
+    assert set(rows["meter"]) == {"home-1"}
+    assert (rows["import [kWh]"] - rows["export [kWh]"]).tolist() == TRUE_KWH["home-1"].tolist()
+    assert not list((billed.home / "anna").rglob("supplied*"))
+    assert "differs from your own readings" in str(anna.bill.remarks[0])
+    assert "differs from your own readings" in str(billed.machines["anna-site"].status.warnings)
+    assert ben.bill.remarks == ()
+    statement = table.with_name(table.name.replace(".readings.csv", ".json"))
+    command(veilgrid_cli, "verify", statement, "--readings", table)
+
+
+def test_a_member_rejects_a_statement_that_does_not_follow_from_its_readings(billed):
+    directory = Directory(billed.settings("ben-site"))
+    job = PeriodRecords(directory.settings).by_label[str(DAY)].job
+    honest = Archive(billed.dso / "plans/bills", dict).load_delivery(job, "ben-site", 1)
+    archive = Archive(billed.home / "ben/plans/bills", dict)
+    assert check_delivery(directory, archive, honest) == []
+    for length, problem in ((24, "does not follow from the grid operator's"), (3, "malformed")):
+        forged = replace(honest, readings={"home-2": SuppliedMeter((1,) * length, (0,) * length)})
+        with pytest.raises(SetupError, match=problem):
+            check_delivery(directory, archive, forged)
+
+
+def test_a_file_that_lacks_a_member_is_reported_and_used_only_by_agreement(street):
+    drop(street, "some_kwh.csv", true("home-1", *HOSTED) | {"home-9": TRUE_KWH["home-3"] + 1})
+    (street.dso / "inputs" / "meters" / "letter.pdf").write_bytes(b"%PDF")
+    street.start(*street.nodes())
+    bill = run_until_revision(street, "statements")
+    assert_billed(bill, TRUE_KWH | {"home-1": SHIFTED_KWH})
+    health = street.machines["operator"].status.warnings["meter_files"]
+    for text in (
+        "home-1 are not used, because the files lack home-2, home-3",
+        "readings of home-9",
+    ):
+        assert text in health
+        assert text in "".join(map(str, bill.remarks))
+    assert "not read as meter files: letter.pdf" in health
+    set_rule(street, "partial_meter_files", True)
+    street.start(*street.nodes())
+    assert_billed(run_until_revision(street, "correction-1"), TRUE_KWH)
+
+
+@pytest.mark.parametrize("has_agreed", [False, True])
+def test_an_operator_cannot_probe_a_member_through_the_readings_of_another(street, has_agreed):
+    """The operator's file gives ben a surplus in one hour, so that cara receives her draw of it."""
+    set_rule(street, "hosted_members", [])
+    set_rule(street, "partial_meter_files", has_agreed)
+    path = street.dso / "deployment.toml"
+    path.write_text(set_toml_keys(path.read_text(), {"partial_meter_files": "true"}))
+    drop(street, "probe_kwh.csv", {"home-1": _LOADS[0], "home-2": -25.0 * (np.arange(24) == 3)})
+    street.start(*street.nodes())
+    street.run(10, lambda: revisions(street))
+    received = [closed.bill.statements[2].totals.received / 1e6 for closed in revisions(street)]
+    assert received == pytest.approx([TRUE_KWH["home-3"][3]] * has_agreed, abs=1e-5)
+    if not has_agreed:
+        assert "let it probe yours" in street.machines["cara-site"].status.failures["billing"]
+        assert PeriodRecords(street.settings("cara-site")).by_label[str(DAY)].round_count == 0
+
+
+def test_a_gap_in_the_file_is_estimated_and_never_filled_with_the_members_own_reading(street):
+    """Otherwise the operator could subtract the file's hours from the total."""
+    with_gap = np.where(np.arange(24) == 3, np.nan, TRUE_KWH["home-3"])
+    drop(street, "all_kwh.csv", TRUE_KWH | {"home-3": with_gap})
+    street.start("operator", *PARTIES)
+    cara = statement_of(run_until_revision(street, "statements", "dso"), "home-3").totals
+    estimate_kwh = (with_gap[2] + with_gap[4]) / 2
+    assert cara.drawn / 1e6 == pytest.approx(np.nansum(with_gap) + estimate_kwh)
+    assert cara.estimated_intervals == 1
+
+
+def test_a_bill_waits_for_a_file_that_has_begun_and_stops_at_an_invalid_one(street):
+    set_rule(street, "billing_wait_hours", 48)
+    drop(street, "morning_kwh.csv", {bus: kwh[:12] for bus, kwh in TRUE_KWH.items()})
+    street.start(*street.nodes())
+
+    def status():
+        street.run(5)
+        return street.statuses()[str(DAY)]
+
+    assert re.search(r"home-1 in inputs/meters.* are missing", status().detail)
+    path = drop(street, "whole_kwh.csv", TRUE_KWH | {"home-5": TRUE_KWH["home-5"] * 40})
+    assert "member_power_max_kw is 30" in status().detail
+    path.write_text("time,home-1\nyesterday,many\n")
+    assert "whole_kwh.csv" in status().detail
+    assert "whole_kwh.csv" in street.machines["operator"].status.failures["meter_files"]
+    assert not revisions(street)
+    drop(street, "whole_kwh.csv", TRUE_KWH)
+    assert status().state == "closed"
+    assert not street.machines["operator"].status.failures
+
+
+CONTRACTS = """member,meter,start,factor,price [ct/kWh],role
+home-1,,,50 %,,
+home-2,,,,,producer
+home-3,,,,,
+home-5,AT0010001,,,11,
+home-5,AT0010002,,,11,
+home-6,,2026-10-21T12:00,,,
+"""
+
+
+def test_contracts_give_the_statements_of_the_bill_command(street):
+    set_rule(street, "shared_only", True)
+    for host in ("dso", *INVITED):
+        (street.home / host / "members.csv").write_text(CONTRACTS)
+    meters = {"AT0010001": TRUE_KWH["home-5"], "AT0010002": _LOADS[1].round(3)}
+    path = drop(street, "all_kwh.csv", true(*ALL[:3], "home-6") | meters)
+    street.start(*street.nodes())
+    bill = run_until_revision(street, "statements")
+    times = pd.DatetimeIndex(horizon_of(DAY).local_times())
+    expected = veilgrid.bill(
+        path,
+        pd.DataFrame({"buy [EUR/kWh]": buying_prices(DAY), "sell [EUR/kWh]": 0.08}, times),
+        members=street.dso / "members.csv",
+        community_price="dynamic",
+        network_fee="3 ct/kWh",
+        shared_only=True,
+        zone="Europe/Berlin",
+    )
+    assert {s.member: s.total_cents / 100 for s in bill.statements} == totals_by_member(expected)
+    assert (bill.terms.producers, bill.terms.members[1].first) == (("home-2",), 12)
+    assert len(revisions(street, "anna")) == 1
+
+
+def test_members_derive_the_contracts_from_their_own_table(street):
+    operator, anna, party = (
+        Directory(street.settings(n)) for n in ("operator", "anna-site", PARTIES[0])
+    )
+    period = period_of(operator.settings.deployment, DAY)
+    later = CONTRACTS.replace("2026-10-21T12:00", "2026-11-01")
+    (street.dso / "members.csv").write_text(later)
+    job = make_bill_job(operator, period)
+    assert list(job.accounts) == ["home-5", *ALL[:3]]
+    assert party_rejection_reason(party, job) == ""
+    assert "leave out home-6" in site_rejection_reason(anna, job, street.now_s)
+    for table, reason in ((later.replace("50 %", "60 %"), "contracts differ"), (later, "^$")):
+        (street.home / "anna" / "members.csv").write_text(table)
+        assert re.search(reason, site_rejection_reason(anna, job, street.now_s))
+    for table, problem in (
+        ("member,start\nhome-1,2026-11-01\n", "none for the days on which it is a member"),
+        ("member,meter\nhome-1,home-2\n", "would bill the meter home-2 twice"),
+    ):
+        (street.dso / "members.csv").write_text(table)
+        with pytest.raises(InputError, match=problem):
+            make_bill_job(operator, period)
+
+
+def test_late_files_give_hosted_members_a_history_with_the_same_weekdays(street):
+    first = date(2026, 9, 1)
+    kwh = np.random.default_rng(5).uniform(-2, 3, 30 * 24).round(3)
+    drop(street, "september_kwh.csv", {"home-5": kwh, "home-1": kwh[::-1]}, first)
+    past = replace_field(horizon_of(first + timedelta(28)), interval_count=14 * 24)
+    demand = hosted_net_demand(street.settings("site-1"), past)
+    assert list(demand) == ["home-5"]
+    assert 1e3 * demand["home-5"] == pytest.approx([*kwh[28 * 24 :], *kwh[16 * 24 : 28 * 24]])
+    assert hosted_net_demand(street.settings("anna-site"), past) == {}
+
+
+def command(group, *arguments):
+    result = CliRunner().invoke(
+        group, [*map(str, arguments)], catch_exceptions=False, standalone_mode=False
+    )
+    assert not result.return_value, result.output
+    return result.stdout
+
+
+def new_token(street, bus, *options):
+    printed = command(member_commands, "link", street.dso, bus, "--json", *options)
+    address, _, token = json.loads(printed)["links"][bus].partition("#")
+    assert address == "http://127.0.0.1:8383/"
+    return token
+
+
+def test_a_link_opens_the_statements_of_one_member_until_it_is_replaced_or_revoked(billed, caplog):
+    caplog.set_level("DEBUG")
+    app = create_statement_app(billed.settings("operator"), ["127.0.0.1"])
+    token = new_token(billed, "home-5")
+
+    async def request(method, path, fields=None):
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+            return await client.request(method, f"http://127.0.0.1{path}", data=fields)
+
+    def post(token, **fields):
+        return asyncio.run(request("POST", "/", {"token": token, **fields}))
+
+    addresses = billed.home / "addresses.csv"
+    addresses.write_text("member,name,address,tax number\nissuer,Co-op,Ring 1; Wien,ATU12345675\n")
+    period = billed.dso / "plans" / "bills" / str(DAY)
+    command(veilgrid_cli, "invoice", period, "--addresses", addresses, "--amount", "full")
+    page = post(token)
+    names = re.findall(r'name="file" value="([^"]+)"', page.text)
+    assert len(names) == 3 * 5 + 1
+    (invoice,) = (name for name in names if name.endswith(".pdf"))
+    assert not any(bus in page.text for bus in ALL if bus != "home-5")
+    assert page.headers["cache-control"] == "no-store"
+    for statement in revisions(billed)[2].bill.statements:
+        file = f"{statement.file_stem}.readings.csv"
+        response = post(token, number=statement.number, file=file)
+        assert response.status_code == (200 if statement.member == "home-5" else 404)
+        if statement.member == "home-5":
+            rows, number = pd.read_csv(io.BytesIO(response.content)), statement.number
+            assert rows["import [kWh]"].tolist() == pytest.approx(CORRECTED_KWH["home-5"])
+    assert post(token, number=number, file=invoice).content.startswith(b"%PDF")
+    for file in ("bill.json", "accounts.csv", "supplied.msgpack", "../bill.json"):
+        assert post(token, number=number, file=file).status_code == 404
+    for path in ("/operator", "/api/runs", f"/bills/{DAY}/accounts.csv"):
+        assert asyncio.run(request("GET", path)).status_code == 404
+    assert {post(guess).status_code for guess in ("", token[:-1], "\xff")} == {404}
+    assert token not in caplog.text
+    assert not any(token.encode() in p.read_bytes() for p in billed.dso.rglob("*") if p.is_file())
+
+    for options in (("--since", NEXT), ()):  # A new tenant's day also holds for its later links.
+        replaced, token = token, new_token(billed, "home-5", *options)
+        assert post(replaced).status_code == 404
+        assert "You have no statement yet" in post(token).text
+    command(member_commands, "link", billed.dso, "home-5", "--revoke")
+    assert post(token).status_code == post("").status_code == 404
+    with pytest.raises(InputError, match="is not in hosted_members"):
+        new_token(billed, "home-1")
