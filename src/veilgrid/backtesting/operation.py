@@ -25,8 +25,6 @@ from veilgrid.grid.devices import Device
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
-__all__ = ["DeviceReport", "Operation", "operate_standalone"]
-
 
 class DeviceReport(NamedTuple):
     """How control has treated the devices, and the heat and charge that it failed to deliver."""
@@ -199,6 +197,3 @@ class Operation:
                 controller.on_signal(position, now_s)
             for command in controller.step(now_s):
                 self.households[bus].send(command)
-
-
-from veilgrid.backtesting._old import operate as operate  # noqa: E402

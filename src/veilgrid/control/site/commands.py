@@ -101,6 +101,8 @@ def choose_for_store(
         options += [Option(0.0, "block")] * may_block(device, now_s)
         chosen = _choose_among(options, present, device, wish)
     else:
+        if role.is_home_battery and not settings.is_ideal:
+            wish = _confirmed(device, wish, present, now_s)
         chosen = _choose_power(device, role, wish, present)
     if chosen == present or chosen.mode == mode != "power":
         return None
@@ -113,6 +115,19 @@ def choose_for_store(
     is_needed = change > 0.0 and leeway.low > max(present.demand, 0.0) + _TOLERANCE
     is_urgent = is_needed or change * wish.relief > 0.0 or mode == "block"
     return chosen if may_write(device, now_s, is_urgent=is_urgent, is_closing=is_closing) else None
+
+
+def _confirmed(device: DeviceState, wish: Wish, present: Option, now_s: float) -> Wish:
+    """Follow a wish only as far as the one before it went, so that noise causes no commands."""
+    wishes = device.wishes
+    if not wishes or not 0.0 <= now_s - wishes[-1][0] < URGENT_GAP_S:
+        wishes.append((now_s, wish.demand))
+    earlier_s, earlier = wishes[0]
+    is_recent = 0.0 < now_s - earlier_s <= CLOSING_S
+    if not is_recent or wish.relief or wish.is_balancing:
+        return wish
+    demand = sorted((present.demand, earlier, wish.demand))[1]
+    return wish._replace(demand=clip(demand, wish.leeway.low, wish.leeway.high))
 
 
 def _choose_power(device: DeviceState, role: StoreRole, wish: Wish, present: Option) -> Option:

@@ -27,7 +27,7 @@ LATENCY_S: Final = 75.0
 """The longest time until readings show the effect of a command: 15 s for the device to respond,
 and 60 s for a sensor's delay."""
 
-SIGNAL_PERIODS: Final = 3.0
+SIGNAL_PERIODS: Final = 5.0
 """A signal is valid for this many of its periods."""
 
 _CLOCK_TOLERANCE_S: Final = 120.0
@@ -305,6 +305,7 @@ class SiteController:
         roles = self._roles.at(t)
         for name, device in self._devices.items():
             previous, device.role = device.role, roles[name]
+            device.wishes.clear()
             if device.role.store is not None and device.role.session != previous.session:
                 device.begin_stay(now_s)
         planned = [float(series[t]) for series in self._planned]

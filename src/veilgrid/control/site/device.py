@@ -58,6 +58,8 @@ class DeviceState:
         The heat demand beyond the forecast, learned from the store.
     writes_left
         The commands that it may be sent now.
+    wishes
+        The times and demands of the last two wishes of this interval that lie a minute apart.
     """
 
     def __init__(self, name: str, settings: DeviceSettings, latency_s: float) -> None:
@@ -75,6 +77,7 @@ class DeviceState:
         self._before = (0.0, 0.0)  # The range of its power before the latest commands.
         self._deviating_s: float | None = None
         self._release_s, self._direction = RELEASE_S, 0.0
+        self.wishes: deque[tuple[float, float]] = deque(maxlen=2)
         self._reversals: deque[float] = deque(maxlen=REVERSAL_COUNT)
 
     @property
@@ -190,8 +193,13 @@ class DeviceState:
 
     def read_counters(self) -> None:
         """Evaluate the counters that have arrived."""
-        if (span := self.sensor.take_mean()) is not None:
-            self._read_power(span[0], span[2])
+        if (span := self.sensor.take_mean()) is None:
+            return
+        start_s, end_s, mean_kw = span
+        # A late reading distorts the mean, so one that is close to the command confirms that.
+        error_kw = abs(mean_kw) * self.latency_s / (end_s - start_s)
+        is_confirmed = self.command.mode != "normal" and abs(mean_kw - self.target) <= error_kw
+        self._read_power(start_s, self.target if is_confirmed else mean_kw)
 
     def _read_power(self, time_s: float, demand: float) -> None:
         if self.settings.kind in ("pv", "wind"):

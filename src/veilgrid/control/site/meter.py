@@ -20,8 +20,9 @@ FRESH_MIN_S: Final = 180.0
 FRESH_PERIODS: Final = 3.2
 """A sensor is silent after this many of its periods, so that two lost messages do no harm."""
 
-COUNTER_SPAN_S: Final = 30.0
-"""Counters are differenced over at least this time, because they count in coarse steps."""
+COUNTER_SPAN_MIN_S, COUNTER_SPAN_MAX_S = 110.0, 420.0
+"""Counters are differenced over ten times the jitter of their times, within these bounds, because
+an error of the time is an error of the power."""
 
 SMOOTHING_S: Final = 120.0
 """The time constant of the baseline that is expected for the rest of the interval."""
@@ -41,8 +42,8 @@ class PowerSensor:
     def __init__(self) -> None:
         self.read_s = self.fresh_until_s = self._power_s = self._counted_s = -math.inf
         self._period_s = 300.0
-        self._counters: dict[str, float] = {}
-        self._drawn_kwh = 0.0
+        self._counters: dict[str, tuple[float, float, float]] = {}  # Value, time and last gap.
+        self._drawn_kwh = self._jitter_s = 0.0
         self._pending_s: float | None = None
 
     def note_power(self, time_s: float) -> None:
@@ -51,14 +52,18 @@ class PowerSensor:
         self._note(time_s)
 
     def count(self, reading: Reading) -> None:
-        """Take the value of a counter; one that runs backwards has been reset."""
-        previous = self._counters.get(reading.quantity, reading.value)
-        self._counters[reading.quantity], self._pending_s = reading.value, reading.time_s
-        sign = 1.0 if reading.quantity == "import_kwh" else -1.0
-        self._drawn_kwh += sign * max(reading.value - previous, 0.0)
-        if not 0.0 <= reading.time_s - self._counted_s <= FRESH_PERIODS * PERIOD_MAX_S:
-            self._counted_s = reading.time_s
-        if reading.time_s == self._counted_s:
+        """Take the value of a counter. A lower one has been overtaken, or is a reset if it lasts."""
+        time_s, _, quantity, value = reading
+        previous, previous_s, gap_s = self._counters.get(quantity, (value, time_s, 0.0))
+        if value < previous and time_s - previous_s < COUNTER_SPAN_MIN_S:
+            return
+        self._counters[quantity], self._pending_s = (value, time_s, time_s - previous_s), time_s
+        if gap_s:
+            self._jitter_s += 0.2 * (abs(time_s - previous_s - gap_s) - self._jitter_s)
+        self._drawn_kwh += max(value - previous, 0.0) * (1.0 if quantity == "import_kwh" else -1.0)
+        if not 0.0 <= time_s - self._counted_s <= FRESH_PERIODS * PERIOD_MAX_S:
+            self._counted_s = time_s
+        if time_s == self._counted_s:
             self._drawn_kwh = 0.0
 
     def take_mean(self) -> tuple[float, float, float] | None:
@@ -67,7 +72,8 @@ class PowerSensor:
         Counters are ignored while powers arrive, because those are more recent.
         """
         start_s, end_s = self._counted_s, self._pending_s
-        if end_s is None or end_s - start_s < COUNTER_SPAN_S:
+        span_s = clip(10.0 * self._jitter_s, COUNTER_SPAN_MIN_S, COUNTER_SPAN_MAX_S)
+        if end_s is None or end_s - start_s < span_s:
             return None
         mean_kw = 3600.0 * self._drawn_kwh / (end_s - start_s)
         self._counted_s, self._pending_s, self._drawn_kwh = end_s, None, 0.0
