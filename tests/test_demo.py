@@ -28,7 +28,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 def test_the_demo_reports_plan_backtest_and_statement_and_can_be_repeated(tmp_path: Path) -> None:
-    """The bills add up to the backtest's cost, and the report holds what the terminal says."""
+    """Each member's bill is the backtest's, and the report holds what the terminal says."""
     (tmp_path / "notes.txt").write_text("mine")
     demo = ("tools/demo.py", "--days", "2", "--out", str(tmp_path))
     done = run(*demo)
@@ -51,8 +51,8 @@ def test_the_demo_reports_plan_backtest_and_statement_and_can_be_repeated(tmp_pa
 
     (command,) = re.findall(r"<code>(veilgrid bill .*?)</code>", body)
     bill = json.loads(run("-m", *shlex.split(html.unescape(command)), "--json").stdout)
-    total = sum(member["total"] for member in bill["members"])
-    assert total == pytest.approx(backtest["cost"], abs=0.01)
+    totals = {member["member"]: member["total"] for member in bill["members"]}
+    assert totals == {site["site"]: site["bill"] for site in backtest["sites"]}
 
     assert run(*demo).stdout == done.stdout
     assert not list(tmp_path.glob("bills/*/correction-*"))

@@ -28,7 +28,10 @@ FIRST_DAY = date(2016, 4, 18)
 """The first day with two weeks of history before it."""
 MEMBER = "home-11"
 """A member with PV and a battery, whose statement has both charges and credits."""
-COMMUNITY_PRICE = "0.20 EUR/kWh"
+COMMUNITY_PRICE = "dynamic"
+NETWORK_FEE = "6 ct/kWh"
+BATTERY_WEAR = "3 ct/kWh"
+HARDWARE = "typical"
 TARIFF = Path(__file__).resolve().parents[1] / "scenarios" / SCENARIO / "tariff.csv"
 
 
@@ -70,7 +73,14 @@ def backtest(out: Path, days: int) -> veilgrid.Backtest:
 
     last_day = FIRST_DAY + timedelta(days=days - 1)
     result = veilgrid.backtest(
-        SCENARIO, FIRST_DAY, last_day, community_price=COMMUNITY_PRICE, progress=count_days
+        SCENARIO,
+        FIRST_DAY,
+        last_day,
+        community_price=COMMUNITY_PRICE,
+        network_fee=NETWORK_FEE,
+        battery_wear=BATTERY_WEAR,
+        hardware=HARDWARE,
+        progress=count_days,
     )
     backtest_page.write_backtest(out / "backtest", result)
     return result
@@ -82,19 +92,22 @@ def bill(out: Path, result: veilgrid.Backtest) -> ClosedBill:
     readings = meters.pivot_table(index="start", columns="site", values="net_demand_kw", sort=False)
     path = out / "readings_kw.csv"
     write_page(path, readings.to_csv(index_label="time", lineterminator="\n"))
-    statements = veilgrid.bill(path, TARIFF, community_price=COMMUNITY_PRICE)
+    statements = veilgrid.bill(
+        path, TARIFF, community_price=COMMUNITY_PRICE, network_fee=NETWORK_FEE
+    )
     show_progress("bill", f"{len(statements.statements)} statements")
     return veilgrid.save_bill(statements, out / "bills")
 
 
 def commands(out: Path, result: veilgrid.Backtest) -> dict[str, str]:
     """Return the command that repeats each step."""
-    price = ["--community-price", COMMUNITY_PRICE]
+    price = ["--community-price", COMMUNITY_PRICE, "--network-fee", NETWORK_FEE]
+    devices = ["--hardware", HARDWARE, "--battery-wear", BATTERY_WEAR]
     period = ["--from", str(result.first_day), "--to", str(result.last_day)]
     tariff = ["--tariff", f"scenarios/{SCENARIO}/tariff.csv"]
     steps = {
         "plan": plan_arguments(out),
-        "backtest": ["backtest", SCENARIO, *period, *price, "--out", str(out / "backtest")],
+        "backtest": ["backtest", SCENARIO, *period, *price, *devices, "--out", f"{out}/backtest"],
         "bill": ["bill", f"{out}/readings_kw.csv", *tariff, *price, "--out", str(out / "bills")],
     }
     return {step: shlex.join(["veilgrid", *arguments]) for step, arguments in steps.items()}
@@ -108,18 +121,21 @@ def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> 
 
     row = closed.bill.members.set_index("member").loc[MEMBER]
     members, saving = len(result.sites), result.cost_alone - result.cost
-    gaining = sum(site.saving > 0.0 for site in result.sites)
+    gaining, parts = sum(site.saving > 0.005 for site in result.sites), result.saving_parts
     return {
         "Plan": (
             f"{members} neighbours planned {period_text(run.scenario.horizon)} together on secret "
             f"shares. With exact forecasts, the day costs {money(run.summary['cost'])} instead of "
-            f"{money(run.summary['cost_alone'])}, and the network stays within its limits."
+            f"{money(run.summary['cost_alone'])} alone, and the network stays within its limits."
         ),
         "Backtest": (
             f"From {period_text(result.period.horizon)}, with forecasts made from past readings, "
-            f"they pay {money(result.cost)} instead of {money(result.cost_alone)}. That saves "
-            f"{money(saving)} ({saving / result.cost_alone:.0%}), and {gaining} of {members} "
-            "members are better off than alone."
+            f"ordinary sensors, a network fee of {NETWORK_FEE} and battery wear of {BATTERY_WEAR}, "
+            f"their cost is {money(result.cost)} instead of {money(result.cost_alone)} alone. That "
+            f"saves {money(saving)} ({saving / result.cost_alone:.0%}): {money(parts['sharing'])} "
+            f"by sharing, {money(parts['own_control'])} by each home's own control and "
+            f"{money(parts['coordination'])} by coordination. {gaining} of {members} members are "
+            "better off than alone."
         ),
         "Bill": (
             f"For those days, {MEMBER} {'pays' if row['total'] >= 0 else 'is credited'} "
@@ -148,7 +164,8 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
         backtest_warnings=result.warnings,
         bill_warnings=closed.bill.remarks,
         member=MEMBER,
-        community_price=COMMUNITY_PRICE,
+        network_fee=NETWORK_FEE,
+        backtest_assumptions=backtest_page.assumptions(result),
         statement=statement_html(statement, closed.bill.terms),
         accounts=(closed.folder.resolve() / "accounts.html").relative_to(out.resolve()).as_posix(),
         charts=charts,
