@@ -104,8 +104,9 @@ class LiveRun:
             self.client.subscribe([(f"veilgrid/{topic}", 0) for topic in topics])
             self.client.loop_start()
             try:
-                hosts = [self.dso, *(self.folder / home for home in HOMES)]
-                for config in [path for host in hosts for path in node_files(host)]:
+                configs = {path.stem: path for path in node_files(self.dso)}
+                configs |= {f"{home}-site": self._config(home) for home in HOMES}
+                for config in configs.values():
                     with (self.folder / f"{config.stem}.log").open("ab") as log:
                         command = [*_VEILGRID, "node", config]
                         self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
@@ -120,6 +121,9 @@ class LiveRun:
                     process.kill()
                 self.client.disconnect()
                 self.client.loop_stop()
+
+    def _config(self, home: str) -> Path:
+        return self.folder / home / "nodes" / f"{home}-site.toml"
 
     def _await_plan(self) -> None:
         logs = [self.folder / f"{home}-site.log" for home in HOMES]
@@ -170,10 +174,7 @@ class LiveRun:
 
     def summary(self) -> dict:
         """Return the counts of commands and signals, and every warning of the homes."""
-        configs = {home: self.folder / home / "nodes" / f"{home}-site.toml" for home in HOMES}
-        health = {
-            h: query_health(read_settings(path).file.status)[1] for h, path in configs.items()
-        }
+        health = {h: query_health(read_settings(self._config(h)).file.status)[1] for h in HOMES}
         total_kw = np.sum([self.series[home] for home in HOMES], axis=0)
         intervals = np.array(self.series["time"]) // INTERVAL_S
         return {
@@ -232,7 +233,7 @@ class LiveRun:
                 axes.axvline(self._time(INTERVAL_S * interval), color="0.3", linestyle=":")
         for axes in (top, rows[0]):
             axes.legend(loc="lower right", fontsize=8)
-        rows[-1].xaxis.set_major_formatter(DateFormatter("%H:%M"))
+        rows[-1].xaxis.set_major_formatter(DateFormatter("%H:%M:%S"))
         figure.savefig(path, dpi=100)
 
 
@@ -240,7 +241,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("minutes", type=float)
     parser.add_argument("folder", type=Path, help="a new folder for the deployment and the results")
-    parser.add_argument("--local-hour", type=int, default=17, choices=range(1, 22))
+    parser.add_argument("--local-hour", type=int, default=18, choices=range(1, 22))
     parser.add_argument("--hardware", default="typical", choices=("typical", "modes"))
     options = parser.parse_args()
     options.folder.mkdir(parents=True)

@@ -82,7 +82,7 @@ class RunningCommunity:
         inputs = OperatorInputs(
             run_id=turn.run_id,
             name=scenario.name,
-            membership_text="",
+            membership_text=(self.dso / "deployment.toml").read_text(),
             horizon=horizon_on(scenario.horizon, turn.day, ZONE),
             buy=tuple(scenario.buy.tolist()),
             sell=tuple(scenario.sell.tolist()),
