@@ -340,6 +340,9 @@ def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
         ),
         "attestation is turned off": installed.attested and not offered.attested,
         "min_group_size is lowered": offered.min_group_size < installed.min_group_size,
+        "partial_meter_files lets the operator probe your readings": (
+            offered.partial_meter_files and not installed.partial_meter_files
+        ),
         "signal_noise_kw is lowered": offered.signal_noise_kw < installed.signal_noise_kw,
         "signal_period_s is lowered": offered.signal_period_s < installed.signal_period_s,
         "another process reports the substation's meter": (

@@ -10,11 +10,11 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.backtesting.operation import operate_standalone
 from veilgrid.billing.statements import Statement, make_bill
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.control.model import RENEWABLE_KINDS, build_site_model
+from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.terms import site_terms
 from veilgrid.deploy.service.meters import DEVICE_TABLE, ENERGY_TABLE, GRID_TABLE, MeterHistory
 from veilgrid.forecast.rolling import extend_scenario
