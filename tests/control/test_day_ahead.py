@@ -1,5 +1,6 @@
 """The day-ahead step: bids that serve the bill, the horizon beyond midnight, and its drivers."""
 
+import shutil
 from dataclasses import replace
 
 import msgspec
@@ -27,7 +28,7 @@ from veilgrid.deploy.daily.limits import network_limits
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.public_parameters import build_public_parameters, make_declaration
 from veilgrid.deploy.daily.rules import with_planning_prices
-from veilgrid.deploy.daily.store import save_record
+from veilgrid.deploy.daily.store import save_record, settings_for_run
 from veilgrid.deploy.day_files import (
     controlled_days,
     mark_infeasible,
@@ -36,16 +37,18 @@ from veilgrid.deploy.day_files import (
 )
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.role import site_plan_json
+from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.service.envelopes import derive_envelopes, exchange_limits_at, save_envelopes
 from veilgrid.deploy.service.planned_day import load_planned_day
 from veilgrid.deploy.settings import read_settings
+from veilgrid.errors import InputError
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.rolling import device_name, expand_sessions, slice_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.own_tariffs import solve_with_tariffs
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed.public_parameters_file import PublicParametersFile, find_mismatches
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 MEMBERS = (2, 3, 4)
 NIGHT = {"window_start": "18:00", "window_end": "07:00"}
@@ -270,10 +273,28 @@ def bid_day(recorded, site, tmp_path, limit_mw=np.inf):
     parameters = build_public_parameters(
         typical, PublicParametersFile.of(typical), with_planning_prices(inputs), declared
     )
-    assert not list(find_mismatches(bid, bid.day(), site.me.buses, parameters))
     daily_inputs = DailyInputs(inputs=inputs, encoded_parameters=parameters.encode(), excluded={})
     save_record(site, run_id, daily_inputs)
+    running = settings_for_run(site, PlanningRun(0.0, run_id), daily_inputs)
+    read_sealed_inputs(snapshot_at_gate_closure(running, PlanningRun(0.0, run_id), inputs))
     return closed, replace(bid, network=typical.network).day(), daily_inputs
+
+
+def test_a_site_whose_forecast_exceeds_its_connection_is_still_controlled(
+    community, tmp_path
+) -> None:
+    recorded, site = community
+    data = shutil.copytree(site.owner_folder, tmp_path / "data")
+    devices = pd.read_csv(data / "devices.csv", dtype=str)
+    devices.loc[devices["device"] == "battery-1", "charge_from_grid"] = "no"
+    devices.to_csv(data / "devices.csv", index=False)
+    (data / "contracts.csv").write_text("bus,import_max_kw\nhome-1,0.1\n")
+    site = replace(site, file=msgspec.structs.replace(site.file, data=str(data)))
+    with pytest.raises(InputError, match="home-1"):
+        bid_day(recorded, site, tmp_path)
+    deployed = load(replace(site, file=msgspec.structs.replace(site.file, state=str(tmp_path))))
+    assert not deployed.has_joint_plan
+    assert len(deployed.schedule("home-1", None).policy.values) == 3
 
 
 def load(site):

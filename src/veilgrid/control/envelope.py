@@ -46,9 +46,6 @@ fraction of that limit. The first is a power factor of 0.95."""
 EXCHANGE_MARGIN: Final = 0.02
 """The fraction of the substation's limit that is kept free for late and noisy readings."""
 
-MARGIN_FRACTION_MAX: Final = 0.1
-"""The fraction of a limit's headroom that a plan gives up at most for controllable errors."""
-
 LOSS_ALLOWANCE: Final = 1.5
 """LinDistFlow overstates a squared voltage by about the square of its drop; this is the margin."""
 
@@ -145,21 +142,6 @@ def error_contribution(active: Floats, reactive: Floats, block_length: int) -> F
     return np.asarray(pooled.reshape(2, len(index) // block_length, -1))
 
 
-def combine_errors(
-    limits: Limits,
-    errors: Contributions,
-    aggregator: Aggregator,
-    factor: float,
-    block_length: int,
-    interval_count: int,
-) -> Margins | None:
-    """Combine each site's :func:`error_contribution` into margins; None if too few contribute."""
-    deviation = aggregator.weighted_rms(errors, error_weights(limits))
-    if deviation is None:
-        return None
-    return error_margins(limits, factor * deviation, block_length, interval_count)
-
-
 def error_weights(limits: Limits) -> Floats:
     """Return the effect of each bus's errors on the voltages and rated flows, (row, bus, 2)."""
     voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
@@ -183,19 +165,6 @@ def uncontrollable_errors(model: SiteModel, load: Floats, generation: Floats) ->
     must_run = model.lower[model.renewable].sum(axis=0)
     share = np.divide(must_run, available, out=np.zeros_like(available), where=available > 0.0)
     return np.asarray(load - share * generation)
-
-
-def planning_margins(limits: Limits, total: Margins, uncontrollable: Margins) -> Margins:
-    """Return the margins of all errors, capped at :data:`MARGIN_FRACTION_MAX` of each limit's room.
-
-    Controllers can absorb the remaining errors of generation by curtailment. The margin for the
-    errors that they cannot absorb is never capped.
-    """
-    capped = _cap(limits, total, MARGIN_FRACTION_MAX)
-    return Margins(
-        np.maximum(capped.voltage, uncontrollable.voltage),
-        np.maximum(capped.rating, uncontrollable.rating),
-    )
 
 
 def absence_margins(limits: Limits, power: Floats) -> Margins:
@@ -273,27 +242,6 @@ def site_paths(model: SiteModel, plan: Floats, errors: Floats, factor: float) ->
     reactives = np.broadcast_to(reactive, active.shape).copy()
     reactives[EXPORT] += ratio * (active[EXPORT] - planned)
     return np.stack([active, reactives], axis=1)
-
-
-def path_positions(
-    limits: Limits, paths: Contributions, aggregator: Aggregator
-) -> tuple[Floats, Floats] | None:
-    """Return how far the :func:`site_paths` may be used for import and export, each (interval,).
-
-    ``limits`` already hold the reserve. A position below zero means that no safe envelope exists.
-    """
-    interval_count = next(iter(paths.values())).shape[-1]
-    positions = []
-    for direction in (IMPORT, EXPORT):
-        weights, bounds = directed_rows(limits, direction, interval_count)
-        inputs = {bus: path[direction] for bus, path in paths.items()}
-        if not len(bounds):
-            positions.append(np.full(interval_count, np.inf))
-        elif (position := aggregator.furthest_position(inputs, weights, bounds)) is None:
-            return None
-        else:
-            positions.append(position)
-    return positions[IMPORT], positions[EXPORT]
 
 
 def find_positions(

@@ -12,7 +12,7 @@ from veilgrid.control.bid import convex_bid
 from veilgrid.coordination.baselines import fix_standalone_decisions
 from veilgrid.coordination.public.public_day import PublicDay, standalone_cost, standalone_plans
 from veilgrid.deploy.daily.calendar import source_intervals
-from veilgrid.deploy.day_files import fixed_parameter_horizons
+from veilgrid.deploy.day_files import fixed_parameter_horizons, mark_infeasible
 from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.settings import Settings
@@ -95,9 +95,12 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
     ]
     if findings:
         raise InputError(findings)
-    return _select_inputs(
-        settings, parameter_file, fix_elapsed_intervals(settings, day, parameter_file.base_mva)
-    )
+    day = fix_elapsed_intervals(settings, day, parameter_file.base_mva)
+    try:
+        return _select_inputs(settings, parameter_file, day)
+    except InputError:  # A forecast that exceeds the site's own limits must not end its control.
+        mark_infeasible(settings)
+        raise
 
 
 def _at_clock_times(
