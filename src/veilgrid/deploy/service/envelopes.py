@@ -8,7 +8,7 @@ without violating a network limit; see :mod:`veilgrid.control.envelope`.
 import json
 import math
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
@@ -81,16 +81,16 @@ def envelope_query(
     )
 
 
-def envelope_summand(day: PlannedDay, _risk: float = 0.0) -> Floats:
+def envelope_summand(day: PlannedDay) -> Floats:
     """Return the input of a process's sites in MW, in the order of their names."""
     sites = [site for _, site in sorted(day.sites.items())]
     inputs = [envelope_input(site.pooled_errors(), site.paths) for site in sites]
     return day.base_kw / 1e3 * np.concatenate(inputs)
 
 
-def derive_envelopes(day: PlannedDay, *arguments: Any) -> dict[str, Envelope]:
+def derive_envelopes(day: PlannedDay, positions: Floats) -> dict[str, Envelope]:
     """Return each site's envelope, per-unit, from the public positions (2, interval)."""
-    return {bus: site.envelope(arguments[-1]) for bus, site in day.sites.items()}
+    return {bus: site.envelope(positions) for bus, site in day.sites.items()}
 
 
 def save_envelopes(settings: Settings, day: PlannedDay) -> None:

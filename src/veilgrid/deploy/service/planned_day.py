@@ -10,7 +10,6 @@ from veilgrid.control import day_ahead
 from veilgrid.control.bid import standalone_plan
 from veilgrid.control.day_ahead import SiteErrors, SiteSchedule, schedule_site
 from veilgrid.control.envelope import Envelope, ExchangeLimits, needs_envelopes
-from veilgrid.control.policy import Policy
 from veilgrid.control.terms import SharingRules
 from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
@@ -91,10 +90,6 @@ class PlannedDay:
                 next_day=None if following is None else following.forecast,
             )
         return self._schedules[key]
-
-    def policy(self, bus: str, next_day: "PlannedDay | None") -> Policy:
-        """Return the policy of a site's :meth:`schedule`."""
-        return self.schedule(bus, next_day).policy
 
 
 def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> PlannedDay:
