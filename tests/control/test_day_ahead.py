@@ -35,6 +35,7 @@ from veilgrid.deploy.day_files import (
     snapshot_at_gate_closure,
     store_plan,
 )
+from veilgrid.deploy.devices.site_signals import read_envelopes
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
@@ -329,7 +330,12 @@ def test_a_backtest_and_a_deployment_derive_the_same_policy(community, tmp_path)
         error_block_length(1.0),
     )
     deployed.envelopes = derive_envelopes(deployed, positions)
+    deployed.sums = sum(map(deployed.contribution, deployed.members))
     save_envelopes(site, deployed)
+    # Other controllers are outside the clearing, so their envelopes hold the substation's 16 kVA.
+    served = read_envelopes(site.state_folder, deployed.run_id)
+    lines_kw = 100 * sum(envelope.upper for envelope in deployed.envelopes.values())
+    assert sum(served[name][1] for name in deployed.members).max() < 16 < lines_kw.max()
     deployed = load(site)  # The process has restarted.
     deployed.sums = sum(map(deployed.contribution, deployed.members))
 

@@ -258,7 +258,7 @@ def schedule_site(
         hours=horizon.hours,
         interval_count=horizon.interval_count,
         base_kw=1e3 * base,
-        limits_without_signal=Envelope(*_share_of_exchange(site, sums, exchange)[:, index]),
+        limits_without_signal=Envelope(*share_of_exchange(site, sums, exchange)[:, index]),
     )
 
 
@@ -277,7 +277,7 @@ def _network_limits(site: PlannedSite, envelope: Envelope | None) -> Envelope:
     )
 
 
-def _share_of_exchange(site: PlannedSite, sums: Floats | None, exchange: ExchangeLimits) -> Floats:
+def share_of_exchange(site: PlannedSite, sums: Floats | None, exchange: ExchangeLimits) -> Floats:
     """Return bounds, (lower or upper, interval), with an equal share of the expected headroom.
 
     Where there is none, the site keeps to its plan. No site is obliged to feed in or to consume.

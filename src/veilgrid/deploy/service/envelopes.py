@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.control.day_ahead import error_block_length
+from veilgrid.control.day_ahead import error_block_length, share_of_exchange
 from veilgrid.control.envelope import Envelope, needs_envelopes
 from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input
 from veilgrid.deploy.daily.limits import exchange_limits_mw
@@ -20,7 +20,7 @@ from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.devices.site_signals import envelope_path
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.planned_day import PlannedDay
+from veilgrid.deploy.service.planned_day import LINES_SUFFIX, PlannedDay
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
@@ -94,10 +94,20 @@ def derive_envelopes(day: PlannedDay, positions: Floats) -> dict[str, Envelope]:
 
 
 def save_envelopes(settings: Settings, day: PlannedDay) -> None:
-    """Store a day's envelopes in kW; an empty file records that the process has contributed."""
+    """Store a day's envelopes in kW; an empty file records that the process has contributed.
+
+    Other controllers, such as evcc, are served these envelopes and take no part in the live
+    clearing. The entry of a bus therefore includes its share of the substation's limits.
+    """
     path = envelope_path(settings.state_folder, day.run_id)
-    limits_kw = {
-        bus: (day.base_kw * np.array(pair)).tolist() for bus, pair in day.envelopes.items()
-    }
+    limits_kw = {}
+    for bus, envelope in day.envelopes.items():
+        served = np.array(envelope)
+        if day.exchange_limits is not None:
+            served = np.clip(
+                served, *share_of_exchange(day.sites[bus], day.sums, day.exchange_limits)
+            )
+        limits_kw[bus] = (day.base_kw * served).tolist()
+        limits_kw[bus + LINES_SUFFIX] = (day.base_kw * np.array(envelope)).tolist()
     path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
     write_file(path, json.dumps(limits_kw), mode=PRIVATE_FILE)

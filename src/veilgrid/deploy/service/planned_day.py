@@ -3,6 +3,7 @@
 import json
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Final
 
 import numpy as np
 
@@ -24,6 +25,9 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.folders import open_scenario
+
+LINES_SUFFIX: Final = "\x1flines"
+"""Marks the stored envelope of a bus without its share of the substation's limits."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -147,5 +151,8 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
         day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
     if (limits_kw := read_envelopes(settings.state_folder, run_id)) is not None:
         day.has_contributed_to_envelopes = True
-        day.envelopes = {bus: Envelope(*(pair / day.base_kw)) for bus, pair in limits_kw.items()}
+        day.envelopes = {
+            bus: Envelope(*limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus]) / day.base_kw)
+            for bus in limits_kw.keys() & day.sites.keys()
+        }
     return day
