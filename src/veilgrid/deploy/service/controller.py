@@ -48,6 +48,7 @@ from veilgrid.tables.diagnostics import format_names
 _PLAN_SCAN_INTERVAL_S: Final = 0.9
 _METER_READINGS: Final = "meter_readings"
 _Memory = dict[str, dict[str, DeviceMemory]]
+_SiteFactory = Callable[[str, float, dict[str, DeviceMemory]], LiveSite]
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -68,6 +69,8 @@ class Controller:
         Is set when a reading or a signal has arrived, so that a step is worthwhile.
     fallback_cause
         The reason why no signal arrives, as far as the site's service knows it.
+    make_site
+        Builds the `LiveSite` of a bus. A connector replaces it before the first step.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class Controller:
         self._settings, self._clock, self._status = settings, clock, status or ServiceStatus()
         self.history, self.changed = MeterHistory(settings), threading.Event()
         self.fallback_cause, self._stored_energy = "", StoredEnergyFile(settings)
+        self.make_site: _SiteFactory = lambda _bus, period_s, memory: LiveSite(period_s, memory)
         self._lock = threading.RLock()
         self._days: dict[tuple[Path, int], PlannedDay] = {}
         self._loaded_s: dict[str, float] = {}
@@ -100,6 +104,12 @@ class Controller:
     def on_value(self, label: str, device: str, key: str, payload: bytes) -> str:
         """Store one value of a site's grid meter or device; return any problem."""
         return self._accept(label, lambda now_s: [parse_value(device, key, payload, now_s)])
+
+    def on_samples(self, bus: str, samples: list[Sample]) -> str:
+        """Store readings of the site at a bus; return any problem."""
+        day = self._nearest_day(self._clock())
+        labels = [label for label, other in day.buses.items() if other == bus] if day else []
+        return self._accept(labels[0] if labels else "", lambda _now_s: samples)
 
     def _accept(self, label: str, parse: Callable[[float], list[Sample]]) -> str:
         now_s, deployment = self._clock(), self._settings.deployment
@@ -258,7 +268,8 @@ class Controller:
                 # A new policy takes a while, in which readings and offers must not wait.
                 schedule = day.schedule(bus, self._day_at(day.end_s))
                 with self._lock:
-                    site = self._sites.get(bus) or LiveSite(period_s, self._memory.get(bus, {}))
+                    memory = self._memory.get(bus, {})
+                    site = self._sites.get(bus) or self.make_site(bus, period_s, memory)
                     site.set_schedule(schedule, devices)
                     self._sites[bus] = site
 
