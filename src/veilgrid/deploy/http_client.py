@@ -49,11 +49,13 @@ def fetch(
     *,
     headers: Mapping[str, str] | None = None,
     body: bytes | None = None,
+    method: str | None = None,
     timeout_s: float = 30.0,
 ) -> bytes:
     """Return the body of the response to a GET request, or to a POST request with ``body``.
 
-    The headers are not repeated after a redirect, so credentials reach no other host.
+    ``method`` names another kind of request. The headers are not repeated after a redirect, so
+    credentials reach no other host.
 
     Raises
     ------
@@ -62,7 +64,7 @@ def fetch(
         For an error status, it is an `ErrorResponse` that quotes the server's explanation.
     """
     try:
-        request = urllib.request.Request(url, data=body)  # noqa: S310 - configured by the user
+        request = urllib.request.Request(url, body, method=method)  # noqa: S310 - the user's URL
         for name, value in (headers or {}).items():
             request.add_unredirected_header(name, value)
         with urllib.request.urlopen(request, timeout=timeout_s, context=context) as response:  # noqa: S310
