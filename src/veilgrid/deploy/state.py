@@ -95,6 +95,10 @@ LAST_SLOT: Final = StateKind("last-{}-slot", _FAIL)
 WRITE_BUDGETS: Final = StateKind("write-budgets.json", _SET_ASIDE)
 STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False)
 SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
+# Connectors. The connection holds an access token. Imported history serves forecasts, never bills.
+CONNECTION: Final = StateKind("connection.json", _FAIL)
+CONNECTOR_REPORT: Final = StateKind("connector-report.json", _IGNORE, is_flushed=False)
+IMPORTED_HISTORY: Final = StateKind("imported-history.json", _SET_ASIDE)
 # Billing.
 PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)
 SUPPLIED_READINGS: Final = StateKind("supplied/{}.msgpack", _FAIL, _HISTORY_DAYS, "msgpack")
