@@ -196,6 +196,7 @@ def test_weekdays_wrap_around_the_week():
         (f"days,{GRID}\nMon-Fri,0.4,0\nWed-Sun,0.1,0\n", "row 3: holds at the same time as row 2"),
         (f"days,time,{GRID}\nholidays,00:00,0.4,0\n", "row 2, column days"),
         (f"date,{GRID}\n2026-06-01,0.4,0\n2026-06-02,0.1,0\n", "missing: 2026-06-03"),
+        (f"{GRID},comunity [EUR/kWh]\n0.3,0.06,0.1\n", "did you mean community"),
         (f"{GRID},vat\n0.3,0.06,0.2\n", "row 2, column vat: .*percentage"),
         (f"{GRID},community [USD/kWh]\n0.3,0.06,0.1\n", "plausible amount in EUR"),
     ],
@@ -214,6 +215,7 @@ def test_bad_tariffs_are_rejected(text, message):
         ),
         (f"member,meter,start,end\nanna,,,\ndora,ANNA,,\n{OTHERS}", "would be billed twice"),
         (f"member,factor,start,end\nanna,140 %,,\n{OTHERS}", "row 2, column factor: .*0 to 100 %"),
+        (f"member,credit prise,start,end\nanna,0.1,,\n{OTHERS}", "did you mean credit price"),
         (f"member,credit price,start,end\nanna,12,,\n{OTHERS}", "plausible amount"),
     ],
 )

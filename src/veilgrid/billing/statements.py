@@ -418,7 +418,7 @@ def make_bill(
         remarks=(
             *warnings,
             *small_group_warnings(terms),
-            *_estimate_warnings(statements),
+            *_estimate_warnings(terms, statements),
             *substation_warnings(totals.reconciliation),
         ),
     )
@@ -437,16 +437,18 @@ def small_group_warnings(terms: BillingTerms) -> list[Finding]:
     return [Finding(f"period {terms.period()}", problem)]
 
 
-def _estimate_warnings(statements: Sequence[Statement]) -> list[Finding]:
+def _estimate_warnings(terms: BillingTerms, statements: Sequence[Statement]) -> list[Finding]:
     warnings, advice = [], "bill the period again to issue a correction when the readings arrive"
-    for statement in statements:
+    for member, statement in zip(terms.members, statements, strict=True):
         where, count = f"member {statement.member}", statement.totals.estimated_intervals
         if statement.missing:
             billed = "the other members' average draw" if statement.totals.drawn else "no energy"
             problem = f"readings are {statement.missing}; {billed} is billed"
             warnings.append(Finding(where, problem, advice))
         elif count:
-            problem = f"{count} missing readings are estimated from the member's other readings"
+            problem = f"{count} missing readings are estimated"
+            if len({assignment.meter for assignment in member.assignments}) <= 1:
+                problem += " from the member's other readings"
             warnings.append(Finding(where, problem, advice))
     return warnings
 

@@ -75,6 +75,9 @@ def check_assignment(
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
         if connection.name in meters:
             name = meters[connection.name].name
+            if data.find(connection.meter) is None:
+                problem = f"has no meter {connection.meter}, so {name} is billed in its place"
+                diagnostics.add_warning(data.source, problem)
             uses[name] = uses.get(name, np.zeros(len(is_billed), np.int64)) + is_billed
     known = {meter.name for name in listed if (meter := data.find(name))}
     unmatched = {c.meter for c in terms.connections() if c.name not in meters}

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Collection, Mapping
+from difflib import get_close_matches
 from typing import Final
 
 from veilgrid.billing.terms import PRICE_DECIMALS
@@ -31,6 +32,8 @@ def find_columns(
 ) -> dict[str, str]:
     """Return the table's header for each of the named columns that it has, whatever its unit."""
     roles = {fold_name(alias): role for role, aliases in names.items() for alias in aliases}
+    # A misspelt column must not be ignored, but short names resemble too many other words.
+    long_names = {fold_name(a): a for aliases in names.values() for a in aliases if len(a) > 8}
     found: dict[str, str] = {}
     for header in table.header:
         role = roles.get(fold_name(header)) or roles.get(fold_name(stem_and_unit(header)[0]))
@@ -39,6 +42,9 @@ def find_columns(
             diagnostics.add_error(where, f"means the same as {found[role]}", "keep one of them")
         elif role:
             found[role] = header
+        elif meant := get_close_matches(fold_name(stem_and_unit(header)[0]), long_names, 1, 0.9):
+            where = table.cell_location(table.header_line, header)
+            diagnostics.add_error(where, "is unknown", f"did you mean {long_names[meant[0]]}?")
     return found
 
 

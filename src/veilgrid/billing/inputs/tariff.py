@@ -91,7 +91,11 @@ def read_tariff_rates(
     if not headers or len(table.header) > len(times) + len(headers):
         kept = [header for header in table.header if header not in headers.values()]
         grid_file = _rewritten(table, kept, {}) if is_rewritten else file
-        prices = prices_of(grid_file, diagnostics)
+        # The notes on an extended table would count a row that the file does not have.
+        findings = Diagnostics() if extended else diagnostics
+        prices = prices_of(grid_file, findings)
+        if extended:
+            diagnostics.warnings += [w for w in findings.warnings if "each holds" not in w.problem]
         _check_plausible(file.name, prices, currency, diagnostics)
         rates = dict(zip(_GRID_ROLES, prices, strict=True))
     for role, values in _values(table, headers, currency, defaults, diagnostics).items():
@@ -122,13 +126,13 @@ def _extend_last_row(
 ) -> Table | None:
     """Repeat the last row of a list of price changes after the period, so that it holds until then.
 
-    Such a list has dates that are more than a day apart. For any other table, return ``None``.
+    Such a list has unambiguous dates that are more than a day apart. Other tables give ``None``.
     """
     if len(times) != 1 or not table.rows:
         return None
-    pairs = [parse_time(row.cells[times[0]], date.min) for row in table.rows]
-    moments = [moment for pair in pairs if (moment := pair[0] or pair[1])]
-    if len(moments) < len(pairs) or any(m.time() != time() or m.year == 1 for m in moments):
+    readings = [set(parse_time(row.cells[times[0]], date.min)) - {None} for row in table.rows]
+    moments = [moment for own in readings if len(own) == 1 for moment in own if moment]
+    if len(moments) < len(readings) or any(m.time() != time() or m.year == 1 for m in moments):
         return None
     days, end = [m.toordinal() for m in moments], horizon.local_time(horizon.interval_count)
     if (np.diff(days) <= 1).any() or days[-1] >= end.toordinal():
