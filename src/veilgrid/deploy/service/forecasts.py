@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from veilgrid.deploy.member_data import HISTORY_FOLDER
+from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
@@ -69,6 +70,7 @@ def forecast_site(
         horizon, start=horizon.local_time(-start).isoformat(), interval_count=start
     )
     readings, typical = _load_history(settings, past_horizon), measured_series(scenario)
+    warnings = _add_meter_files(readings, settings, scenario, past_horizon)
     devices = {device.name for device in scenario.devices if device.bus in buses}
     candidates = [
         (table, name)
@@ -79,7 +81,6 @@ def forecast_site(
     with_history = [
         key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= intervals_per_day
     ]
-    warnings = []
     without_history = [
         key for key in candidates if key not in with_history and key[0] != "load_q_mvar"
     ]
@@ -128,6 +129,25 @@ def forecast_site(
         )
         errors[error_key(bus, REACTIVE)] = derived if is_derived else forecast.reactive_errors[row]
     return SiteForecast(expected, errors, warnings)
+
+
+def _add_meter_files(
+    readings: dict[SeriesKey, Floats], settings: Settings, scenario: Scenario, past: Horizon
+) -> list[str]:
+    """Fill the gaps in hosted members' loads from the grid operator's files; return warnings.
+
+    The files have only the net demand, which is the load only at a bus without planned devices.
+    """
+    demand = hosted_net_demand(settings, past)
+    with_devices = sorted(demand.keys() & {str(device.bus) for device in scenario.devices})
+    for bus in demand.keys() - with_devices:
+        recorded = readings.get(("load_p_mw", bus), demand[bus])
+        readings["load_p_mw", bus] = np.where(np.isnan(recorded), demand[bus], recorded)
+    warning = (
+        f"{format_names(with_devices)}: the meter files are not used for the forecast, because "
+        f"sites/{settings.node} lists devices there; remove those that veilgrid does not control"
+    )
+    return [warning] if with_devices else []
 
 
 def _reactive_ratio(typical: dict[SeriesKey, Floats], bus: str) -> float:
