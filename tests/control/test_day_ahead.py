@@ -35,7 +35,7 @@ from veilgrid.deploy.day_files import (
     snapshot_at_gate_closure,
     store_plan,
 )
-from veilgrid.deploy.devices.site_signals import read_envelopes
+from veilgrid.deploy.devices.site_signals import envelope_path, read_envelopes
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
@@ -354,6 +354,17 @@ def test_a_backtest_and_a_deployment_derive_the_same_policy(community, tmp_path)
         for value, other in zip(schedule.policy.values, expected.policy.values, strict=True):
             np.testing.assert_allclose(value.levels, other.levels, atol=1e-9)
             np.testing.assert_allclose(value.marginal, other.marginal, atol=1e-6)
+
+
+def test_a_damaged_file_of_envelopes_allows_no_second_contribution(community, tmp_path) -> None:
+    site, _, daily_inputs = bid_day(*community, tmp_path)
+    mark_infeasible(site)
+    deployed = load(site)
+    assert not deployed.has_contributed_to_envelopes
+    save_envelopes(site, deployed)
+    envelope_path(site.state_folder, daily_inputs.inputs.run_id).write_bytes(b"")
+    assert load(site).has_contributed_to_envelopes
+    assert not load(site).envelopes
 
 
 def test_on_an_infeasible_day_each_site_plans_alone_under_the_same_limit(

@@ -5,7 +5,6 @@ net demand. The parties reveal only how far along their paths all sites may go (
 without violating a network limit; see :mod:`veilgrid.control.envelope`.
 """
 
-import json
 import math
 from collections.abc import Mapping
 from typing import Final
@@ -18,12 +17,10 @@ from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input
 from veilgrid.deploy.daily.limits import exchange_limits_mw
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.devices.site_signals import envelope_path
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.planned_day import LINES_SUFFIX, PlannedDay
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import DAILY_INPUTS
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
+from veilgrid.deploy.state import DAILY_INPUTS, PLAN_ENVELOPES
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
@@ -99,7 +96,6 @@ def save_envelopes(settings: Settings, day: PlannedDay) -> None:
     Other controllers, such as evcc, are served these envelopes and take no part in the live
     clearing. The entry of a bus therefore includes its share of the substation's limits.
     """
-    path = envelope_path(settings.state_folder, day.run_id)
     limits_kw = {}
     for bus, envelope in day.envelopes.items():
         served = np.array(envelope)
@@ -109,5 +105,4 @@ def save_envelopes(settings: Settings, day: PlannedDay) -> None:
             )
         limits_kw[bus] = (day.base_kw * served).tolist()
         limits_kw[bus + LINES_SUFFIX] = (day.base_kw * np.array(envelope)).tolist()
-    path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
-    write_file(path, json.dumps(limits_kw), mode=PRIVATE_FILE)
+    settings.state.save(PLAN_ENVELOPES, limits_kw, day.run_id)

@@ -17,11 +17,11 @@ from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.day_files import NO_PLAN_FILE, read_forecast_errors
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
-from veilgrid.deploy.devices.site_signals import read_envelopes
 from veilgrid.deploy.service.billing.rules import sharing_rules
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import PLAN_ENVELOPES
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.folders import open_scenario
@@ -149,10 +149,11 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
         )
         power_max = deployment.member_power_max_kw / day.base_kw
         day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
-    if (limits_kw := read_envelopes(settings.state_folder, run_id)) is not None:
-        day.has_contributed_to_envelopes = True
-        day.envelopes = {
-            bus: Envelope(*limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus]) / day.base_kw)
-            for bus in limits_kw.keys() & day.sites.keys()
-        }
+    # A damaged file still records that the process has contributed.
+    day.has_contributed_to_envelopes = settings.state.exists(PLAN_ENVELOPES, run_id)
+    limits_kw = settings.state.load(PLAN_ENVELOPES, dict[str, list[list[float]]], run_id) or {}
+    day.envelopes = {
+        bus: Envelope(*np.array(limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus])) / day.base_kw)
+        for bus in limits_kw.keys() & day.sites.keys()
+    }
     return day
