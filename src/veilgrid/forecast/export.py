@@ -95,7 +95,9 @@ def forecast_day(
     """
     if hours is not None and not 0.0 < hours <= HOURS_MAX:
         raise InputError([Finding("--hours", f"is {hours:g}, but must be in (0, {HOURS_MAX}]")])
-    history = open_history(scenario, forecasts, days_ahead=HISTORY_DAYS + HOURS_MAX // 24)
+    history = open_history(
+        scenario, forecasts, days_ahead=HISTORY_DAYS + HOURS_MAX // 24, is_for_forecast=True
+    )
     latest = history.last_day + timedelta(1)
     first = latest if day is None else parse_date(day, "--day")
     if (first - latest).days >= HISTORY_DAYS:

@@ -14,7 +14,13 @@ from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError, ScenarioError
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
-from veilgrid.forecast.scenario_forecast import SeriesKey, measured_series, with_series
+from veilgrid.forecast.scenario_forecast import (
+    DEVICE_SERIES,
+    LOAD_SERIES,
+    SeriesKey,
+    measured_series,
+    with_series,
+)
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import may_be_input
@@ -25,6 +31,8 @@ from veilgrid.tables.reader import Diagnostics, format_names
 
 SHORT_HISTORY_DAYS = 7
 """A history of fewer days gets a warning."""
+SHORT_GAP_HOURS = 3.0
+"""A replay estimates a gap of up to this length."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,11 +47,14 @@ class History:
         Forecasts from other sources along the same time axis.
     files
         The name of the file that holds each measured series, if it was read from one.
+    readings_end
+        The interval after the last readings, if those of a dead sensor have been left out.
     """
 
     scenario: Scenario
     files: Mapping[SeriesKey, str] = field(default_factory=dict, repr=False)
     external: Mapping[SeriesKey, Floats] = field(default_factory=dict, repr=False)
+    readings_end: int = 0
 
     @property
     def first_day(self) -> date:
@@ -54,7 +65,7 @@ class History:
     def last_day(self) -> date:
         """The last whole day before the readings end."""
         is_complete = ~np.isnan(list(measured_series(self.scenario).values())).any(axis=0)
-        end = int(np.flatnonzero(is_complete).max(initial=-1)) + 1
+        end = self.readings_end or int(np.flatnonzero(is_complete).max(initial=-1)) + 1
         horizon = self.scenario.horizon
         days = (horizon.local_time(end).date() - self.first_day).days
         return self.first_day + timedelta(days - 1 - (horizon.days_later(0, days) > end))
@@ -152,11 +163,16 @@ def open_history(
     forecasts: str | Path | None = None,
     days_ahead: int = 0,
     own_buses: tuple[str, ...] | None = None,
+    *,
+    is_for_forecast: bool = False,
 ) -> History:
     """Read all days of a scenario folder, workbook or bundled scenario.
 
     ``forecasts`` is a folder of external forecasts. Prices are read for up to ``days_ahead`` days
     after the last reading. With ``own_buses``, only these buses need a load.
+
+    For a replay, short gaps are estimated, and a member has no load before its first reading or
+    after its last. With ``is_for_forecast`` these stay gaps, and so do the spans of dead sensors.
 
     Raises
     ------
@@ -181,11 +197,82 @@ def open_history(
         ]
         scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
     gaps = {key: mask for key, mask in recording.gaps.items() if key in series}
+    left_out = {key: mask for key, mask in recording.dead.items() if is_for_forecast}
+    is_complete = ~np.logical_or.reduce(
+        [np.zeros(scenario.horizon.interval_count, bool), *gaps.values()]
+    )
+    gaps |= {key: mask | gaps.get(key, mask) for key, mask in left_out.items()}
     for (table, bus), mask in list(gaps.items()):
         if table == "load_p_mw":  # A reactive load may be derived from the active one.
             gaps["load_q_mvar", bus] = mask | gaps.get(("load_q_mvar", bus), mask)
     marked = {key: np.where(mask, np.nan, series[key]) for key, mask in gaps.items()}
-    return History(scenario=with_series(scenario, marked), files=recording.files, external=external)
+    if not is_for_forecast:
+        warnings = [
+            *_zero_outside_membership(scenario, marked),
+            *_fill_short_gaps(scenario, marked),
+        ]
+        scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
+    return History(
+        scenario=with_series(scenario, marked),
+        files=recording.files,
+        external=external,
+        readings_end=int(np.flatnonzero(is_complete).max(initial=-1)) + 1 if left_out else 0,
+    )
+
+
+def _zero_outside_membership(scenario: Scenario, series: dict[SeriesKey, Floats]) -> list[Finding]:
+    """Let a member join with its first reading, and leave with its last if most others stay."""
+    horizon, warnings = scenario.horizon, []
+    per_day = MINUTES_PER_DAY // horizon.interval_minutes
+    spans = {
+        bus: (int(known[0]), int(known[-1]) + 1)
+        for (table, bus), values in series.items()
+        if table == "load_p_mw" and len(known := np.flatnonzero(~np.isnan(values)))
+    }
+    whole = int(scenario.load_p_mw.any(axis=1).sum()) - len(spans)
+    begins = [begin for begin, _ in spans.values()] + [0] * whole
+    ends = sorted([end for _, end in spans.values()] + [horizon.interval_count] * whole)
+    for bus, (begin, end) in spans.items():
+        absences = {}
+        if begin - min(begins) >= per_day:
+            absences[f"before {horizon.local_time(begin):%Y-%m-%d %H:%M}, when it joins"] = slice(
+                begin
+            )
+        if ends[(len(ends) - 1) // 2] - end >= per_day:
+            absences[f"after {horizon.local_time(end):%Y-%m-%d %H:%M}, when it leaves"] = slice(
+                end, None
+            )
+        keys = [(table, bus) for table in LOAD_SERIES]
+        keys += [(t, d.name) for d in scenario.devices if d.bus == bus for t in DEVICE_SERIES]
+        for when, span in absences.items():
+            for key in series.keys() & keys:
+                series[key][span] = np.nan_to_num(series[key][span])
+            advice = "add its readings if it was a member then"
+            warnings.append(
+                Finding(f"member {bus}", f"has no readings and so no load {when}", advice)
+            )
+    return warnings
+
+
+def _fill_short_gaps(scenario: Scenario, series: dict[SeriesKey, Floats]) -> list[Finding]:
+    """Estimate each short gap between readings from the readings before it."""
+    horizon, warnings = scenario.horizon, []
+    per_day = MINUTES_PER_DAY // horizon.interval_minutes
+    for (table, name), values in series.items():
+        readings, is_filled = values.copy(), np.zeros(len(values), bool)
+        edges = np.flatnonzero(np.diff(np.isnan(values), prepend=False, append=False))
+        for begin, end in edges.reshape(-1, 2).tolist():
+            if begin and end < len(values) and (end - begin) * horizon.hours <= SHORT_GAP_HOURS:
+                is_filled[begin:end] = True
+        for interval in np.flatnonzero(is_filled):
+            earlier = readings[interval::-per_day][: HISTORY_DAYS + 1]
+            is_known = ~np.isnan(earlier)
+            values[interval] = earlier[is_known].mean() if is_known.any() else values[interval - 1]
+        if is_filled.any() and table != "load_q_mvar":
+            problem = f"has no readings {describe_gaps(horizon, 0, is_filled)}"
+            subject = f"{table.partition('_')[0]} of {name}"
+            warnings.append(Finding(subject, f"{problem}; the mean of earlier days is used"))
+    return warnings
 
 
 def _read_files(path: Path) -> dict[str, bytes]:

@@ -6,6 +6,7 @@ options from its section of ``scenario.toml``; a part is a set of its rows with 
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Any, Final
 
 import numpy as np
@@ -153,7 +154,7 @@ class PartialScenario:
                 listed = layout.member_names(
                     RawTable(data_file.name, file, sheet, source, matcher, diagnostics)
                 )
-                names += [self._device_owner()] if listed is None else listed
+                names += [self.device_owner()] if listed is None else listed
         if not names:
             self.diagnostics.errors += diagnostics.errors
             problem = "names no member"
@@ -162,7 +163,8 @@ class PartialScenario:
             )
         return list(dict.fromkeys(names))
 
-    def _device_owner(self) -> str:
+    def device_owner(self) -> str:
+        """Return the member that owns all devices, or else ``home``."""
         table = replace(self, diagnostics=Diagnostics()).read_entity_table(
             "devices.csv", ("device", "bus", "kind")
         )
@@ -244,7 +246,7 @@ class PartialScenario:
             for column in prices
             if not schema.is_text(column)
         }
-        file_units["*"] = source.unit or self._series_unit(data_file, schema.entity_unit)
+        file_units["*"] = source.unit or self.series_unit(data_file, schema.entity_unit)
         schema = replace(
             schema, file_units={column: unit for column, unit in file_units.items() if unit}
         )
@@ -256,6 +258,12 @@ class PartialScenario:
             return []
         error_count = len(self.diagnostics.errors)
         raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.diagnostics)
+        raw_table.read_elsewhere = {
+            raw_table.find_column(entry)
+            for other in chain.from_iterable(self.sources.values())
+            if source.file and other.file == source.file
+            for entry in chain.from_iterable(other.columns.values())
+        }
         zone, parts = raw_table.zone(), layout.find_parts(raw_table, needed)
         if len(self.diagnostics.errors) > error_count:
             return []
@@ -293,7 +301,7 @@ class PartialScenario:
             table = replace(table, header=tuple(dict.fromkeys((*table.header, *series))))
         return table
 
-    def _series_unit(self, data_file: InputFile, unit: str) -> str:
+    def series_unit(self, data_file: InputFile, unit: str) -> str:
         """Return the unit of a file's numbers according to its name or the settings, if any."""
         if "/" in unit or not unit:
             return str(self.settings.get("price_unit", "")) if unit else ""

@@ -19,14 +19,21 @@ from veilgrid.errors import Finding, NightWithoutRows, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile, match_files
+from veilgrid.scenario.downloads.layout import FORECAST_FILE, LOAD_FILE
 from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart
 from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions
 from veilgrid.scenario.load import _read_tables, _start_draft
+from veilgrid.scenario.metered import convert_exports, warn_of_netting
+from veilgrid.scenario.meters.labels import role_of
+from veilgrid.scenario.meters.settings import SETTINGS_FILE as METER_SETTINGS_FILE
+from veilgrid.scenario.meters.settings import read_sections, settings_of
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import FORECAST_TO_RATING_MAX
+from veilgrid.scenario.recorded_series import Masks, find_faults, with_feed_in
 from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import parse_times, repeat_daily
+from veilgrid.tables.numbers import NO_READING
 from veilgrid.tables.reader import Diagnostics, Table, TableSchema, merge_repeated_findings
 from veilgrid.tables.units import format_power
 
@@ -42,14 +49,10 @@ _MINUTES_PER_DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
 _FORECAST_EXCESS_FACTOR: Final = 10.0
 """An external forecast that exceeds the highest reading by this factor gets a warning."""
-_NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
 _IRRELEVANT_WARNINGS: Final = re.compile(
     "holds only once|cuts the daily window|lie outside the|each holds until"
 )
 """Warnings of the reader that do not apply to a recording."""
-
-Gaps = dict[tuple[str, str], NDArray[np.bool_]]
-"""Masks of the intervals without a reading, keyed by table (``load_p_mw``) and column."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,13 +62,16 @@ class Recording:
     Attributes
     ----------
     gaps
-        The intervals without a reading, for the series that have any.
+        The intervals without a reading or with a glitch, for the series that have any.
+    dead
+        The intervals in which a sensor seems to have been dead. They keep their readings.
     files
         The name of the file that holds each measured series, by table and column.
     """
 
     scenario: Scenario
-    gaps: Gaps = field(default_factory=dict, repr=False)
+    gaps: Masks = field(default_factory=dict, repr=False)
+    dead: Masks = field(default_factory=dict, repr=False)
     files: Mapping[tuple[str, str], str] = field(default_factory=dict, repr=False)
 
 
@@ -113,7 +119,7 @@ class _ExtentProbe(PartialScenario):
 class _GapReader(PartialScenario):
     """A reader that takes missing rows and empty cells of measured series as gaps."""
 
-    gaps: Gaps = field(default_factory=dict)
+    gaps: Masks = field(default_factory=dict)
     series_files: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def _read_source(
@@ -171,29 +177,120 @@ class _GapReader(PartialScenario):
         return super().series_values(table, columns, check_value)
 
 
+@dataclass
+class _RecordingReader(_GapReader):
+    """A reader that also finds faulty readings, and sets the negative part of loads aside.
+
+    ``sections`` are those of ``meters.toml``.
+    """
+
+    sections: Sequence[Mapping[str, Any]] = ()
+    dead: Masks = field(default_factory=dict)
+    feed_in_mw: dict[str, Floats] = field(default_factory=dict)
+    headers: dict[tuple[str, str], str] = field(default_factory=dict)
+    _table: str = ""
+
+    def read_time_series(self, file: str, *arguments: Any, **options: Any) -> Table | None:
+        self._table = file
+        return super().read_time_series(file, *arguments, **options)
+
+    def series_values(
+        self,
+        table: Table,
+        columns: Sequence[str],
+        check_value: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
+    ) -> Floats | None:
+        file, self._table = self._table, ""  # The inherited method calls this one for some columns.
+        if file not in (LOAD_FILE, FORECAST_FILE) or self.horizon is None:
+            return super().series_values(table, columns, check_value)
+        rules = () if file == LOAD_FILE else (check_value,)
+        values = super().series_values(table, columns, *rules)
+        for name, row in zip(columns, () if values is None else values, strict=False):
+            key, parts = (
+                (file.removesuffix(".csv"), name),
+                self.summed_columns.get((table.file, name), []),
+            )
+            source = parts[0].table.file if parts else table.file
+            if len(parts) == 1:
+                self.headers[key] = parts[0].table.original_headers.get(parts[0].name, "")
+            if settings_of(self.sections, source).outliers != "keep":
+                self._mark_faults(key, row, source, self.horizon)
+            if file == LOAD_FILE and (row < 0.0).any():
+                self.feed_in_mw[name] = (-row).clip(min=0.0)
+                row.clip(min=0.0, out=row)
+        return values
+
+    def _mark_faults(
+        self, key: tuple[str, str], row: Floats, source: str, horizon: Horizon
+    ) -> None:
+        is_gap = self.gaps.get(key, np.zeros(len(row), bool))
+        is_glitch, is_dead = find_faults(
+            np.where(is_gap, np.nan, row),
+            horizon,
+            source,
+            lambda interval: self.cell_location(f"{key[0]}.csv", interval, key[1]),
+            self.diagnostics,
+            is_plant=key[0] == "available_mw" or not (row > 0.0).any(),
+        )
+        if is_glitch.any():
+            row[is_glitch], self.gaps[key] = 0.0, is_gap | is_glitch
+        if is_dead.any():
+            self.dead[key] = is_dead
+
+    def warn_of_netting(self, fields: Mapping[str, Any]) -> None:
+        """Warn where the settings make a meter's import a load and its export a plant."""
+        names, hours = [bus.name for bus in fields["network"].buses], fields["horizon"].hours
+        for device in fields["devices"]:
+            keys = ("load_p_mw", str(device.bus)), ("available_mw", device.name)
+            if [role_of(self.headers.get(key, "")) for key in keys] in (
+                ["import", "export"],
+                ["consumption", "export"],
+            ):
+                drawn, fed_in = fields["load_p_mw"][names.index(device.bus)], device.available_mw
+                where = f"the meter of {device.bus}"
+                warn_of_netting(where, 1e3 * hours * drawn, 1e3 * hours * fed_in, self.diagnostics)
+
+
 def read_recording(
     files: Mapping[str, bytes], days_ahead: int = 0, own_buses: tuple[str, ...] | None = None
 ) -> Recording:
     """Read a scenario from the first to the last row of its measured tables.
 
-    Prices are read for up to ``days_ahead`` further days, as far as the tariff has them. With
-    ``own_buses``, only these buses need a load.
+    Meter exports among them go through the meter reader. Prices are read for up to
+    ``days_ahead`` further days, as far as the tariff has them. With ``own_buses``, only these buses
+    need a load.
 
     Raises
     ------
     ScenarioError
         If the scenario is invalid. Missing rows and empty cells of measured series are not errors.
     """
-    probe = _ExtentProbe(**_fields(_start_draft(files, own_buses, best_effort=True)))
+    draft = _start_draft(files, own_buses, best_effort=True)
+    metered = convert_exports(draft, files)
+    probe = _ExtentProbe(**_fields(metered.apply(draft)))
     _read_tables(probe)
-    reader = _GapReader(**_fields(_start_draft(files, own_buses, best_effort=True)))
+    draft = metered.apply(_start_draft(files, own_buses, best_effort=True))
+    reader = _RecordingReader(**_fields(draft))
+    if METER_SETTINGS_FILE in files:
+        settings = InputFile(METER_SETTINGS_FILE, files[METER_SETTINGS_FILE])
+        reader.sections = read_sections(settings, reader.diagnostics)
     if reader.horizon is not None:
         has_interval_count = "interval_count" in reader.settings
         reader.horizon = _whole_horizon(
             reader.horizon, probe.extents, days_ahead, has_interval_count
         )
     scenario_fields = _read_tables(reader)
-    if scenario_fields is None:
+    if scenario_fields is not None:
+        reader.warn_of_netting(scenario_fields)
+        scenario_fields = with_feed_in(
+            scenario_fields,
+            reader.feed_in_mw,
+            metered.net_members,
+            (reader.gaps, reader.dead),
+            lambda interval, name: reader.cell_location(LOAD_FILE, interval, name),
+            reader.diagnostics,
+        )
+    if scenario_fields is None or reader.diagnostics.errors:
         raise ScenarioError(merge_repeated_findings(reader.diagnostics.errors))
     warnings = [
         warning
@@ -201,7 +298,9 @@ def read_recording(
         if not _IRRELEVANT_WARNINGS.search(warning.problem)
     ]
     scenario = Scenario(**scenario_fields, remarks=tuple(merge_repeated_findings(warnings)))
-    return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
+    return Recording(
+        scenario=scenario, gaps=reader.gaps, dead=reader.dead, files=reader.series_files
+    )
 
 
 def read_forecast_tables(
@@ -345,7 +444,7 @@ def _mark_gaps(column: AlignedColumn) -> NDArray[np.bool_]:
         return np.zeros(0, bool)
     is_empty = np.isnan(table.numbers(column.name))
     texts = {table.rows[position].cells[column.name] for position in np.flatnonzero(is_empty)}
-    if blanks := {text: "0" for text in texts if _NO_READING.fullmatch(text)}:
+    if blanks := {text: "0" for text in texts if NO_READING.fullmatch(text)}:
         table.rows[0].cells.replace_texts(column.name, blanks)
     if alignment.overlap is None:
         return np.asarray(is_empty[alignment.rows].any(axis=1))

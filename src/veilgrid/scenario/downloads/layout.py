@@ -497,7 +497,7 @@ def _are_cumulative(
 def _report_unused(
     raw_table: RawTable, labels: Mapping[int, str], selected_positions: Iterable[int]
 ) -> None:
-    used = set(selected_positions)
+    used = {*selected_positions, *raw_table.read_elsewhere}
     unused = [label for position, label in labels.items() if position not in used]
     unused = [label for label in unused if not headers.IDENTIFIER.search(split_words(label))]
     if unused:

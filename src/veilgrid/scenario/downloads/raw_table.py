@@ -39,6 +39,8 @@ class RawTable:
         The positions of the columns that identify the member or device of a row.
     ignored
         The positions of the columns that the settings exclude, or that only select rows.
+    read_elsewhere
+        The positions of the columns that other sections of the settings read.
     time_columns
         The columns that hold the dates and times.
     """
@@ -55,6 +57,7 @@ class RawTable:
         self.file, self.table, self.separator = file, table, sheet.separator
         self.source, self.matcher, self.diagnostics = source, matcher, diagnostics
         self.key_columns: set[int] = set()
+        self.read_elsewhere: set[int | None] = set()
         self._locate_header(sheet.rows)
         ignored = [self.require_column(label, "ignore") for label in source.ignore]
         self.ignored = {position for position in ignored if position is not None}

@@ -84,6 +84,7 @@ class Assembler:
             directions=tuple(flows),
             aliases=tuple(alias for alias in dict.fromkeys(aliases) if alias not in ("", name)),
             owner=labels[0].owner,
+            is_named=any(label.name not in ("", label.identifier) for label in labels),
             generation_kwh=np.abs(generation.kwh) if generation else None,
             load_kwh=load.kwh if load and is_load_known else None,
             files=tuple(dict.fromkeys(channel.file for channel in channels)),

@@ -90,11 +90,11 @@ class _Candidate:
 
 
 def unit_of_file(file: InputFile) -> str:
-    """Return the unit that a file's name contains, or else the one that its caller gave it."""
+    """Return the unit that its caller gave a file, or else the one that its name contains."""
     name = re.sub(r"(?i)(?<![\d_.-])[ _-]?\d{1,3}([.,]\d)? ?kw\b", "", file.name.rpartition("/")[2])
     parts = re.split(r"[\W_]+", name)[1:]
     units = {meter_unit(part) for part in parts if part != "W"} - {""}
-    return units.pop() if len(units) == 1 else meter_unit(file.unit)
+    return meter_unit(file.unit) or (units.pop() if len(units) == 1 else "")
 
 
 class TableReader:
@@ -329,6 +329,7 @@ class TableReader:
             not own.is_register and not own.is_power and not _never_falls(own.values)
             for own in chosen
         )
+        has_intervals &= not self._context.options.allows_mixed_registers
         for own in chosen:
             if own.register is None or own.label.is_register:
                 continue
@@ -418,17 +419,25 @@ class TableReader:
             else:  # After a restart, the reading is the energy since midnight.
                 is_first = (kwh < 0) & (walls[:-1] % DAY == 0)
                 kwh[is_first] = values[1:][is_first]
+        is_restart = (kwh < 0) & (kind != "net")
         if kind != "net":
+            # A register that has just restarted from zero shows at least what has passed since.
+            after = own.values[known[1:]]
+            is_from_zero = is_restart & (after > 0) & (after <= np.nanmax(kwh, initial=0.0))
+            problem = "is lower than the reading before it; the register is taken to restart from 0"
+            self._warn(own, known[1:][is_from_zero], problem)
             problem = "is lower than the reading before it, so the energy in between is missing"
-            self._warn(own, known[1:][kwh < 0], problem, "was the meter replaced or restarted?")
-            kwh[kwh < 0] = np.nan
+            advice = "was the meter replaced?"
+            self._warn(own, known[1:][is_restart & ~is_from_zero], problem, advice)
+            kwh[is_restart] = np.where(is_from_zero, after, np.nan)[is_restart]
             kwh *= -1.0 if np.nanmax(own.values) <= 0 else 1.0
         if own.register and not own.label.is_register:
             problem = "is read as a meter register, and its differences are used"
             advice = f"otherwise {advise(self._grid.file, 'cumulative = false')}"
             self._diagnostics.add_warning(self._grid.location(own.position), problem, advice)
         own = replace(own, label=replace(own.label, is_register=True))
-        return self._channel(own, axis.rows[known[1:]], (instants[:-1], instants[1:]), kwh)
+        channel = self._channel(own, axis.rows[known[1:]], (instants[:-1], instants[1:]), kwh)
+        return replace(channel, is_estimated=channel.is_estimated | is_restart)
 
     def _warn(
         self, own: _Candidate, indices: NDArray[np.int64], problem: str, advice: str = ""

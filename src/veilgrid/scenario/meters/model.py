@@ -48,6 +48,8 @@ class MeterOptions:
         A meter whose readings are longer is rejected.
     allows_gaps
         True if the files need not cover the period, and may cover different spans.
+    allows_mixed_registers
+        True if a column that looks like a register is one even among columns of interval values.
     """
 
     unit: str = ""
@@ -59,6 +61,7 @@ class MeterOptions:
     power_max_kw: float = float("inf")
     minutes_max: int = 60
     allows_gaps: bool = False
+    allows_mixed_registers: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,6 +76,8 @@ class Meter:
         Its other names, such as the metering point if it is named after its file.
     owner
         The name of the customer, if the file states one.
+    is_named
+        False for the export of one meter, which is named after its file or its metering point.
     import_kwh, export_kwh
         The energy drawn and fed in. Neither is negative, and both are NaN in a missing interval.
     quality
@@ -96,6 +101,7 @@ class Meter:
     directions: tuple[str, ...] = ("net",)
     aliases: tuple[str, ...] = ()
     owner: str = ""
+    is_named: bool = True
     generation_kwh: Floats | None = field(default=None, repr=False)
     load_kwh: Floats | None = field(default=None, repr=False)
     files: tuple[str, ...] = ()

@@ -9,6 +9,7 @@ import numpy as np
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.meters import period
 from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
 from veilgrid.scenario.meters.axis import Context
@@ -103,6 +104,8 @@ def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | 
     if options.direction not in ("", *DIRECTIONS):
         advice = f"choose one of {', '.join(DIRECTIONS)}"
         diagnostics.add_error("--direction", f"is {options.direction!r}", advice)
+    if options.zone.startswith(("UTC+", "UTC-")) and (offset := parse_zone(options.zone)):
+        return offset
     try:
         return ZoneInfo(options.zone) if options.zone else None
     except (ZoneInfoNotFoundError, ValueError, OSError):

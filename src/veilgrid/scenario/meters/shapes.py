@@ -74,7 +74,7 @@ def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
     data = decompress(file.name, file.data, own)
     sheets: list[Sheet] = []
     if data is not None:
-        _reject_unsupported(file.name, data)
+        reject_unsupported(file.name, data)
         if is_workbook(data) or is_legacy_workbook(data):
             sheets = read_sheets(file.name, data, own)
         elif sheet := read_sheet(file.name, data, _MATCHER, own, allows_json=True):
@@ -85,7 +85,8 @@ def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
     return sheets
 
 
-def _reject_unsupported(file: str, data: bytes) -> None:
+def reject_unsupported(file: str, data: bytes) -> None:
+    """Raise an :class:`InputError` that names the format if it is XML, EDIFACT or an archive."""
     advice = "download the readings as CSV or as a workbook"
     if is_workbook(data) and zipfile.is_zipfile(stream := io.BytesIO(data)):
         try:

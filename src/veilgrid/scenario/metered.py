@@ -1,0 +1,253 @@
+"""Pass the meter exports among a scenario's measured tables through the meter reader.
+
+A prepared table, with interval values under the names of members or devices, needs no conversion.
+Any other file is replaced by such a table, in which a member's column is its net demand.
+"""
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.errors import InputError, ScenarioError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.downloads.layout import FORECAST_FILE, LOAD_FILE
+from veilgrid.scenario.downloads.sources import SourceOptions
+from veilgrid.scenario.meters.labels import parse_label, split_unit
+from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.meters.settings import SETTINGS_FILE
+from veilgrid.scenario.meters.shapes import Grid, read_grids, reject_unsupported
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import csv_text
+from veilgrid.tables.workbook import is_legacy_workbook, is_workbook
+
+_HEAD_BYTES: Final = 1 << 16
+
+
+@dataclass
+class MeteredTables:
+    """The replacements of a scenario's meter exports.
+
+    Attributes
+    ----------
+    replacements
+        The new source and file, by table and by the index of the source.
+    net_members
+        The members whose column is what their meter saw, after their own generation.
+    """
+
+    replacements: dict[tuple[str, int], tuple[SourceOptions, InputFile]] = field(
+        default_factory=dict
+    )
+    net_members: set[str] = field(default_factory=set)
+    diagnostics: Diagnostics = field(default_factory=Diagnostics)
+
+    def apply(self, draft: PartialScenario) -> PartialScenario:
+        """Let a draft read the replacements, and return it."""
+        for (table, index), (source, file) in self.replacements.items():
+            key = f"{table} source {index}"
+            draft.sources.setdefault(table, [SourceOptions()])[index] = replace(source, file=key)
+            draft.downloads[key] = file
+        draft.diagnostics.warnings += self.diagnostics.warnings
+        return draft
+
+
+def convert_exports(draft: PartialScenario, files: Mapping[str, bytes]) -> MeteredTables:
+    """Read the files of loads and generation that are not prepared tables.
+
+    Raises
+    ------
+    ScenarioError
+        If a file in a layout or format that only the meter reader knows cannot be read.
+    """
+    tables = MeteredTables()
+    settings = [InputFile(name, files[name]) for name in files if name == SETTINGS_FILE]
+    for table in (LOAD_FILE, FORECAST_FILE) if draft.horizon else ():
+        for index, source in enumerate(draft.sources.get(table, [SourceOptions()])):
+            file = draft.downloads.get(source.file) if source.file else draft.files.get(table)
+            if (
+                file is None
+                or source.where
+                or source.value
+                or source.time
+                or source.date
+                or source.end
+            ):
+                continue
+            file = replace(file, unit=draft.series_unit(file, "MW"))
+            try:
+                if converted := _Converter(draft, table, source, file, settings).convert(tables):
+                    tables.replacements[table, index] = converted
+            except InputError as error:
+                raise ScenarioError(error.findings) from None
+    return tables
+
+
+def series_csv(horizon: Horizon, series: Mapping[str, Floats], unit: str = "") -> str:
+    """Return series as a table with local times, and with empty cells for NaN."""
+    times = [time.isoformat(timespec="minutes") for time in horizon.local_times()]
+    columns = [
+        ["" if np.isnan(value) else value for value in (values.round(9) + 0.0).tolist()]
+        for values in series.values()
+    ]
+    header = [f"{name} [{unit}]" if unit else name for name in series]
+    return csv_text(["time", *header], zip(times, *columns, strict=True))
+
+
+def warn_of_netting(
+    where: str, drawn_kwh: Floats, fed_in_kwh: Floats, diagnostics: Diagnostics
+) -> None:
+    """Warn that a scenario has one net demand in each interval, if that loses energy."""
+    netted_kwh = float(np.nansum(np.minimum(drawn_kwh, fed_in_kwh)))
+    if netted_kwh >= 0.05:
+        problem = (
+            f"has import and export in the same intervals; {netted_kwh:.1f} kWh of each are "
+            f"netted, {100 * netted_kwh / np.nansum(fed_in_kwh):.0f} % of the export"
+        )
+        advice = "costs are therefore lower than on the supplier's bill; shorter intervals net less"
+        diagnostics.add_warning(where, problem, advice)
+
+
+@dataclass(frozen=True, slots=True)
+class _Converter:
+    """The conversion of one source of a table. ``settings`` holds ``meters.toml``, if any."""
+
+    draft: PartialScenario
+    table: str
+    source: SourceOptions
+    file: InputFile
+    settings: list[InputFile]
+
+    def convert(self, tables: MeteredTables) -> tuple[SourceOptions, InputFile] | None:
+        """Return the replacement; ``None`` if the reader of prepared tables is to read the file."""
+        reject_unsupported(self.file.name, self.file.data)
+        grid, diagnostics = self._first_rows(), Diagnostics()
+        headers = self._mapped_headers(grid) if grid else None
+        if grid is None or headers is None or self._is_prepared_power(grid):
+            return None
+        try:
+            data = self._read(headers, diagnostics)
+        except InputError:
+            if grid.layout.signature and not headers and self.table == LOAD_FILE:
+                raise
+            return None
+        meters = list(data.meters.values())
+        has_registers = any("register" in meter.reading for meter in meters)
+        is_plain = all(meter.is_named and meter.directions == ("net",) for meter in meters)
+        if not has_registers and (is_plain or headers or self.table != LOAD_FILE):
+            return None
+        tables.diagnostics.warnings += diagnostics.warnings
+        if headers or self.table != LOAD_FILE:
+            series = {
+                meter.name if headers or meter.is_named else "value": meter.net_kwh
+                for meter in meters
+            }
+        else:
+            series = {}
+            for meter, line in zip(meters, data.describe(), strict=True):
+                name = self._member_of(meter, data)
+                tables.diagnostics.add_warning(
+                    self.file.name, f"is read as {name}{line.removeprefix(meter.name)}"
+                )
+                series[name] = self._load_of(meter, name, tables)
+        columns = {
+            name: [
+                f"{'-' * entry.startswith('-')}{split_unit(headers[entry]).text} [kWh]"
+                for entry in entries
+            ]
+            for name, entries in self.source.columns.items()
+        }
+        source = SourceOptions(
+            time="time", columns=columns, cumulative=False, missing=self.source.missing
+        )
+        return source, InputFile(self.file.name, series_csv(data.horizon, series, "kWh").encode())
+
+    def _first_rows(self) -> Grid | None:
+        data = self.file.data
+        if not (is_workbook(data) or is_legacy_workbook(data) or data[:1] in b"\x1f\xff\xfe[{"):
+            data = data[: data.find(b"\n", _HEAD_BYTES) + 1 or None]
+        with suppress(InputError):
+            return read_grids(replace(self.file, data=data), Diagnostics())[0]
+        return None
+
+    def _is_prepared_power(self, grid: Grid) -> bool:
+        """Return whether the headers are plain names, and the unit rules registers out."""
+        labels = [parse_label(header, grid.layout) for header in grid.header]
+        units = {self.source.unit or label.unit or self.file.unit for label in labels[1:]}
+        is_plain = all(label.name and not label.role for label in labels[1:])
+        return is_plain and not grid.units and all(unit.casefold().endswith("w") for unit in units)
+
+    def _mapped_headers(self, grid: Grid) -> dict[str, str] | None:
+        """Return the header that each entry of ``columns`` names; None if one names none."""
+        headers = {}
+        for entry in (entry for entries in self.source.columns.values() for entry in entries):
+            key = fold_name(entry)
+            matches = [header for header in grid.header if fold_name(header) == key]
+            matches = matches or [h for h in grid.header if fold_name(h).startswith(key)]
+            if len(matches) != 1 or not split_unit(matches[0]).text:
+                return None
+            headers[entry] = matches[0]
+        return headers
+
+    def _read(self, headers: Mapping[str, str], diagnostics: Diagnostics) -> MeterData:
+        source, horizon = self.source, self.draft.horizon
+        keys = {"unit": source.unit, "time_zone": source.time_zone, "ignore": list(source.ignore)}
+        lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items() if value]
+        if source.cumulative is not None:
+            lines.append(f"cumulative = {json.dumps(source.cumulative)}")
+        if headers:
+            entries = ", ".join(f'{json.dumps(header)} = "net"' for header in {*headers.values()})
+            lines.append(f"columns = {{ {entries} }}")
+        section = InputFile(SETTINGS_FILE, "\n".join(["[[meter]]", *lines]).encode())
+        options = MeterOptions(
+            zone=(horizon.time_zone or f"UTC{horizon.start[-6:]}") if horizon else "",
+            direction="net",
+            names=[split_unit(header).text for header in headers.values()],
+            only_names=True,
+            minutes_max=720,
+            allows_gaps=True,
+            allows_mixed_registers=True,
+        )
+        return read_meters([self.file, section, *self.settings], options, diagnostics)
+
+    def _member_of(self, meter: Meter, data: MeterData) -> str:
+        """Name the member of an export: after its file if the table has several sources."""
+        if meter.is_named or len(data.meters) > 1:
+            return meter.name
+        sources = self.draft.sources.get(LOAD_FILE, [self.source])
+        if sum(not source.columns for source in sources) > 1:
+            return meter.name
+        draft = replace(self.draft, diagnostics=Diagnostics())
+        buses = draft.read_entity_table("buses.csv", ("bus", "kind"))
+        if buses is None:
+            return draft.device_owner()
+        mapped = {name for source in sources for name in source.columns}
+        names = [row.cells["bus"] for row in buses.rows if row.cells["kind"] != "slack"]
+        names = [n for n in names if n not in mapped and n in (draft.own_buses or names)]
+        customers = [row.cells["bus"] for row in buses.rows if row.cells["kind"] == "customer"]
+        names = [name for name in names if name in customers] or names
+        return names[0] if len(names) == 1 else meter.name
+
+    def _load_of(self, meter: Meter, name: str, tables: MeteredTables) -> Floats:
+        """Return the total consumption of a member with a plant of its own, or the net demand."""
+        draft = replace(self.draft, diagnostics=Diagnostics())
+        devices = draft.read_entity_table("devices.csv", ("device", "bus", "kind"))
+        has_plant = any(
+            fold_name(row.cells["bus"]) == fold_name(name)
+            and row.cells["kind"] in ("pv", "wind", "solar")
+            for row in (devices.rows if devices else ())
+        )
+        if has_plant and meter.load_kwh is not None:
+            return meter.load_kwh
+        warn_of_netting(self.file.name, meter.import_kwh, meter.export_kwh, tables.diagnostics)
+        if "export" in meter.directions or np.nansum(meter.export_kwh):
+            tables.net_members.add(name)
+        return meter.net_kwh
