@@ -1,4 +1,4 @@
-"""``veilgrid new``: write a small example scenario folder for the user to edit.
+"""``veilgrid new``: write a scenario folder, either an example or one from meter files.
 
 A *scenario* is a set of tables that describe a network, its devices and the prices of one day.
 """
@@ -6,29 +6,68 @@ A *scenario* is a set of tables that describe a network, its devices and the pri
 import json
 from datetime import date, datetime, timedelta
 from pathlib import Path
+from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 import click
 
+from veilgrid.cli.console import escape_controls
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import save_files
+from veilgrid.scenario.from_meters import community_of
+from veilgrid.scenario.meters.model import DIRECTIONS, MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.settings import toml_line
 from veilgrid.scenario.templates import TEMPLATES, render_template
-from veilgrid.tables.diagnostics import suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.reader import parse_quantity
 
 _EXAMPLES = """\b
 Examples:
   veilgrid new street my-street
   veilgrid run my-street
+  veilgrid new community ours --meters downloads --battery "10 kWh"
+  veilgrid backtest ours --out report
 """
+_COMMUNITY = "community"
+_DEFAULT_ZONE = "Europe/Berlin"
+_DEFAULT_PRICES = {"buy": "30 ct/kWh", "sell": "8 ct/kWh"}
 
 
 @click.command(epilog=_EXAMPLES)
-@click.argument("kind", type=click.Choice(list(TEMPLATES)))
+@click.argument("kind", type=click.Choice([*TEMPLATES, _COMMUNITY]))
 @click.argument("folder", type=click.Path(path_type=Path))
 @click.option("--day", help="Day to plan, e.g. 2026-05-04. Default: tomorrow.")
 @click.option(
-    "--time-zone", default="Europe/Berlin", show_default=True, help="Time zone of the scenario."
+    "--time-zone", default=_DEFAULT_ZONE, show_default=True, help="Time zone of the scenario."
+)
+@click.option(
+    "--meters",
+    multiple=True,
+    type=click.Path(exists=True, path_type=Path),
+    help="For a community: a meter file, or a folder of them. May be repeated.",
+)
+@click.option("--unit", default="", help="Unit of the meter files that do not state theirs.")
+@click.option(
+    "--direction",
+    type=click.Choice(DIRECTIONS),
+    help="Direction of the meter files that do not state theirs.",
+)
+@click.option("--buy", metavar="PRICE", help='Price of energy from the grid. Default: "30 ct/kWh".')
+@click.option("--sell", metavar="PRICE", help='Price of feed-in. Default: "8 ct/kWh".')
+@click.option(
+    "--tariff",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Table of the grid's buy and sell prices, in place of fixed prices.",
+)
+@click.option("--currency", help="Currency of the prices. Default: EUR.")
+@click.option(
+    "--battery",
+    multiple=True,
+    metavar="[MEMBER=]CAPACITY",
+    help='Add a battery, such as "anna=10 kWh"; without a name, one for each member that feeds in.',
 )
 @click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -39,14 +78,25 @@ def new(
     time_zone: str,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
+    **community: Any,
 ) -> None:
-    """Write a small example scenario into the new FOLDER, to be edited by hand.
+    """Write a scenario into the new FOLDER: a small example to edit, or one from meter files.
 
     A building has four members and needs no network data, which also suits a community whose
     cables are unknown. A street has six homes behind a low-voltage transformer, and a feeder has
     five sites at 20 kV. All tables are in kW and local times.
+
+    A community is made from the meter exports of its members, for veilgrid backtest.
     """
     planned_day = _parse_day(day, time_zone)
+    if kind == _COMMUNITY:
+        if day is not None:
+            raise InputError([Finding("--day", "does not apply: the meter files give the days")])
+        _new_community(folder, time_zone, as_json=as_json, **community)
+        return
+    if given := [f"--{option}" for option, value in community.items() if value]:
+        advice = f"write veilgrid new {_COMMUNITY} {folder}"
+        raise InputError([Finding(", ".join(given), f"does not apply to a {kind}", advice)])
     name = folder.absolute().name
     texts = render_template(
         TEMPLATES[kind],
@@ -65,6 +115,60 @@ def new(
         return
     click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {planned_day}")
     click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
+
+
+def _new_community(
+    folder: Path,
+    zone: str,
+    *,
+    as_json: bool,
+    meters: tuple[Path, ...],
+    unit: str,
+    direction: str | None,
+    battery: tuple[str, ...],
+    tariff: Path | None,
+    currency: str | None,
+    **prices: str | None,
+) -> None:
+    """Write the scenario of a community, and print what was understood of its meters."""
+    if not meters:
+        raise InputError([Finding("--meters", "is missing", "name the folder of meter files")])
+    diagnostics = Diagnostics()
+    options = MeterOptions(unit=unit, zone=zone, direction=direction or "", allows_gaps=True)
+    data = read_meters(meters, options, diagnostics)
+    community = community_of(data, battery, diagnostics)
+    files = {name: text.encode() for name, text in community.files.items()}
+    section = {key: price for key, price in prices.items() if price}
+    if tariff is not None:
+        section["file"] = "tariff" + "".join(tariff.suffixes[-1:])
+        files[section["file"]] = tariff.read_bytes()
+    for key in () if tariff else [key for key in _DEFAULT_PRICES if key not in section]:
+        section[key] = _DEFAULT_PRICES[key]
+        problem = f"is not given, so {section[key]} is assumed"
+        diagnostics.add_warning(f"--{key}", problem, f"correct it in {folder}/scenario.toml")
+    for key, price in prices.items():
+        if price and getattr(parse_quantity(price)[1], "kind", "") != "price":
+            advice = f'give a price with its unit, such as "{_DEFAULT_PRICES[key]}"'
+            raise InputError([Finding(f"--{key}", f"is {price!r}", advice)])
+    settings = community.settings(folder.absolute().name, currency or "EUR")
+    lines = [settings, "[tariff]", *(toml_line(*entry) for entry in section.items()), ""]
+    files["scenario.toml"] = "\n".join(lines).encode()
+    Scenario.from_files(files)  # This validates the files before they are written.
+    target = save_files(files, folder)
+    warnings, horizon = print_warnings(diagnostics.warnings), community.horizon
+    first, last = (f"{horizon.local_time(t):%Y-%m-%d}" for t in (0, horizon.interval_count - 1))
+    if as_json:
+        result = {"scenario": str(target), "kind": _COMMUNITY, "day": first, "last_day": last}
+        details = {"meters": data.summary(), "batteries_kwh": community.batteries_kwh}
+        click.echo(json.dumps(result | details | {"warnings": warnings}))
+        return
+    for line in data.describe():
+        click.echo(escape_controls(line))
+    click.echo(
+        f"{target}: a community from {first} to {last}; members: {len(community.members)}, "
+        f"added batteries: {len(community.batteries_kwh)}"
+    )
+    click.echo(f"next: veilgrid backtest {folder} --out {folder}-report")
 
 
 def _parse_day(text: str | None, time_zone: str) -> date:

@@ -8,7 +8,8 @@ import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Final
+from operator import itemgetter
+from typing import Any, Final
 
 import numpy as np
 
@@ -24,11 +25,13 @@ from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.scenario.meters.shapes import Grid, read_grids, reject_unsupported
 from veilgrid.scenario.partial import PartialScenario
+from veilgrid.tables.aliases import DEVICE_SYNONYMS
 from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import csv_text
+from veilgrid.tables.reader import Table, csv_text
 from veilgrid.tables.workbook import is_legacy_workbook, is_workbook
 
+_PLANT_KINDS: Final = ("pv", "wind", *DEVICE_SYNONYMS["pv"], *DEVICE_SYNONYMS["wind"])
 _HEAD_BYTES: Final = 1 << 16
 
 
@@ -125,6 +128,7 @@ class _Converter:
     source: SourceOptions
     file: InputFile
     settings: list[InputFile]
+    _tables: dict[str, Table | None] = field(default_factory=dict)
 
     def convert(self, tables: MeteredTables) -> tuple[SourceOptions, InputFile] | None:
         """Return the replacement; ``None`` if the reader of prepared tables is to read the file."""
@@ -141,7 +145,7 @@ class _Converter:
             return None
         meters = list(data.meters.values())
         has_registers = any("register" in meter.reading for meter in meters)
-        is_plain = all(meter.is_named and meter.directions == ("net",) for meter in meters)
+        is_plain = all(map(self._is_plain, meters))
         if not has_registers and (is_plain or headers or self.table != LOAD_FILE):
             return None
         tables.diagnostics.warnings += diagnostics.warnings
@@ -169,6 +173,21 @@ class _Converter:
             time="time", columns=columns, cumulative=False, missing=self.source.missing
         )
         return source, InputFile(self.file.name, series_csv(data.horizon, series, "kWh").encode())
+
+    def _is_plain(self, meter: Meter) -> bool:
+        """Return whether a meter is one column of a prepared table, named after its member."""
+        if split_unit(meter.locations[1]).text in self._cells_of("buses.csv", "bus"):
+            return True
+        is_split = "export" in meter.directions or meter.generation_kwh is not None
+        return meter.is_named and not is_split
+
+    def _cells_of(self, table: str, *columns: str) -> list[Any]:
+        """Return the cell, or the tuple of cells, of each row of the table of buses or devices."""
+        if table not in self._tables:
+            draft = replace(self.draft, diagnostics=Diagnostics())
+            self._tables[table] = draft.read_entity_table(table, ("bus", "kind"))
+        rows = self._tables[table]
+        return [itemgetter(*columns)(row.cells) for row in rows.rows] if rows else []
 
     def _first_rows(self) -> Grid | None:
         data = self.file.data
@@ -225,25 +244,19 @@ class _Converter:
         sources = self.draft.sources.get(LOAD_FILE, [self.source])
         if sum(not source.columns for source in sources) > 1:
             return meter.name
-        draft = replace(self.draft, diagnostics=Diagnostics())
-        buses = draft.read_entity_table("buses.csv", ("bus", "kind"))
-        if buses is None:
-            return draft.device_owner()
+        kinds = dict(self._cells_of("buses.csv", "bus", "kind"))
+        if not kinds:
+            return self.draft.device_owner()
         mapped = {name for source in sources for name in source.columns}
-        names = [row.cells["bus"] for row in buses.rows if row.cells["kind"] != "slack"]
-        names = [n for n in names if n not in mapped and n in (draft.own_buses or names)]
-        customers = [row.cells["bus"] for row in buses.rows if row.cells["kind"] == "customer"]
-        names = [name for name in names if name in customers] or names
+        names = [name for name in self.draft.own_buses or kinds if name not in mapped]
+        names = [name for name in names if kinds.get(name) == "customer"]
         return names[0] if len(names) == 1 else meter.name
 
     def _load_of(self, meter: Meter, name: str, tables: MeteredTables) -> Floats:
         """Return the total consumption of a member with a plant of its own, or the net demand."""
-        draft = replace(self.draft, diagnostics=Diagnostics())
-        devices = draft.read_entity_table("devices.csv", ("device", "bus", "kind"))
         has_plant = any(
-            fold_name(row.cells["bus"]) == fold_name(name)
-            and row.cells["kind"] in ("pv", "wind", "solar")
-            for row in (devices.rows if devices else ())
+            fold_name(bus) == fold_name(name) and kind.replace("_", " ") in _PLANT_KINDS
+            for bus, kind in self._cells_of("devices.csv", "bus", "kind")
         )
         if has_plant and meter.load_kwh is not None:
             return meter.load_kwh

@@ -32,6 +32,10 @@ SPREADSHEET_ERROR: Final = re.compile(
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 _LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
+_NOT_PLAIN: Final = re.compile(r"[^\n !#-&(-~]")
+"""Quotes, apostrophes and everything but printable ASCII."""
+_PLAIN_CHARACTERS_MAX: Final = 2**23
+"""Longer texts are parsed cell by cell, so that equal cells share their memory."""
 CHUNK_BYTES: Final = 2**20
 NumberedRow = tuple[int, list[str]]
 """A row's one-based number in the file, and its cells."""
@@ -60,7 +64,9 @@ class NormalisedCells(dict[str, str]):
     """A cache of normalised cells, so that equal cells share their memory."""
 
     def __missing__(self, text: str) -> str:
-        cell = self[text] = unescape_formula(normalise_text(text))
+        is_plain = text.isascii() and text[:1].isdigit() and text.isprintable()
+        is_plain = is_plain and "  " not in text and text[-1] != " "
+        cell = self[text] = text if is_plain else unescape_formula(normalise_text(text))
         return cell
 
 
@@ -152,6 +158,12 @@ def _rows(
     cache, previous_line = NormalisedCells(), 0
     while True:
         first = previous_line + 1
+        if previous_line == HEADER_SEARCH_ROWS and (rest := _plain_rest(text, separator)):
+            blank = separator * COLUMN_COUNT_MAX
+            for number, line in enumerate(rest, first):
+                if not blank.startswith(line):
+                    yield number, line.split(separator)
+            return
         try:
             cells = next(lines)
         except StopIteration:
@@ -168,6 +180,20 @@ def _rows(
         normalised = [cache[cell] for cell in cells]
         if any(normalised):
             yield first, normalised
+
+
+def _plain_rest(text: str, separator: str) -> list[str]:
+    """Return the lines after the first rows if they only need to be split, as most do."""
+    if len(text) > _PLAIN_CHARACTERS_MAX:
+        return []
+    rest = text[sum(map(len, islice(_lines(text), HEADER_SEARCH_ROWS))) :].replace("\r\n", "\n")
+    spaced = ("  ", f" {separator}", f"{separator} ", " \n", "\n ")
+    if _NOT_PLAIN.search(rest.replace(separator, "")) or any(
+        mark in f"\n{rest}\n" for mark in spaced
+    ):
+        return []
+    lines = rest.split("\n")
+    return lines if max(map(len, lines)) < COLUMN_COUNT_MAX else []
 
 
 def _explain_csv_error(error: str) -> tuple[str, str]:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.billing.readings import check_plausible, raise_errors, read_readings, readings_file
+from veilgrid.billing.readings import raise_errors
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, VeilgridError
@@ -31,6 +31,8 @@ from veilgrid.plan.settlement import MICRO, deviation_payment
 from veilgrid.scenario.discovery import match_files
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.for_date import READINGS_FILE, is_readings_file
+from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated_findings
 
@@ -136,7 +138,6 @@ def _read_meters(
     file = match_files(files, (READINGS_FILE,), diagnostics).get(READINGS_FILE)
     if file is None:
         raise InputError(diagnostics.errors or [Finding(READINGS_FILE, "is missing")])
-    file = readings_file(file.name, file.data, file.unit)
     horizon, names = scenario.horizon, [entry["site"] for entry in plan]
     powers_mw = {
         entry["site"]: np.abs(
@@ -149,20 +150,25 @@ def _read_meters(
     }
     customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
     metered = [name for name in names if name in customers or powers_mw[name].any()]
-    readings = read_readings(
-        file, names, horizon, diagnostics, required=metered, default_unit="MW", estimates_gaps=False
-    )
-    for name, values in readings.net_kwh.items():
-        if len(gaps := np.flatnonzero(np.isnan(values))):
-            diagnostics.add_error(
-                readings.cell_location(gaps[0], name),
-                "has no reading" + format_more_rows(len(gaps) - 1),
-            )
     peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
-    limit_kw = _PLAUSIBLE_FACTOR * peak_kw
-    check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, diagnostics)
+    options = MeterOptions(
+        default_unit="MW",
+        direction="net",
+        names=names,
+        only_names=True,
+        power_max_kw=_PLAUSIBLE_FACTOR * peak_kw,
+        estimates_gaps=False,
+    )
+    data = read_meters(file, options, diagnostics, horizon=horizon)
+    meters = {name: meter for name in names if (meter := data.find(name))}
+    for name in [name for name in metered if name not in meters]:
+        diagnostics.add_error(file.name, f"has no column {name}", "add its net demand")
+    for meter in meters.values():
+        if len(gaps := np.flatnonzero(np.isnan(meter.net_kwh))):
+            problem = "has no reading" + format_more_rows(len(gaps) - 1)
+            diagnostics.add_error(meter.location(int(gaps[0])), problem)
     raise_errors(diagnostics)
-    return {name: kwh / horizon.hours / 1000 for name, kwh in readings.net_kwh.items()}
+    return {name: meter.net_kwh / horizon.hours / 1000 for name, meter in meters.items()}
 
 
 def settle_day(

@@ -109,7 +109,8 @@ class Assembler:
         """Reject impossible readings, drop glitches, and apply the rule for empty cells."""
         channel, hours = series.channel, self.horizon.hours
         power_kw, limit_kw = series.kwh / hours, self.options.power_max_kw
-        is_glitch = faults.find_glitches(power_kw) & (channel.settings.outliers != "keep")
+        drops_outliers = self.options.estimates_gaps and channel.settings.outliers != "keep"
+        is_glitch = faults.find_glitches(power_kw) & drops_outliers
         too_large = np.flatnonzero(
             (np.abs(power_kw) > limit_kw) & ~(is_glitch & channel.label.is_register)
         )

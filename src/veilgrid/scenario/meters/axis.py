@@ -38,6 +38,7 @@ from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_na
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
+EMPTY_ROW_ADVICE: Final = "; a row with a time and empty cells is estimated"
 _ONE_ROW_ADVICE: Final = "give every interval exactly one row"
 _DEFAULT_STEP: Final = 15.0
 _RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
@@ -380,7 +381,7 @@ class RowTimes:
             format_instant(t, axis.zone) for t in np.arange(begin, end, axis.step)[:10_000]
         )
         problem = f"is followed by a gap, missing: {absent}"
-        advice += "; a row with a time and empty cells is estimated"
+        advice += EMPTY_ROW_ADVICE * self._context.options.estimates_gaps
         return Fault(begin, f"{self._grid.file} row {line}", problem, advice, end)
 
     def _single_step(self) -> float:

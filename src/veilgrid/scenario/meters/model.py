@@ -48,6 +48,8 @@ class MeterOptions:
         A meter whose readings are longer is rejected.
     allows_gaps
         True if the files need not cover the period, and may cover different spans.
+    estimates_gaps
+        False if the caller needs every reading as it is. No glitch is then left out.
     allows_mixed_registers
         True if a column that looks like a register is one even among columns of interval values.
     """
@@ -62,6 +64,7 @@ class MeterOptions:
     minutes_max: int = 60
     allows_gaps: bool = False
     allows_mixed_registers: bool = False
+    estimates_gaps: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)

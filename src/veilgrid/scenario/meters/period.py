@@ -9,7 +9,13 @@ import numpy as np
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.meters.axis import ZONE_ADVICE, Context, too_long, zone_of_offsets
+from veilgrid.scenario.meters.axis import (
+    EMPTY_ROW_ADVICE,
+    ZONE_ADVICE,
+    Context,
+    too_long,
+    zone_of_offsets,
+)
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.model import Meter, Quality
 from veilgrid.scenario.meters.settings import advise
@@ -139,7 +145,9 @@ def _midnight(day: date, zone: tzinfo) -> float:
     return datetime.combine(day, time(), zone).timestamp() / 60
 
 
-def check_coverage(channels: Sequence[Channel], horizon: Horizon, source: str) -> list[Finding]:
+def check_coverage(
+    channels: Sequence[Channel], horizon: Horizon, source: str, *, estimates_gaps: bool
+) -> list[Finding]:
     """Report the beginning or the end of the period if no file reaches it."""
     start, step = horizon.local_time(0).timestamp() / 60, horizon.interval_minutes
     first, last = _span(channels)
@@ -150,7 +158,9 @@ def check_coverage(channels: Sequence[Channel], horizon: Horizon, source: str) -
     names = format_names(format_instant(instant, horizon.zone) for instant in absent[:10_000])
     present = horizon.interval_count - len(absent)
     problem = f"{present} of {horizon.interval_count} intervals are present, missing: {names}"
-    advice = "add the readings of the whole period; a row with a time and empty cells is estimated"
+    advice = "add the readings of the whole period" + EMPTY_ROW_ADVICE * estimates_gaps
+    if any(channel.label.is_register for channel in channels):
+        advice = "cumulative meter readings need one at the start and one at the end of the period"
     if not horizon.time_zone and not is_midnight(first, horizon.zone):
         advice += f"; {ZONE_ADVICE}"
     return [Finding(source, problem, advice)]

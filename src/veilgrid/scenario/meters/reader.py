@@ -66,7 +66,9 @@ def read_meters(
         horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)
     _report_faults(context, horizon)
     if not options.allows_gaps and not own.errors:
-        own.errors += period.check_coverage(channels, horizon, source)
+        own.errors += period.check_coverage(
+            channels, horizon, source, estimates_gaps=options.estimates_gaps
+        )
     _raise_errors(own)
     del channels
     assembler = Assembler(horizon, options, own)
@@ -78,7 +80,8 @@ def read_meters(
     if not (context.horizon or is_decided):
         own.errors += period.check_gaps(list(meters.values()), horizon, source)
     _raise_errors(own)
-    warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
+    if context.horizon is None:  # A caller that knows the period also knows the sizes to expect.
+        warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
     diagnostics.warnings += merge_repeated_findings(own.warnings)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)

@@ -1,0 +1,177 @@
+"""Make the scenario of a community from the readings of its meters.
+
+Each meter becomes a member. Its import is the member's load, and its export is a plant that cannot
+be controlled, so that the scenario has exactly the metered net demand.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.metered import series_csv, warn_of_netting
+from veilgrid.scenario.meters.assembly import SUBSTATION
+from veilgrid.scenario.meters.gaps import estimate_gaps
+from veilgrid.scenario.meters.model import Meter, MeterData, Quality
+from veilgrid.scenario.recorded_series import feed_in_device
+from veilgrid.scenario.settings import toml_line
+from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
+from veilgrid.tables.reader import csv_text, parse_quantity
+from veilgrid.tables.units import conversion_factor, unit_of
+
+BATTERY_HOURS: Final = 2.0
+"""An added battery charges and discharges fully in this time."""
+BATTERY_EFFICIENCY: Final = 0.95
+"""Its efficiency in each direction."""
+_STEP_MIN: Final = 15
+_DAYS_MIN: Final = 2
+_DEVICE_COLUMNS: Final = (
+    *("device", "bus", "kind", "curtailable", "energy_max_kwh"),
+    *("charge_max_kw", "discharge_max_kw", "charge_efficiency", "discharge_efficiency"),
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Community:
+    """The tables of a community, without its tariff.
+
+    Attributes
+    ----------
+    horizon
+        The whole days that all meters cover.
+    batteries_kwh
+        The capacity of each member's added battery.
+    """
+
+    horizon: Horizon
+    members: tuple[str, ...]
+    batteries_kwh: Mapping[str, float]
+    files: Mapping[str, str]
+
+    def settings(self, name: str, currency: str) -> str:
+        """Return the general keys of ``scenario.toml``."""
+        values = {
+            "name": name,
+            "currency": currency,
+            "start": self.horizon.start,
+            "time_zone": self.horizon.time_zone,
+            "interval_minutes": self.horizon.interval_minutes,
+        }
+        return "".join(f"{toml_line(key, value)}\n" for key, value in values.items() if value)
+
+
+def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnostics) -> Community:
+    """Return the tables of the meters' community; ``batteries`` are texts such as ``anna=5 kWh``.
+
+    Raises
+    ------
+    InputError
+        If the meters have too few days in common, or a battery is invalid.
+    """
+    meters = [m for m in data.meters.values() if m.has_readings and m.name.casefold() != SUBSTATION]
+    if others := data.meters.keys() - {meter.name for meter in meters}:
+        problem = f"{format_names(sorted(others))} has no readings of a member and is left out"
+        diagnostics.add_warning(data.source, problem)
+    first, end = _common_days(meters, data, diagnostics)
+    step = data.horizon.interval_minutes
+    factor = math.lcm(step, _STEP_MIN) // step if step < _STEP_MIN else 1
+    start = data.horizon.local_time(first).isoformat()
+    fine = replace(data.horizon, start=start, interval_count=end - first)
+    horizon = replace(fine, interval_minutes=step * factor, interval_count=(end - first) // factor)
+
+    def complete(kwh: Floats) -> Floats:
+        filled = estimate_gaps(kwh, np.ones(len(kwh), bool), data.horizon)
+        return np.asarray(filled[first:end].reshape(-1, factor).sum(axis=1))
+
+    loads, plants = {}, {}
+    for meter in meters:
+        if count := int((meter.quality[first:end] == Quality.MISSING).sum()):
+            problem = f"has no readings in {count} intervals; its means at those times are used"
+            diagnostics.add_warning(meter.location(), problem)
+        loads[meter.name], fed_in = complete(meter.import_kwh), complete(meter.export_kwh)
+        warn_of_netting(meter.name, loads[meter.name], fed_in, diagnostics)
+        plants |= {meter.name: fed_in} if fed_in.any() else {}
+    if not plants:
+        advice = "add the files of the producers, or say which files are feed-in"
+        diagnostics.add_warning(data.source, "no meter feeds in, so little can be shared", advice)
+    sizes = _battery_sizes(batteries, data, list(loads), list(plants))
+    devices: list[Sequence[object]] = [
+        (feed_in_device(m), m, "pv", "false", *[""] * 5) for m in plants
+    ]
+    devices += [
+        (
+            f"{m} battery",
+            m,
+            "battery",
+            "",
+            kwh,
+            *[kwh / BATTERY_HOURS] * 2,
+            *[BATTERY_EFFICIENCY] * 2,
+        )
+        for m, kwh in sizes.items()
+    ]
+    files = {
+        "buses.csv": csv_text(("bus", "kind"), [(name, "customer") for name in loads]),
+        "devices.csv": csv_text(_DEVICE_COLUMNS, devices),
+        "load_p_kwh.csv": series_csv(horizon, loads),
+    }
+    if plants:
+        series = {feed_in_device(member): kwh for member, kwh in plants.items()}
+        files["available_kwh.csv"] = series_csv(horizon, series)
+    return Community(horizon=horizon, members=tuple(loads), batteries_kwh=sizes, files=files)
+
+
+def _common_days(
+    meters: Sequence[Meter], data: MeterData, diagnostics: Diagnostics
+) -> tuple[int, int]:
+    """Return the first interval and the end of the whole days that all meters cover."""
+    if not meters:
+        raise InputError([Finding(data.source, "has no readings of any member")])
+    horizon = data.horizon
+    known = {meter.name: np.flatnonzero(meter.quality != Quality.MISSING) for meter in meters}
+    late, early = max(known, key=lambda m: known[m][0]), min(known, key=lambda m: known[m][-1])
+    begin, end = int(known[late][0]), int(known[early][-1]) + 1
+    midnights = [t for t in range(begin, end + 1) if f"{horizon.local_time(t):%H:%M}" == "00:00"]
+    limits = (
+        f"{late} begins on {horizon.local_time(begin):%Y-%m-%d} and {early} ends on "
+        f"{horizon.local_time(end - 1):%Y-%m-%d}"
+    )
+    advice = "download the same period for every meter, or leave out the shortest file"
+    if len(midnights) <= _DAYS_MIN:
+        problem = f"fewer than {_DAYS_MIN} whole days are covered by all meters: {limits}"
+        raise InputError([Finding(data.source, problem, advice)])
+    if (horizon.interval_count - (end - begin)) * horizon.hours >= 24:
+        problem = f"only the {len(midnights) - 1} days that all meters cover are used: {limits}"
+        diagnostics.add_warning(data.source, problem, advice)
+    return midnights[0], midnights[-1]
+
+
+def _battery_sizes(
+    texts: Sequence[str], data: MeterData, members: list[str], producers: list[str]
+) -> dict[str, float]:
+    """Parse ``MEMBER=CAPACITY``. A capacity alone applies to every member that feeds in."""
+    sizes, errors, kwh = {}, [], unit_of("kWh")
+    for text in sorted(texts, key=lambda text: "=" in text):
+        name, _, capacity = (piece.strip() for piece in text.rpartition("="))
+        size, unit = parse_quantity(capacity)
+        factor = conversion_factor(unit, kwh) if unit and kwh else 1
+        meter = data.find(name) if name else None
+        if factor is None or not 0 < size < math.inf:
+            advice = 'give a capacity, such as "10 kWh" or "anna=10 kWh"'
+            errors.append(Finding("--battery", f"is {text!r}", advice))
+        elif name and (meter is None or meter.name not in members):
+            advice = suggest_name(name, members) or f"the members are {format_names(members)}"
+            errors.append(Finding("--battery", f"names {name}, which is not a member", advice))
+        elif not (name or producers):
+            problem = "applies to the members that feed in, but there are none"
+            errors.append(Finding("--battery", problem, f'name one: "{members[0]}={capacity}"'))
+        else:
+            sizes |= dict.fromkeys([meter.name] if meter else producers, size * float(factor))
+    if errors:
+        raise InputError(errors)
+    return sizes

@@ -1,0 +1,429 @@
+"""The meter reader: each layout and each kind of fault, against the series that made the file."""
+
+import gzip
+import zipfile
+from datetime import date
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from veilgrid.errors import InputError
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters.model import MeterOptions, Quality
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.tables.diagnostics import Diagnostics
+
+ZONE = "Europe/Vienna"
+POINT = "AT0030000000000000000000000012345"
+HOURS = pd.date_range("2026-06-01", periods=24 * 6, freq="h", tz=ZONE)
+_random = np.random.default_rng(47)
+ANNA, BEN, CAFE = (_random.uniform(0.1, size, len(HOURS)).round(3) for size in (0.9, 0.7, 3))
+SUN = (4 * np.sin(np.pi * (HOURS.hour.to_numpy() - 5.5) / 14).clip(min=0)).round(3)
+SUN = (SUN * _random.uniform(0.5, 1, len(HOURS))).round(3)
+
+
+def table(times=HOURS, **columns):
+    frame = pd.DataFrame({name.replace("_", " "): cells for name, cells in columns.items()}, times)
+    return frame.to_csv(index_label="time")
+
+
+def community(**changes):
+    return table(**{"anna": ANNA, "ben": BEN, "cafe": CAFE, "school": -SUN} | changes)
+
+
+def lines(form, times=HOURS):
+    """Format a row for each hour: ``t`` and ``end`` are its edges, ``i`` and ``e`` its energies."""
+    hour = pd.Timedelta(hours=1)
+    rows = zip(times, ANNA, SUN, strict=False)
+    return "".join(
+        form.format(t=t, end=t + hour, i=i, e=e, w=round(1e3 * i)) + "\n" for t, i, e in rows
+    )
+
+
+def read(text, name="readings_kwh.csv", settings="", warnings=None, **options):
+    texts = text if isinstance(text, dict) else {name: text}
+    texts = texts | ({"meters.toml": f"[[meter]]\n{settings}"} if settings else {})
+    files = [InputFile(n, t if isinstance(t, bytes) else t.encode()) for n, t in texts.items()]
+    diagnostics = Diagnostics()
+    data = read_meters(files, MeterOptions(**options), diagnostics)
+    if warnings is not None:
+        warnings += map(str, diagnostics.warnings)
+    return data
+
+
+def assert_energy(meter, drawn=0.0, fed_in=0.0):
+    np.testing.assert_allclose(meter.import_kwh, drawn, atol=1e-9)
+    np.testing.assert_allclose(meter.export_kwh, fed_in, atol=1e-9)
+
+
+def assert_community(data, school="school"):
+    assert list(data.meters) == ["anna", "ben", "cafe", school]
+    assert (data.horizon.start, data.horizon.interval_count) == (HOURS[0].isoformat(), len(HOURS))
+    for meter, drawn in zip(data.meters.values(), (ANNA, BEN, CAFE, 0), strict=True):
+        assert_energy(meter, drawn, SUN * (meter.name == school))
+
+
+def renamed(header):
+    return community().replace("school", header, 1)
+
+
+def registers(values, start=12_000):
+    return (start + np.cumsum([0, *values])).round(3)
+
+
+EDGES = pd.date_range(HOURS[0], periods=len(HOURS) + 1, freq="h")
+LONG = pd.DataFrame({"anna": ANNA, "ben": BEN, "cafe": CAFE, "school": -SUN}, HOURS)
+LONG = LONG.rename_axis(index="time", columns="member").stack().rename("value").reset_index()
+TABLES = {
+    "net": community(),
+    "import and export": table(anna_import=ANNA, ben_Bezug=BEN, cafe=CAFE, school_export=SUN),
+    "feed-in in German": table(anna=ANNA, ben=BEN, cafe=CAFE, Einspeisung_school=SUN),
+    "negative export": renamed("school feed-in"),
+    "long form": LONG.to_csv(index=False),
+    "long form by member": LONG.sort_values(["member", "time"]).to_csv(index=False, sep=";"),
+    "unit column": table(
+        anna=1e3 * ANNA, ben=1e3 * BEN, cafe=1e3 * CAFE, school=-1e3 * SUN, unit="Wh"
+    ),
+    "unit in words": renamed("school in kWh"),
+    "end times": table(EDGES[1:], anna=ANNA, ben=BEN, cafe=CAFE, school=-SUN, unit="kWh"),
+    "empty comment": community(comment=""),
+    "temperature": community(outside_temperature=ANNA + 20),
+    "main meter": community(grid=ANNA + BEN + CAFE - SUN),
+    "main meter with losses": community(Hauptzähler=1.02 * (ANNA + BEN + CAFE - SUN)),
+    "row of totals": community() + "Total,1,2,3,4\n",
+    "latest first": "time,anna,ben,cafe,school\n" + "\n".join(community().splitlines()[:0:-1]),
+    "registers": table(
+        EDGES,
+        anna_import=registers(ANNA),
+        ben_import=registers(BEN, 0),
+        cafe_import=registers(CAFE),
+        school_export=registers(SUN),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", TABLES)
+def test_every_form_of_a_table_gives_the_same_meters(kind):
+    assert_community(read(TABLES[kind]))
+
+
+@pytest.mark.parametrize("name", ["PV 5 kWp", "PV 5 kW", "Gas station", "flat 7", "Solar Club"])
+def test_a_name_is_not_taken_for_a_unit_or_a_quantity(name):
+    assert_community(read(renamed(name)), name)
+
+
+def test_both_directions_in_one_interval_are_kept_apart():
+    data = read(table(anna_import=ANNA, anna_export=SUN))
+    assert_energy(data.meters["anna"], ANNA, SUN)
+    assert data.describe() == [
+        f"anna: import and export in kWh, 2026-06-01 00:00 to 2026-06-07 00:00, "
+        f"{ANNA.sum():.1f} kWh drawn, {SUN.sum():.1f} kWh fed in"
+    ]
+
+
+def by_day(form, values):
+    days = zip(HOURS[::24], values.reshape(-1, 24), strict=True)
+    return "".join(form.format(t=t, cells=",".join(map(str, row))) + "\n" for t, row in days)
+
+
+def nem12_channel(channel, values):
+    days = by_day("300,{t:%Y%m%d},{cells},A,,,,", values)
+    return f"200,NMI1,E1B1,{channel},,,1,KWH,60,\n{days}"
+
+
+EXPORTS = {
+    "end of reading": ("Messzeitpunkt;Verbrauch (kWh);\n" + lines("{end:%d.%m.%Y %R};{i};"), False),
+    "community columns": (
+        "Messzeitpunkt;Verbrauch (kWh);Restnetzbezug (kWh);Eigendeckung (kWh)\n"
+        + lines("{end:%d.%m.%Y %R};{i};0.01;{e}"),
+        False,
+    ),
+    "unit in every row": (
+        f"Ende Ablesezeitraum;Messintervall;Einheit;Haus - {POINT} - Verbrauch [kWh]\n"
+        + lines("{end:%FT%R%z};H;KWH;{i}"),
+        False,
+    ),
+    "direction above the header": (
+        f"ZP-Nummer;{POINT}\nBeginn;01.06.2026\nEnergierichtung;Netzbezug\nDatum;Zeit;kWh;Status\n"
+        + lines("{t:%d.%m.%Y;%T};{i};gültig"),
+        False,
+    ),
+    "a row for each register": (
+        "Van datum;Van tijdstip;EAN;Meter;Metertype;Register;Volume;Eenheid\n"
+        + lines(
+            '{t:%d-%m-%Y;%T};="541448820000000001";1S;x;Afname Dag;{i};kWh\n'
+            '{t:%d-%m-%Y;%T};="541448820000000001";1S;x;Injectie Dag;{e};kWh'
+        ),
+        True,
+    ),
+    "OBIS codes": (
+        "time;code;value [kWh]\n" + lines("{t:%F %R};1-1:1.8.0;{i}\n{t:%F %R};1-1:2.8.0;{e}"),
+        True,
+    ),
+    "tariff registers": (
+        "time,Import T1 kWh,Import T2 kWh,Export kWh,Gas,L1 max W\n"
+        + "".join(
+            f"{t:%F %R},{i},55.5,{e},3,900\n"
+            for t, i, e in zip(EDGES, registers(ANNA), registers(SUN), strict=True)
+        ),
+        True,
+    ),
+    "load curve in watts": (
+        "Identifiant PRM;Date de debut;Grandeur metier;Unite\n00000000000001;01/06/2026;"
+        "Consommation;W\nHorodate;Valeur\n" + lines("{end:%FT%T%z};{w}"),
+        False,
+    ),
+    "a row for each day": (
+        "day,"
+        + ",".join(f"{h:02}:00-{h + 1:02}:00" for h in range(24))
+        + "\n"
+        + by_day("{t:%F},{cells}", ANNA),
+        False,
+    ),
+    "a column for each hour": (
+        "entity_id,type,unit,"
+        + ",".join(f"{t:%FT%T}Z" for t in HOURS.tz_convert("UTC"))
+        + "\n"
+        + "".join(
+            f"sensor.x,{kind},kWh,{','.join(map(str, values))}\n"
+            for kind, values in (
+                ("grid_consumption", ANNA),
+                ("grid_return", SUN),
+                ("battery_in", BEN),
+            )
+        ),
+        True,
+    ),
+    "daily sums beside the hours": (
+        "kWh;;;kWh;;\nDATE_FROM;DATE_TO;VALUE;DATE_FROM;DATE_TO;VALUE\n"
+        + "01.06.2026 00:00;01.06.2026 23:59;9".join(
+            ["", lines(";{t:%d.%m.%Y %R};{end:%d.%m.%Y %R};{i}").replace("\n;", "\n;;;")]
+        ),
+        False,
+    ),
+    "compressed": (gzip.compress(("time,usage\n" + lines("{t:%F %R},{i}")).encode()), False),
+}
+
+
+@pytest.mark.parametrize("kind", EXPORTS)
+def test_exports_are_read_unedited(kind):
+    text, has_export = EXPORTS[kind]
+    data = read(text, "anna_kwh.csv", zone=ZONE)
+    assert (list(data.meters), data.horizon.start) == (["anna"], HOURS[0].isoformat())
+    assert_energy(data.meters["anna"], ANNA, SUN * has_export)
+
+
+def test_nem12_is_in_the_time_of_its_market():
+    data = read(
+        nem12_channel("E1", ANNA) + nem12_channel("B1", SUN) + "400,1,2,S14,,\n900\n", "a.csv"
+    )
+    assert data.horizon.start == "2026-06-01T00:00:00+10:00"
+    assert_energy(data.meters["a"], ANNA, SUN)
+    assert np.flatnonzero(data.meters["a"].quality).tolist() == [120, 121]
+
+
+def test_the_eda_workbook_gives_metered_energy_owners_and_quality(tmp_path):
+    plant = POINT[:-1] + "6"
+    codes = ["Gesamtverbrauch lt. Messung [KWH]", "", "Eigendeckung gemeinschaftliche Erzeugung"]
+    rows = [
+        ["MeteringpointID", POINT, "MM", POINT, plant, "TOTAL"],
+        ["Name", "Anna", "", "Anna", "Anna", ""],
+        ["Energy direction", "CONSUMPTION", "", "CONSUMPTION", "GENERATION", ""],
+        ["Period start", *["01.06.2026 00:00:00"] * 5],
+        ["Metercode", *codes, *["Gesamte gemeinschaftliche Erzeugung [KWH]"] * 2],
+        ["Spaltensumme", 1, "L3", 2, 3, 3],
+    ]
+    for index, time in enumerate(HOURS):
+        fed_in, flag = SUN[index] if index > 47 else None, "L3" if index == 5 else "L1"
+        rows.append([f"{time:%d.%m.%Y %T}", ANNA[index], flag, 0.01, fed_in, fed_in])
+    with pd.ExcelWriter(tmp_path / "report.xlsx") as book:
+        pd.DataFrame([["Übersicht", 1]]).to_excel(book, sheet_name="Übersicht")
+        pd.DataFrame(rows).to_excel(book, sheet_name="Energiedaten", header=False, index=False)
+    data = read_meters(tmp_path, MeterOptions(), Diagnostics())
+    assert (list(data.meters), data.horizon.time_zone) == ([POINT, plant], ZONE)
+    assert_energy(data.meters[POINT], ANNA)
+    assert_energy(data.meters[plant], 0, SUN * (np.arange(len(SUN)) > 47))
+    assert data.meters[plant].owner == "Anna"
+    assert np.flatnonzero(data.meters[POINT].quality).tolist() == [5]
+
+
+def test_a_folder_joins_the_files_of_each_meter(tmp_path):
+    files = {
+        "anna_2026-05.csv": table(HOURS[:80], import_kWh=ANNA[:80]),
+        "anna_2026-06.csv": table(HOURS[72:], import_kWh=ANNA[72:]),
+        "ben/export.csv": table(Verbrauch_kWh=BEN),
+        "cafe_kwh.csv": table(HOURS.insert(0, HOURS[0] - pd.Timedelta(days=2)), value=[9, *CAFE]),
+        "school_export_kwh.csv": table(value=SUN),
+        "school_import_kwh.csv": table(value=0 * SUN),
+        "tariff.csv": "buy,sell\n1,1\n",
+    }
+    (tmp_path / "ben").mkdir()
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    with pytest.raises(InputError, match=r"different periods.*--from and --to"):
+        read_meters(tmp_path, MeterOptions(), Diagnostics())
+    days = {"first_day": date(2026, 6, 1), "last_day": date(2026, 6, 6)}
+    assert_community(read_meters(tmp_path, MeterOptions(), Diagnostics(), **days))
+    (tmp_path / "anna_2026-06.csv").write_text(table(HOURS[72:], import_kWh=BEN[72:]))
+    with pytest.raises(InputError, match="another reading of the same meter"):
+        read_meters(tmp_path, MeterOptions(), Diagnostics(), **days)
+
+
+@pytest.mark.parametrize("day", ["2026-03-28", "2026-10-24"])
+@pytest.mark.parametrize("form", ["start", "end", "end in the old time", "numbered", "no zone"])
+def test_clock_changes_keep_every_interval(day, form):
+    start = pd.Timestamp(day, tz=ZONE)
+    times = pd.date_range(start, start + pd.DateOffset(days=3), freq="h", inclusive="left")
+    if form == "numbered":
+        numbers = pd.Series(1, times).groupby(times.date).cumsum()
+        rows = zip(times, numbers, ANNA, strict=False)
+        text = "Fecha;Hora;Consumo\n" + "".join(f"{t:%d/%m/%Y};{n};{i}\n" for t, n, i in rows)
+    elif form == "end in the old time":
+        text = "end,import\n" + lines("{end:%F %R},{i}", times.tz_localize(None))
+    else:
+        edge = "end" if form == "end" else "t"
+        text = f"{form.replace('no zone', 'time')},import\n" + lines(
+            f"{{{edge}:%F %R}},{{i}}", times
+        )
+    data = read(text, "anna_kwh.csv", zone=ZONE * (form != "no zone"))
+    assert data.horizon.start == start.isoformat()
+    assert_energy(data.meters["anna"], ANNA[: len(times)])
+
+
+def test_times_in_utc_need_the_local_zone():
+    text = table(HOURS.tz_convert("UTC"), anna=ANNA, ben=BEN, cafe=CAFE, school=-SUN)
+    for variant in (text, text.replace("+00:00", "").replace("time", "time (UTC)")):
+        assert_community(read(variant, zone=ZONE))
+        with pytest.raises(InputError, match="--zone"):
+            read(variant)
+
+
+@pytest.mark.parametrize("are_ends", [False, True])
+def test_an_hourly_meter_among_quarter_hours_is_spread(are_ends):
+    quarters = pd.date_range(HOURS[0], periods=4 * len(HOURS) + 1, freq="15min")
+    hourly = np.full(4 * len(HOURS), np.nan)
+    hourly[3 * are_ends :: 4], warnings = BEN, []
+    text = table(quarters[1:] if are_ends else quarters[:-1], anna=ANNA.repeat(4), ben=hourly)
+    ben = read(text, warnings=warnings).meters["ben"]
+    assert_energy(ben, BEN.repeat(4) / 4)
+    assert (ben.quality == Quality.ESTIMATED).all()
+    assert "column ben: covers 60 minutes" in warnings[-1]
+
+
+def with_value(values, index, value):
+    changed = np.array(values, float)
+    changed[index] = value
+    return changed
+
+
+DAILY = ANNA.reshape(-1, 24).cumsum(axis=1).round(3).ravel()
+REGISTERS = {
+    "daily total that includes its row": (HOURS, DAILY, []),
+    "daily total at the ends": (EDGES, [0, *DAILY], []),
+    "new meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 0)[1:]], [70]),
+    "used meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 500)[1:]], [70]),
+    "higher meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 5e4)[1:]], [70]),
+    "dropout": (EDGES, with_value(registers(ANNA), slice(70, 75), 0), [*range(69, 75)]),
+    "spike": (EDGES, with_value(registers(ANNA), 70, 99_999), [69, 70]),
+    "stall": (
+        EDGES,
+        with_value(registers(ANNA), slice(70, 90), registers(ANNA)[69]),
+        [*range(69, 90)],
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", REGISTERS)
+def test_a_faulty_register_affects_only_the_intervals_that_are_marked(kind):
+    times, values, marked = REGISTERS[kind]
+    meter = read(table(times, consumption=values), "a_kwh.csv", power_max_kw=1000).meters["a"]
+    assert np.flatnonzero(meter.quality).tolist() == marked
+    np.testing.assert_allclose(np.delete(meter.import_kwh, marked), np.delete(ANNA, marked))
+    if kind not in ("used meter", "higher meter"):
+        assert meter.import_kwh.sum() == pytest.approx(ANNA.sum())
+
+
+def test_a_glitch_is_left_out_but_a_charger_is_not():
+    text, warnings = community(anna=with_value(ANNA, 30, 812.4), ben=with_value(BEN, 9, 22)), []
+    meters = read(text, warnings=warnings).meters
+    assert np.flatnonzero(meters["anna"].quality == Quality.MISSING).tolist() == [30]
+    assert (meters["ben"].import_kwh[9], len(warnings)) == (22, 1)
+    assert "row 32, column anna: is 812.4 kWh" in warnings[0]
+    assert read(text, settings='outliers = "keep"').meters["anna"].import_kwh[30] == 812.4
+
+
+@pytest.mark.parametrize("level", [0.0, 0.25])
+def test_a_dead_sensor_is_marked_but_an_idle_charger_is_not(level):
+    charger, warnings = 11.0 * np.isin(np.arange(len(HOURS)), [18, 19, 42, 66, 67]), []
+    text = community(anna=with_value(ANNA, slice(96, None), level), ben=charger)
+    meters = read(text, warnings=warnings).meters
+    assert (meters["anna"].quality == Quality.SUSPECT * (np.arange(len(HOURS)) >= 96)).all()
+    assert len(warnings) == 1
+    assert "row 98, column anna" in warnings[0]
+
+
+def test_a_direction_without_a_reading_does_not_lose_the_other():
+    late = with_value(SUN, slice(48), np.nan)
+    meter = read(table(anna_import=ANNA, anna_export=late)).meters["anna"]
+    assert_energy(meter, ANNA, np.nan_to_num(late))
+
+
+UNCLEAR = {
+    "positive feed-in": (
+        community(school=SUN),
+        "like feed-in",
+        'columns = { "school" = "export" }',
+    ),
+    "unmarked export": (table(value=SUN), "--direction", 'direction = "export"'),
+    "generation": (table(production=SUN), "only a part", 'direction = "export"'),
+    "sum of the others": (community(Z1=ANNA + BEN + CAFE - SUN), "is the sum", 'ignore = ["Z1"]'),
+    "size or unit": (renamed("school 5 kW"), r"in kW, or in kWh", 'unit = "kWh"'),
+    "two candidates": (
+        table(usage=BEN, consumption=ANNA, export=SUN),
+        "several",
+        'ignore = ["usage"]',
+    ),
+    "missing row": (
+        community().replace(community().splitlines()[3] + "\n", ""),
+        "missing",
+        'missing = "zero"',
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", UNCLEAR)
+def test_unclear_input_is_rejected_until_a_setting_decides(kind):
+    text, message, setting = UNCLEAR[kind]
+    with pytest.raises(InputError, match=message):
+        read(text)
+    fed_in = [meter.export_kwh.sum() for meter in read(text, settings=setting).meters.values()]
+    assert fed_in[-1] == pytest.approx(SUN.sum())
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('<?xml version="1.0"?><feed><espi:IntervalReading/></feed>', "Green Button XML"),
+        ("<rsm:ValidatedMeteredData_12/>", "SDAT-CH XML, which is not supported"),
+        ("UNA:+.? 'UNB+UNOC:3+1'UNH+1+MSCONS:D'", "EDIFACT"),
+        (table(HOURS[::24], anna=ANNA[:6]), "a row every 1440 minutes"),
+        ("time,value,unit\n" + lines("{t:%F %R},{i},m3"), "none of electricity"),
+        (table(a_import=with_value(ANNA, 3, -1), a_export=SUN), "row 5, .* another sign"),
+        (community().replace("\n2026-06-02 03", "\n2026-06-32 03"), "row 29, .* a date"),
+        (community().replace("\n2026-06-02 03", ",7\n2026-06-02 03"), "row 28: has 6 cells"),
+        ("", "is empty"),
+    ],
+)
+def test_what_cannot_be_read_is_named(text, message):
+    with pytest.raises(InputError, match=message):
+        read(text)
+
+
+def test_an_archive_and_wrong_settings_are_named(tmp_path):
+    with zipfile.ZipFile(tmp_path / "download.zip", "w") as archive:
+        archive.writestr("usage.xml", "<feed/>")
+    with pytest.raises(InputError, match=r"usage\.xml.*XML is not supported"):
+        read_meters(tmp_path, MeterOptions(), Diagnostics())
+    with pytest.raises(InputError, match=r"(?s)did you mean direction.*one of start, end"):
+        read(community(), settings='directon = "export"\ntimes = "middle"')
