@@ -8,6 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from tests.tables.test_workbook import cell_xml, framed
 from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.model import MeterOptions, Quality
@@ -129,7 +130,7 @@ def by_day(form, values):
 
 def nem12_channel(channel, values):
     days = by_day("300,{t:%Y%m%d},{cells},A,,,,", values)
-    return f"200,NMI1,E1B1,{channel},,,1,KWH,60,\n{days}"
+    return f"200,NMI1,E1B1,{channel},{channel},,1,KWH,60,\n{days}"
 
 
 EXPORTS = {
@@ -237,9 +238,11 @@ def test_the_eda_workbook_gives_metered_energy_owners_and_quality(tmp_path):
     for index, time in enumerate(HOURS):
         fed_in, flag = SUN[index] if index > 47 else None, "L3" if index == 5 else "L1"
         rows.append([f"{time:%d.%m.%Y %T}", ANNA[index], flag, 0.01, fed_in, fed_in])
-    with pd.ExcelWriter(tmp_path / "report.xlsx") as book:
-        pd.DataFrame([["Übersicht", 1]]).to_excel(book, sheet_name="Übersicht")
-        pd.DataFrame(rows).to_excel(book, sheet_name="Energiedaten", header=False, index=False)
+    body = "".join(
+        f'<row r="{n}">{"".join(map(cell_xml, (f"{c}{n}" for c in "ABCDEF"), row))}</row>'
+        for n, row in enumerate(rows, 2)
+    )
+    (tmp_path / "report.xlsx").write_bytes(framed(extra=body))
     data = read_meters(tmp_path, MeterOptions(), Diagnostics())
     assert (list(data.meters), data.horizon.time_zone) == ([POINT, plant], ZONE)
     assert_energy(data.meters[POINT], ANNA)

@@ -23,7 +23,7 @@ def raise_errors(diagnostics: Diagnostics) -> None:
 
 def has_offsets(table: Table) -> bool:
     """Return whether the table's first time states its offset from UTC."""
-    columns = [name for name in ("date", "time") if name in table.header] or ["end"]
+    columns = [name for name in ["date", "time"] if name in table.header] or ["end"]
     if not table.rows or columns[0] not in table.header:
         return False
     text = " ".join(table.rows[0].cells[name] for name in columns)

@@ -81,6 +81,10 @@ class _Candidate:
     register: registers.RegisterKind | None
 
     @property
+    def count(self) -> int:
+        return int(np.count_nonzero(~np.isnan(self.values)))
+
+    @property
     def is_power(self) -> bool:
         return not self.label.unit.endswith("h")
 
@@ -277,40 +281,40 @@ class TableReader:
                 own = replace(own, label=replace(own.label, role="consumption"))
             key = own.label.name, own.label.role, own.label.is_residual
             alternatives.setdefault(key, []).append(own)
-        chosen = []
-        for group in alternatives.values():
-            if len(group) == 1 or self._grid.labels:
-                chosen += group
-                continue
-            counts = {id(own): int((~np.isnan(own.values)).sum()) for own in group}
-            options = [own for own in group if counts[id(own)]] or group[:1]
-            active = [own for own in options if np.nan_to_num(own.values).any()] or options
-            if not self._columns.is_table:
-                most = max(counts[id(own)] for own in active)
-                active = [own for own in active if own.label.part or 2 * counts[id(own)] >= most]
-                # A register also knows the energy of the rows in which the other column is empty.
-                has_gaps = any(
-                    np.isnan(own.values[1:]).any() for own in active if not own.is_register
-                )
-                ranks = [(own.is_register != has_gaps, own.is_power) for own in active]
-                active = [
-                    own for own, rank in zip(active, ranks, strict=True) if rank == min(ranks)
-                ]
-            options = [own for own in active if not own.label.part] or active
-            parts = [own.label.part for own in options]
-            if len(set(parts)) < len(parts) or (
-                self._columns.is_table
-                and "" in parts
-                and len(group) > 1
-                and not any(own.label.part for own in group)
-            ):
-                headers = format_names(self._grid.header[own.position] for own in group)
-                problem = f"has several columns for the same energy: {headers}"
-                advice = f"keep one of them, or {advise(self._grid.file, 'ignore = [...]')}"
-                where = f"{self._grid.file} row {self._grid.header_line}"
-                raise InputError([Finding(where, problem, advice)])
-            chosen += options
-        return chosen
+        return [own for group in alternatives.values() for own in self._best_of(group)]
+
+    def _best_of(self, group: list[_Candidate]) -> list[_Candidate]:
+        """Return the total, or else its parts, of the columns of one meter and role."""
+        if len(group) == 1 or self._grid.labels:
+            return group
+        options = group
+        if not self._columns.is_table:
+            filled = [own for own in group if own.count] or group[:1]
+            options = [own for own in filled if np.nan_to_num(own.values).any()] or filled
+            most = max(own.count for own in options)
+            options = [own for own in options if own.label.part or 2 * own.count >= most]
+            has_registers = any(own.is_register for own in options)
+            counts_up = [
+                own.is_register or (has_registers and _never_falls(own.values)) for own in options
+            ]
+            # A register also knows the energy of the rows in which the other column is empty.
+            has_gaps = any(
+                np.isnan(own.values[1:]).any() and not is_register
+                for own, is_register in zip(options, counts_up, strict=True)
+            )
+            ranks = [
+                (is_register != has_gaps, own.is_power)
+                for own, is_register in zip(options, counts_up, strict=True)
+            ]
+            options = [own for own, rank in zip(options, ranks, strict=True) if rank == min(ranks)]
+        options = [own for own in options if not own.label.part] or options
+        if len({own.label.part for own in options}) < len(options):
+            headers = format_names(self._grid.header[own.position] for own in options)
+            problem = f"has several columns for the same energy: {headers}"
+            advice = f"keep one of them, or {advise(self._grid.file, 'ignore = [...]')}"
+            where = f"{self._grid.file} row {self._grid.header_line}"
+            raise InputError([Finding(where, problem, advice)])
+        return options
 
     def _count_up_together(self, chosen: list[_Candidate]) -> bool:
         """Recognise short registers: both directions are always positive, and neither falls."""

@@ -73,7 +73,7 @@ def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
     for file, own in by_file.items():
         names = {(channel.label.name, channel.label.identifier) for channel in own}
         name, point = min(names)
-        if len(names) == 1 and (name in ("", point) or own[0].settings.name):
+        if own[0].settings.name or (len(names) == 1 and name in ("", point)):
             in_name = METERING_POINT.search(file)
             stems[file], points[file] = name_of_file(file), point or (in_name[0] if in_name else "")
     meters: dict[str, list[Channel]] = {}

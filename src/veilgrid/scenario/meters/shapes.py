@@ -6,6 +6,7 @@ import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
+from math import isnan
 from typing import Final
 
 from veilgrid.errors import Finding, InputError
@@ -93,7 +94,7 @@ def reject_unsupported(file: str, data: bytes) -> None:
             names = zipfile.ZipFile(stream).namelist()
         except (zipfile.BadZipFile, ValueError, NotImplementedError):
             return  # The reader of workbooks reports the damage.
-        if not {"[Content_Types].xml", "mimetype"} & set(names):
+        if not {"[Content_Types].xml", "xl/workbook.xml", "content.xml"} & set(names):
             problem = f"is a zip archive of {format_names(names)}"
             advice = "unpack it; XML is not supported" if ".xml" in problem else "unpack it"
             raise InputError([Finding(file, problem, advice)])
@@ -126,42 +127,45 @@ def _choose_sheet(file: str, sheets: list[Sheet], diagnostics: Diagnostics) -> S
 
 
 def _first_data_row(rows: Sequence[NumberedRow]) -> int | None:
-    """Return the index of the first row with a number that begins a run of dated rows."""
+    """Return the index of the row that begins the first run of rows with a time in one column."""
     start = [cells for _, cells in rows[:HEADER_SEARCH_ROWS]]
     dated = [
-        {position for position, cell in enumerate(cells[:20]) if is_time(cell)}
-        if not cells[0].startswith("#")
-        else set()
+        set()
+        if cells[0].startswith("#") or _is_dated_title(cells)
+        else {position for position, cell in enumerate(cells[:20]) if is_time(cell)}
         for cells in start
     ]
-    for length in (3, 2, 1):
-        for index in range(len(start)):
-            if set.intersection(*dated[index : index + length]) and not _is_header(start[index]):
-                # Rows before the run are data too if they have a time and a number.
-                while (
-                    index > 1 and _has_number(start[index - 1]) and dated[index - 2] & dated[index]
-                ):
-                    index -= 2
-                if index > 1 and dated[index - 1] & dated[index] and _has_number(start[index - 1]):
-                    index -= 1
-                return index
-    return None
+    runs = (
+        index
+        for length in (3, 2, 1)
+        for index in range(len(start))
+        if set.intersection(*dated[index : index + length])
+    )
+    first = next(runs, None)
+    # A row whose time cannot be read, or a note, may interrupt the data near their beginning.
+    for index in range(first or 0):
+        shared = dated[index] & dated[first or 0]
+        is_alike = len(start[index]) == len(start[first or 0]) and _has_number(start[index])
+        if shared and is_alike and all(map(_has_number, start[index : first or 0])):
+            return index
+    return first
 
 
-def _is_header(cells: Sequence[str]) -> bool:
+def _is_dated_title(cells: Sequence[str]) -> bool:
     """Return whether a row with times is a header or a title, such as ``Start date, 1.6.2026``."""
     if sum(bool(_CLOCK.fullmatch(cell)) for cell in cells) >= _DAY_COLUMNS_MIN:
         return True
-    return (
-        cells[0][:1].isalpha()
-        and not is_time(cells[0])
-        and sum(map(bool, cells)) == 2
-        and (":" not in "".join(cells[1:]))
-    )
+    is_pair = cells[0][:1].isalpha() and not is_time(cells[0]) and sum(map(bool, cells)) == 2
+    return is_pair and ":" not in "".join(cells[1:])
 
 
 def _has_number(cells: Sequence[str]) -> bool:
-    return any(parse_quantity(cell)[0] >= 0 for cell in cells[:20] if not is_time(cell))
+    return any(not isnan(parse_quantity(cell)[0]) for cell in cells[:20] if not is_time(cell))
+
+
+def _names_time(row: NumberedRow) -> bool:
+    """Return whether a row has the usual name of a time column."""
+    return any(_MATCHER.find_header_row([row])[1])
 
 
 def _is_units_row(cells: Sequence[str]) -> bool:
@@ -180,25 +184,12 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     if first == 0:
         advice = "add a first row such as time,import [kWh]"
         raise InputError([Finding(f"{file} row {rows[0][0]}", "is not a header", advice)])
-    has_units = (
-        first > 1
-        and _is_units_row(rows[first - 1][1])
-        and not (
-            rows[first - 1][1][0]
-            and sum(map(bool, rows[first - 2][1])) < sum(map(bool, rows[first - 1][1]))
-        )
-        and not _MATCHER.find_header_row(rows[first - 1 : first])[1][1]
-    )
+    has_units = first > 1 and _is_units_row(rows[first - 1][1]) and not _names_time(rows[first - 1])
     above = range(first - has_units)
-    wide = [i for i in above if sum(map(bool, rows[i][1])) > 1 or any(rows[i][1][1:])]
+    wide = [index for index in above if any(rows[index][1][1:])]
     index = max([i for i in wide if not rows[i][1][0].startswith("#")] or wide or above)
-    if (
-        _has_number(rows[index][1])
-        and index
-        and any(_MATCHER.find_header_row(rows[index - 1 : index])[1])
-        and not any(_MATCHER.find_header_row(rows[index : index + 1])[1])
-    ):
-        index, first = index - 1, index  # The first row of data has a time that cannot be read.
+    if index and _has_number(rows[index][1]) and _names_time(rows[index - 1]):
+        index, first = (index, first) if _names_time(rows[index]) else (index - 1, index)
     grid = Grid(
         file=file,
         layout=layout,
