@@ -16,10 +16,9 @@ import numpy as np
 
 from veilgrid.billing.inputs.rate_columns import RATE_NAMES, find_columns, read_rates
 from veilgrid.billing.inputs.weekly import parse_weekdays, schedule_values
-from veilgrid.billing.readings import explain_for_billing, raise_errors
+from veilgrid.billing.readings import explain_for_billing, has_offsets, raise_errors
 from veilgrid.billing.terms import PRICE_DECIMALS
 from veilgrid.billing.terms_input import PRICE_MAX, price_max
-from veilgrid.billing.time_axis import has_offsets
 from veilgrid.errors import Finding, InputError, RowsOutsideHorizon
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
