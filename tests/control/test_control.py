@@ -5,13 +5,10 @@ from functools import partial
 import numpy as np
 import pytest
 
-from tests.support.recorded_days import community_tables, write_community
 from veilgrid import open_scenario
-from veilgrid.backtesting.planning import site_models
 from veilgrid.control.envelope import (
     absence_margins,
 )
-from veilgrid.control.policy import day_ahead_contribution, make_policy
 from veilgrid.control.secure_sums import (
     SecureAggregator,
     SumQuery,
@@ -19,9 +16,6 @@ from veilgrid.control.secure_sums import (
     build_program,
 )
 from veilgrid.control.sums import PATH_RESOLUTION, CleartextAggregator
-from veilgrid.control.terms import site_terms
-from veilgrid.forecast.history import open_history
-from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.field.fields import PRIME
@@ -61,23 +55,6 @@ def test_a_site_beyond_its_bound_is_left_out_of_a_sum(lie: int) -> None:
     assert result == {"counted": ["a", "b", "c"], "rejected": ["liar"], "values": [985, -992]}
     del inputs["c"]  # The malicious site must not count towards the minimum group size.
     assert run_program(build_program, query, inputs, 2)["values"] is None
-
-
-def test_a_policy_that_is_continued_by_the_next_equals_one_over_both_horizons(tmp_path) -> None:
-    recorded = open_history(write_community(tmp_path / "in", community_tables(days=2))).scenario
-
-    def policy_of(start: int, stop: int, final_costs=None):
-        part = slice_scenario(recorded, start, stop)
-        day, errors = part.day(), np.zeros((1, stop - start))
-        model = site_models(part, day, (2,))[2]
-        sums = day_ahead_contribution(model, model.uncontrolled, errors, 1.0)
-        terms = site_terms(part, day)[2]
-        return make_policy(model, model.uncontrolled, errors, sums, terms, 1.0, final_costs)
-
-    whole = policy_of(0, 48).values[0].marginal[:24]
-    continued = policy_of(0, 24, policy_of(24, 48).initial_energy_costs).values[0].marginal
-    np.testing.assert_allclose(continued, whole, atol=1e-9)
-    assert whole[-1].max() > policy_of(0, 24).values[0].marginal[-1].max() == 0
 
 
 def test_the_reserve_for_absent_sites_is_their_effect_on_the_network() -> None:

@@ -1,9 +1,11 @@
 """The sensors and devices with which a household is simulated."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
-from veilgrid.control.site.settings import DeviceSettings
+from veilgrid.control.site.settings import DeviceSettings, device_settings
+from veilgrid.grid.devices import Battery, Device
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,18 +48,21 @@ class Hardware:
     has_thermostat: bool = True
     is_ideal: bool = False
 
-    def adapt(
-        self, settings: dict[str, DeviceSettings], cars: set[str]
-    ) -> dict[str, DeviceSettings]:
+    def equip(self, devices: Iterable[Device]) -> tuple[Device, ...]:
+        """Return the devices with the kind of command that they take on this hardware."""
+
+        def equipped(device: Any) -> Any:
+            is_home_battery = isinstance(device, Battery) and device.window_end is None
+            if self.has_modes and is_home_battery and device.live_control != "none":
+                return replace(device, live_control="modes")
+            return device
+
+        return tuple(map(equipped, devices))
+
+    def settings(self, devices: Iterable[Device]) -> dict[str, DeviceSettings]:
         """Return the settings of a site's devices on this hardware."""
-        if self.is_ideal:
-            return {name: own.idealised() for name, own in settings.items()}
-        return settings | {
-            name: replace(own, interface="modes")
-            for name, own in settings.items()
-            if self.has_modes and (own.kind, own.interface) == ("battery", "power")
-            if name not in cars
-        }
+        settings = device_settings(self.equip(devices))
+        return {name: own.idealised() if self.is_ideal else own for name, own in settings.items()}
 
 
 HARDWARE: Final = {

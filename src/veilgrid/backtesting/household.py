@@ -22,7 +22,6 @@ from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.rows import enforce_rows
 from veilgrid.control.site.messages import GRID, Command, Reading
 from veilgrid.control.site.role import Roles, clip
-from veilgrid.control.site.settings import device_settings
 from veilgrid.forecast.rolling import device_name, expand_sessions, has_window
 from veilgrid.grid.devices import Device
 from veilgrid.grid.network import Floats
@@ -72,7 +71,7 @@ class Household:
     ) -> None:
         devices = list(devices)
         self._windowed = {device_name(device.name) for device in devices if has_window(device)}
-        self.settings = hardware.adapt(device_settings(devices), self._windowed)
+        self.settings = hardware.settings(devices)
         self.appliances = {
             name: Appliance(name, own, has_thermostat=hardware.has_thermostat)
             for name, own in sorted(

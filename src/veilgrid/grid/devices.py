@@ -105,7 +105,7 @@ class _BaseDevice:
 
 @dataclass(frozen=True, kw_only=True)
 class _CommandedDevice(_BaseDevice):
-    """The settings of live control, which plans ignore. None selects the safe default.
+    """The settings of live control. None selects the safe default.
 
     ``live_control`` is ``power`` (the default), ``none``, or one of the kind's ``interfaces``.
     """
@@ -294,6 +294,11 @@ class Battery(_CommandedDevice):
     inverter: str = ""
     charger: str = ""
     charger_max_mw: float | None = None
+
+    @property
+    def can_export(self) -> bool:
+        """Whether it may discharge while its site exports, which no mode of a battery does."""
+        return self.discharge_to_grid and self.live_control != "modes"
 
     @property
     def _charge_mw(self) -> float:

@@ -142,7 +142,7 @@ def build_site(
     for device in devices:
         if isinstance(device, Battery) and not device.charge_from_grid:
             site = _with_grid_restriction(site, device.name, "charge")
-        if isinstance(device, Battery) and not device.discharge_to_grid:
+        if isinstance(device, Battery) and not device.can_export:
             site = _with_grid_restriction(site, device.name, "discharge")
     return site if len(site.row_lower) == device_row_count else _with_feasible_uncontrolled(site)
 

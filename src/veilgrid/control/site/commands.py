@@ -13,6 +13,9 @@ GAP_S: Final = 115.0
 URGENT_GAP_S: Final = 55.0
 """The least time between two commands to a device: ordinarily, and for a need or a limit."""
 
+MODE_GAP_S: Final = 235.0
+"""The same for a battery with modes, which meets an energy by alternating between them."""
+
 CLOSING_S: Final = 150.0
 """The end of an interval has no ordinary commands, because they would spill into the next."""
 
@@ -69,7 +72,8 @@ def may_write(device: DeviceState, now_s: float, *, is_urgent: bool, is_closing:
         return True
     if is_urgent:
         return device.writes_left >= 2.0 and now_s - device.written_s >= URGENT_GAP_S
-    return device.writes_left >= 4.0 and now_s - device.written_s >= GAP_S and not is_closing
+    gap_s = MODE_GAP_S if device.settings.interface == "modes" else GAP_S
+    return device.writes_left >= 4.0 and now_s - device.written_s >= gap_s and not is_closing
 
 
 def lock_s(device: DeviceState, now_s: float) -> float:
@@ -80,7 +84,7 @@ def lock_s(device: DeviceState, now_s: float) -> float:
 
 def may_block(device: DeviceState, now_s: float) -> bool:
     """Return whether an SG Ready heat pump may be blocked; starts its recovery if it may not."""
-    if device.command.mode == "block" and now_s - device.mode_since_s >= BLOCK_MAX_S - GAP_S:
+    if device.command.mode == "block" and now_s - device.switched_s >= BLOCK_MAX_S - GAP_S:
         device.blocked_until_s = now_s
     return now_s >= device.blocked_until_s + UNBLOCKED_S
 
@@ -104,9 +108,11 @@ def choose_for_store(
         if role.is_home_battery and not settings.is_ideal:
             wish = _confirmed(device, wish, present, now_s)
         chosen = _choose_power(device, role, wish, present)
+        if settings.is_ideal and 0.0 < chosen.demand < leeway.completing - _TOLERANCE:
+            chosen = _without_small_rest(chosen, leeway, settings.min_kw)
     if chosen == present or chosen.mode == mode != "power":
         return None
-    is_switching = (chosen.demand > 0.0 or chosen.mode == "normal") != device.is_on
+    is_switching = device.is_switching(chosen.mode, chosen.demand)
     if is_switching and lock_s(device, now_s) > 0.0 and not leeway.is_pressing:
         if not device.is_on or settings.interface != "power" or present.demand == settings.min_kw:
             return None
@@ -114,7 +120,20 @@ def choose_for_store(
     change = chosen.demand - present.demand
     is_needed = change > 0.0 and leeway.low > max(present.demand, 0.0) + _TOLERANCE
     is_urgent = is_needed or change * wish.relief > 0.0 or mode == "block"
-    return chosen if may_write(device, now_s, is_urgent=is_urgent, is_closing=is_closing) else None
+    if may_write(device, now_s, is_urgent=is_urgent, is_closing=is_closing):
+        return chosen
+    # With its last write, a device whose need cannot wait is returned to its own control.
+    is_last = device.writes_left < 2.0 and (is_needed or mode == "block") and mode != "normal"
+    return Option(wish.own, "normal") if is_last else None
+
+
+def _without_small_rest(option: Option, leeway: Leeway, least: float) -> Option:
+    """Leave a car no less than an interval at its minimum, if commands last a whole interval."""
+    if leeway.completing - option.demand >= least:
+        return option
+    if leeway.completing - least >= max(least, leeway.low):
+        return Option(leeway.completing - least, "power")
+    return Option(min(leeway.completing, leeway.high), "power")
 
 
 def _confirmed(device: DeviceState, wish: Wish, present: Option, now_s: float) -> Wish:

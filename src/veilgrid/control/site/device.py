@@ -71,7 +71,7 @@ class DeviceState:
         self.is_plugged: bool | None = None
         self.is_on, self.writes_left = False, self.burst
         self.notices: dict[str, Notice] = {}
-        self.time_s = self.written_s = self.switched_s = self.mode_since_s = -math.inf
+        self.time_s = self.written_s = self.switched_s = -math.inf
         self.heard_s = self.released_until_s = self.blocked_until_s = -math.inf
         self._energy_s = self._available_s = self._disturbed_s = self._measured_s = -math.inf
         self._before = (0.0, 0.0)  # The range of its power before the latest commands.
@@ -265,19 +265,24 @@ class DeviceState:
         if now_s < self.sensor.fresh_until_s:
             self._expect(now_s, demand)
 
+    def is_switching(self, mode: Mode, demand: float) -> bool:
+        """Return whether a command may start or stop it, as any change of an SG Ready mode may."""
+        if self.settings.interface == "sg_ready":
+            return mode != self.command.mode
+        return (demand > 0.0 or mode == "normal") != self.is_on
+
     def write(self, now_s: float, mode: Mode, demand: float, kw: float, kvar: float) -> Command:
         """Record a command, under which the device is expected to have this demand."""
-        if mode != self.command.mode:
-            self.mode_since_s = now_s
+        if self.is_switching(mode, demand):
+            self.is_on, self.switched_s = demand > 0.0 or mode == "normal", now_s
         if mode == "normal":
             self._deviating_s = None
         swing, settings = demand - self.target, self.settings
-        if abs(swing) >= 0.5 * settings.rating_kw and not settings.is_ideal:
+        is_watched = settings.interface == "power" and not settings.is_ideal
+        if is_watched and abs(swing) >= 0.5 * settings.rating_kw:
             if swing * self._direction < 0.0:
                 self._reversals.append(now_s)
             self._direction = swing
-        if (is_on := demand > 0.0 or mode == "normal") != self.is_on:
-            self.is_on, self.switched_s = is_on, now_s
         self.command, self.target = Command(self.name, mode, kw + 0.0, kvar + 0.0), demand
         self.written_s, self.writes_left = now_s, self.writes_left - (not settings.is_ideal)
         # Without a sensor, the power of a device under its own control is part of the baseline.

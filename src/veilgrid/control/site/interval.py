@@ -119,11 +119,14 @@ class IntervalControl:
             needs = find_needs(self._day, self._roles, self._t, device, role, planned)
             self._needs[device.name] = needs
         leeway = self._leeways[device.name] = find_leeway(device, role, needs, energy, now_s, hours)
-        low, high, idle, is_pressing = leeway
+        low, high, idle, is_pressing, _ = leeway
         if settings.interface == "modes":  # No mode discharges beyond the site's own demand.
             low = max(low, min(-others, 0.0))
         elif (locked := lock_s(device, now_s) / remaining_s) > 0.0:
-            if device.is_on:
+            if settings.interface == "sg_ready":
+                kept = min(locked, 1.0)
+                low, high = (kept * device.power + (1.0 - kept) * bound for bound in (low, high))
+            elif device.is_on:
                 low = max(low, min(min(locked, 1.0) * settings.min_kw, high))
             elif not is_pressing:
                 high = max(min(high, (1.0 - locked) * role.high_kw), low)

@@ -52,7 +52,7 @@ class PowerSensor:
         self._note(time_s)
 
     def count(self, reading: Reading) -> None:
-        """Take the value of a counter. A lower one has been overtaken, or is a reset if it lasts."""
+        """Take the value of a counter. A lower one is out of order, or a reset if it lasts."""
         time_s, _, quantity, value = reading
         previous, previous_s, gap_s = self._counters.get(quantity, (value, time_s, 0.0))
         if value < previous and time_s - previous_s < COUNTER_SPAN_MIN_S:
@@ -188,12 +188,13 @@ class IntervalMeter:
     ) -> None:
         """Move the baseline into a range, and correct the energy since the previous reading."""
         elapsed_s = clip(time_s - self._sampled_s, 0.0, math.inf)
+        since_s = (
+            clip(self._time_s - self._start_s, 0.0, elapsed_s) if self._length_s < math.inf else 0.0
+        )
         if elapsed_s > FRESH_PERIODS * PERIOD_MAX_S:  # The earlier estimate is worthless.
-            latest, hindsight = likely, 1.0
+            latest, self.energy_kws = likely, (likely + self._devices_kw) * since_s
         else:
             latest = clip(self._latest_kw, low, high)
-        if self._start_s > -math.inf:
-            since_s = clip(self._time_s - self._start_s, 0.0, elapsed_s)
             self.energy_kws += hindsight * (latest - self._latest_kw) * since_s
         weight = elapsed_s / self._smoothing_s if elapsed_s < self._smoothing_s else 1.0
         self.baseline_kw += weight * (latest - self.baseline_kw)

@@ -32,12 +32,14 @@ class Leeway(NamedTuple):
     """The bounds on a store's mean demand, and its energy at the interval's end without any.
 
     ``is_pressing`` says that a car has to charge now, whatever its charger's rest time.
+    ``completing`` is the demand that would meet its need within this interval.
     """
 
     low: float
     high: float
     idle: float
     is_pressing: bool = False
+    completing: float = 0.0
 
 
 def find_needs(
@@ -92,4 +94,4 @@ def find_leeway(
     reserve_s = DEPARTURE_LATENCIES * device.latency_s
     if reserve_s and missing > 1e-3 and spare < rate * reserve_s:
         return Leeway(role.high_kw, role.high_kw, idle, is_pressing=True)
-    return Leeway(low, high, idle)
+    return Leeway(low, high, idle, completing=role.power_for(missing, hours))
