@@ -13,7 +13,6 @@ summed again on every day, they would expose the history of a site that misses o
 """
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -55,13 +54,6 @@ LIMIT_PENALTY: Final = 10.0
 """Cost of exceeding a limit of the site, as a multiple of the highest price."""
 
 
-class EnergyCost(NamedTuple):
-    """The expected cost of a horizon, up to a constant, for some initial energies of a store."""
-
-    levels: Floats
-    costs: Floats
-
-
 @dataclass(frozen=True)
 class StoreValue:
     """The value of the energy that a store holds at the end of each interval.
@@ -88,8 +80,6 @@ class Policy:
         The planned set-points.
     values
         One entry for each store of the site's model.
-    initial_energy_costs
-        For each stationary store, how the cost of the horizon depends on its initial energy.
     planned_peak : per-unit
         The import up to which the plan accepts the peak charge.
     is_damped
@@ -100,7 +90,6 @@ class Policy:
     terms: SiteTerms
     plan: Floats = field(repr=False)
     values: tuple[StoreValue, ...] = field(repr=False)
-    initial_energy_costs: Mapping[str, EnergyCost] = field(default_factory=dict, repr=False)
     planned_peak: float = math.inf
     is_damped: bool = False
 
@@ -124,7 +113,6 @@ def make_policy(
     sums: Floats | None,
     terms: SiteTerms,
     hours: float,
-    final_costs: Mapping[str, EnergyCost] | None = None,
 ) -> Policy:
     """Value the energy in each store of a site.
 
@@ -143,9 +131,6 @@ def make_policy(
         Its prices and limits.
     hours
         Length of an interval.
-    final_costs
-        The ``initial_energy_costs`` of the horizon that follows. Without them, energy that is left
-        at the end has no value.
     """
     own = day_ahead_contribution(model, plan, errors, hours)
     sums = own if sums is None else sums
@@ -158,7 +143,7 @@ def make_policy(
     outlook = _Outlook(own[0], deviations, sums[0], deviations * scale)
     peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
     peak = peak if terms.peak_price > 0.0 else math.inf
-    values, initial_energy_costs, persistence = [], {}, _persistence(deviations)
+    values, persistence = [], _persistence(deviations)
     for store in model.stores:
         capacity = _capacity(model, store, hours)
         share = capacity / np.maximum(np.maximum(sums[2], capacity), 1e-300)
@@ -168,16 +153,11 @@ def make_policy(
         costs = _stage_costs(model, store, terms, planned, outlook, share, peak)
         site_zero = planned - outlook.site - ERROR_WEIGHT * deviations
         costs = _with_power_range(costs, model, store, site_zero.T, power_min, power_max)
-        final = None if store.has_window else (final_costs or {}).get(store.device)
-        value, initial_energy_cost = _compute_store_value(store, costs, levels, final, persistence)
-        values.append(value)
-        if not store.has_window:
-            initial_energy_costs[store.device] = initial_energy_cost
+        values.append(_compute_store_value(store, costs, levels, persistence))
     return Policy(
         terms=terms,
         plan=plan,
         values=tuple(values),
-        initial_energy_costs=initial_energy_costs,
         planned_peak=peak,
         is_damped=hours < 0.25,
     )
@@ -368,18 +348,16 @@ def _compute_store_value(
     store: Store,
     costs: StageCosts,
     levels: Floats,
-    final_cost: EnergyCost | None,
     persistence: Floats,
-) -> tuple[StoreValue, EnergyCost]:
-    """Run the backward recursion; also return the cost of the energy before the first interval."""
+) -> StoreValue:
+    """Run the backward recursion; energy that is left at the end has no value."""
     starts = np.vstack([levels[:1], levels])
-    final = 0.0 * levels[-1] if final_cost is None else np.interp(levels[-1], *final_cost)
     dynamics = np.transpose(
         [store.retention, store.source, store.charge_gain, store.discharge_gain, persistence]
     )
-    cost_to_go = expected_costs(costs, dynamics, starts, final)
+    cost_to_go = expected_costs(costs, dynamics, starts, 0.0 * levels[-1])
     width = np.diff(levels)
     marginal = np.divide(
         -np.diff(cost_to_go[1:]), width, out=np.zeros_like(width), where=width > 1e-14
     )
-    return StoreValue(levels, marginal), EnergyCost(starts[0], cost_to_go[0])
+    return StoreValue(levels, marginal)
