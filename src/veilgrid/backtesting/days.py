@@ -5,7 +5,7 @@ each site serves only its own tariff. Their difference is what coordination is w
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import numpy as np
@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from veilgrid.backtesting.baselines import Period
 from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.operation import DeviceReport, Operation
 from veilgrid.backtesting.planning import CommunityDay, Planner, site_models
 from veilgrid.control.sums import Aggregator, CleartextAggregator
@@ -90,9 +91,10 @@ def run_community(
     Without ``with_own_control``, the result's ``own_flows`` are its ``flows``.
     """
     recorded, origin = history.scenario, period.day_boundaries[0]
+    equip = HARDWARE[options.hardware].equip
     planner = Planner(
-        history,
-        period,
+        replace(history, scenario=replace(recorded, devices=equip(recorded.devices))),
+        replace(period, sessions=replace(period.sessions, devices=equip(period.sessions.devices))),
         _aggregator(options, period.members),
         scheme=options.scheme,
         risk=options.risk,
