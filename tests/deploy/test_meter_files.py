@@ -24,6 +24,7 @@ from tests.support.billing_service import BUSES, PARTIES, BillingService, buying
 from veilgrid.billing.archive import load_revisions
 from veilgrid.cli import cli as veilgrid_cli
 from veilgrid.cli.deploy.member import member as member_commands
+from veilgrid.deploy.daily.calendar import move_to_horizon
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.service.billing.bill_messages import SuppliedMeter
 from veilgrid.deploy.service.billing.bills import Archive, PeriodRecords, check_delivery
@@ -34,7 +35,9 @@ from veilgrid.deploy.service.billing.terms_check import (
     site_rejection_reason,
 )
 from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.forecasts import forecast_site
 from veilgrid.errors import InputError, SetupError
+from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.statement_links import create_statement_app
 
 DAY, NEXT = date(2026, 10, 21), date(2026, 10, 22)
@@ -323,6 +326,22 @@ def test_late_files_give_hosted_members_a_history_with_the_same_weekdays(street)
     assert list(demand) == ["home-5"]
     assert 1e3 * demand["home-5"] == pytest.approx([*kwh[28 * 24 :], *kwh[16 * 24 : 28 * 24]])
     assert hosted_net_demand(street.settings("anna-site"), past) == {}
+
+
+def test_a_hosted_member_is_forecast_from_last_months_file(street):
+    days = np.tile(TRUE_KWH["home-6"], 20)
+    drop(street, "september_kwh.csv", {"home-5": days, "home-6": days}, date(2026, 9, 1))
+    settings = street.settings("site-1")
+    typical = move_to_horizon(open_scenario(settings.owner_folder), horizon_of(DAY))
+    devices = tuple(device for device in typical.devices if device.bus != "home-5")
+    scenario, errors, warnings = forecast_site(
+        settings, replace_field(typical, devices=devices), ()
+    )
+    row = [bus.name for bus in scenario.network.buses].index("home-5")
+    assert TRUE_KWH["home-6"].min() < -2
+    assert 1e3 * scenario.load_p_mw[row] == pytest.approx(TRUE_KWH["home-6"], abs=1e-3)
+    assert "home-5" in errors
+    assert "home-6: the meter files are not used for the forecast" in warnings[0]
 
 
 def command(group, *arguments):
