@@ -7,7 +7,7 @@ The operator runs some site processes itself. They hold the vacant buses, which 
 those of the members that the key ``hosted_members`` lists, who run no process of their own.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
@@ -117,18 +117,6 @@ class Directory:
         days = [self.days[day].sites for day in sorted(self.days)[-2:]]
         entries = [entry for day in days for entry in day] or self.entries.values()
         return {entry.node for entry in entries if entry.role == "site"}
-
-    def group_size_min(self, sites: Collection[str]) -> int:
-        """Return how many of these names must contribute before their sum may be revealed.
-
-        The operator knows the inputs of its own processes, and could subtract them. They therefore
-        do not hide a member with its own keys, and neither does a name that is no current site.
-        """
-        minimum = self.settings.deployment.min_group_size
-        if all(map(is_run_by_operator, sites)):
-            return minimum
-        current = self.current_sites()
-        return minimum + sum(is_run_by_operator(site) or site not in current for site in sites)
 
     def peers(self) -> list[Peer]:
         """Return this process's peers for the services; sites do not connect to each other."""
