@@ -76,10 +76,10 @@ class StateKind:
 _SET_ASIDE, _IGNORE, _FAIL = OnDamage.SET_ASIDE, OnDamage.IGNORE, OnDamage.FAIL
 _RUN_DAYS, _HISTORY_DAYS = JOURNAL_RETENTION_DAYS, HISTORY_RETENTION_DAYS
 
-# Planning. Journals and snapshots have writers of their own, and are listed for their retention.
+# Planning. The first three have writers of their own, and are listed only for their retention.
 JOURNALS: Final = StateKind("{}.journal", _FAIL, _RUN_DAYS, "bytes")
 DATA_SNAPSHOTS: Final = StateKind("data/{}", _FAIL, _HISTORY_DAYS, "bytes")
-PLANS: Final = StateKind("plans/{}.json", _SET_ASIDE, _HISTORY_DAYS)
+PLANS: Final = StateKind("plans/{}.json", _FAIL, _HISTORY_DAYS)
 OPERATOR_INPUTS: Final = StateKind("bulletins/{}/inputs.msgpack", _SET_ASIDE, _RUN_DAYS, "msgpack")
 DAILY_INPUTS: Final = StateKind("bulletins/{}/bulletin.msgpack", _SET_ASIDE, _RUN_DAYS, "msgpack")
 RUN_DEPLOYMENT: Final = StateKind("bulletins/{}/deployment.toml", _IGNORE, _RUN_DAYS, "bytes")
