@@ -214,6 +214,23 @@ def test_envelopes_need_every_site_but_only_three_parties(tmp_path) -> None:
         assert (positions >= KNOT_COUNT - 1).all(), "sites without demand reach no limit"
 
 
+def test_hosted_members_complete_no_group_for_the_envelopes(tmp_path) -> None:
+    """The operator could subtract its two processes from the opened error spreads."""
+    tables = community_tables(days=1)
+    tables["branches"]["rating_kva"] = 20
+    scenario = open_scenario(write_community(tmp_path / "street", tables))
+    services = SumServices(["home-1", "site-2", "site-3"], hosted_members=("home-2", "home-3"))
+    process = [
+        replace(entry, buses=tuple(bus.replace("site", "home") for bus in entry.buses))
+        for entry in services.deployment.process
+    ]
+    services.deployment = replace(services.deployment, process=tuple(process))
+    services.publish(1, register=PublicParametersFile.of(scenario).encode())
+    run_id, party = str(DAY + timedelta(1)), services.machines["party-1"]
+    assert len(party.directory.planned_members(run_id)) == 3
+    assert party.sums._schedule.plan_terms(Slot("envelope", 0, run_id), services.now_s) is None
+
+
 def test_a_falling_curve_does_not_count(monkeypatch) -> None:
     services = live_services(party_count=3)
     site = services.machines["emil"].sums

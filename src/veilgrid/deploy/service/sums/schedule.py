@@ -131,8 +131,9 @@ class Schedule:
     def plan_terms(self, slot: Slot, now_s: float) -> PlanTerms | None:
         """Return the terms of a plan's slot, or None if there is no such slot or it is over."""
         directory, run_id = self._directory, slot.run_id
-        is_day = slot.kind == "day"
-        sites = directory.planned_members(run_id) if is_day else directory.planned_sites(run_id)
+        is_day, members = slot.kind == "day", directory.planned_members(run_id)
+        sites = members if is_day else directory.planned_sites(run_id)
+        min_group_size = directory.settings.deployment.min_group_size
         record = load_record(directory.settings, run_id, DailyInputs) if sites else None
         if record is None or slot.index or now_s >= (end_s := _end_s(record.inputs)):
             return None
@@ -141,9 +142,11 @@ class Schedule:
         if is_day:
             length = DAY_AHEAD_ROWS * record.inputs.horizon.interval_count
             lengths, independent = dict.fromkeys(bounds, length), _independent(sites)
-            needed = quorum(len(independent), directory.settings.deployment.min_group_size)
+            needed = quorum(len(independent), min_group_size)
             program_of = partial(_sum_program, length, bounds, independent, needed)
-        elif query := envelope_query(directory, run_id, bounds):
+        elif len(_independent(members)) >= min_group_size and (
+            query := envelope_query(directory, run_id, bounds)
+        ):
             lengths = {site: len(query.buses[site]) * query.bus_length for site in bounds}
             independent, needed = tuple(bounds), len(bounds)
             program_of = partial(envelope_program, query)
