@@ -150,6 +150,11 @@ EXPORTS = {
         + lines("{t:%d.%m.%Y;%T};{i};gültig"),
         False,
     ),
+    "empty columns": (
+        "Start;Zählpunkt;Gemeinschaft;OBIS;Wert;Einheit;Qualität\n"
+        + lines(f"{{t:%d.%m.%Y %R}};{POINT};;;{{i}};KWH;L1"),
+        False,
+    ),
     "a row for each register": (
         "Van datum;Van tijdstip;EAN;Meter;Metertype;Register;Volume;Eenheid\n"
         + lines(

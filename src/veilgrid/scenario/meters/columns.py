@@ -184,7 +184,9 @@ class Columns:
         if is_marked and len(own) == len(named) == 1:
             own[named[0]] = replace(own[named[0]], name="")
         is_export = any(not own[p].name and (own[p].unit or has_units) for p in others)
-        if not (directed or is_export) or (not directed and named == [*own][: len(named)] != []):
+        if not directed and (
+            not is_export or any(any(self._cells[p]) and not own[p].is_register for p in named)
+        ):
             return
         has_own_units = any(own[position].unit for position in others)
         for position, label in list(own.items()):
@@ -226,7 +228,7 @@ class Columns:
             ]
 
     def _has_unit_column(self) -> bool:
-        return any(any(map(labels.meter_unit, texts[:9])) for texts in self._texts.values())
+        return self.units(0) is not None
 
     def units(self, position: int) -> Sequence[str] | None:
         """Return the cells of the column that holds the unit of a column's rows, if any."""

@@ -64,6 +64,8 @@ def read_meters(
     if horizon is None:
         zone = period.local_zone(context, source)
         horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)
+    for name in [name for name in options.required if name not in by_meter]:
+        own.add_error(source, f"has no column {name}", "add its net demand")
     _report_faults(context, horizon)
     if not options.allows_gaps and not own.errors:
         own.errors += period.check_coverage(

@@ -98,8 +98,9 @@ def find_false_readings(values: Floats) -> NDArray[np.bool_]:
         if index < resume:
             continue
         level, after = values[index], values[index + 1 :]
-        if index and not is_false[index - 1] and after[0] >= values[index - 1]:
-            is_false[index] = True
+        before = [i for i in range(max(index - 3, 0), index) if not is_false[i]]
+        if fitting := [i for i in before if values[i] <= after[0]]:
+            is_false[fitting[-1] + 1 : index + 1] = True
             continue
         count = int(np.argmax(after >= level))
         if count and (count <= 3 or after[count] - after[count - 1] > 0.5 * (level - after[0])):
