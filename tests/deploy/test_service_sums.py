@@ -290,6 +290,17 @@ def test_a_member_that_leaves_fades_out_and_cannot_submit() -> None:
     assert len(services.inputs["emil"].signals) < len(services.inputs["anna"].signals)
 
 
+def test_a_member_that_a_replan_leaves_out_fades_out_too() -> None:
+    services = live_services()
+    services.inputs["emil"].offer = offer_mw(16.0, 0.0)
+    services.run(8)
+    services.inputs["emil"].offer = None
+    services.publish(without="emil", suffix="-1200")
+    services.run(2 * 8)
+    before, *after = services.inputs["anna"].signals
+    assert after == pytest.approx([before] * 2, abs=0.02)
+
+
 def test_an_offer_beyond_the_connections_power_does_not_count(monkeypatch) -> None:
     services = live_services(member_power_max_kw=40.0)
     emil = services.machines["emil"]

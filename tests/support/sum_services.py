@@ -142,13 +142,18 @@ class SumServices:
         self.start(*self.parties, *sites)
 
     def publish(
-        self, days_later: int = 0, without: str = "", limit_mw: float = np.inf, register=b""
+        self,
+        days_later: int = 0,
+        without: str = "",
+        limit_mw: float = np.inf,
+        register=b"",
+        suffix: str = "",
     ) -> None:
-        """Store a day's inputs on all hosts."""
+        """Store a day's inputs on all hosts; a re-plan has a suffix in its run ID."""
         day, document = DAY + timedelta(days_later), msgspec.to_builtins(self.deployment)
         tables = [entry for entry in document.pop("process") if entry["node"] != without]
         inputs = OperatorInputs(
-            run_id=str(day),
+            run_id=f"{day}{suffix}",
             name="street",
             membership_text="\n[[process]]\n".join(map(_toml, [document, *tables])),
             horizon=_horizon(day),
@@ -160,7 +165,7 @@ class SumServices:
         )
         record = DailyInputs(inputs=inputs, encoded_parameters=register, excluded={})
         for settings in self.settings.values():
-            save_record(settings, str(day), record)
+            save_record(settings, inputs.run_id, record)
         for machine in self.machines.values():
             machine.directory.refresh()
 

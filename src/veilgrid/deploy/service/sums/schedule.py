@@ -19,6 +19,7 @@ from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.service.directory import Directory, is_run_by_operator
 from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
 from veilgrid.deploy.service.sums.messages import Slot
+from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.mpc import EnrolledClient, Mailbox, Program
 
 
@@ -106,7 +107,10 @@ class Schedule:
             return None
         deployment, interval_s = directory.settings.deployment, 3600 * inputs.horizon.hours
         roster, earlier = directory.planned_members(inputs.run_id), self._inputs_at(time_s - FADE_S)
-        former = directory.planned_members(earlier.run_id) if earlier else set()
+        # A re-plan may leave out a member, which then has to fade out like any other.
+        days = inputs.run_id[:10], (earlier or inputs).run_id[:10]
+        run_ids = [key for key in directory.settings.state.keys(DAILY_INPUTS) if key[:10] in days]
+        former = {name for run_id in run_ids for name in directory.planned_members(run_id)}
         holdable = {name: self._client(name, OFFER_LENGTH) for name in sorted(roster | former)}
         clients = {name: holdable[name] for name in sorted(roster)}
         if directory.is_site(self.substation_node):
