@@ -89,11 +89,9 @@ PRINTED_MEMBERS_MAX = 20
     help='Cost of each discharged kWh, such as "3 ct/kWh", for batteries without a cost_linear.',
 )
 @click.option(
-    "--grid-energy-sharing/--no-grid-energy-sharing",
-    "share_grid_energy",
-    default=True,
-    show_default=True,
-    help="Whether batteries may feed in energy that they have charged from the grid.",
+    "--no-grid-energy-sharing",
+    is_flag=True,
+    help="Batteries may not feed in energy that they have charged from the grid.",
 )
 @click.option(
     "--hardware",
@@ -141,6 +139,7 @@ def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> 
     checked by AC power flow and billed. The default SCENARIO is the bundled `street`.
     `veilgrid run --help` describes the schemes.
     """
+    options["share_grid_energy"] = not options.pop("no_grid_energy_sharing")
     options["passive"] = [name.strip() for name in options["passive"].split(",") if name.strip()]
     if out is not None:
         check_folder(out)

@@ -90,6 +90,12 @@ def visibility(
                 "This community's live signal has less noise or comes more often than by default, "
                 "so it says more about the members' demand."
             )
+        if not is_operator_host and (deployment.hosted_members or deployment.partial_meter_files):
+            warnings.append(
+                "The operator supplies the meter readings of some members. If it invents them, "
+                "your totals can show it some of your own readings. If the grid operator's files "
+                "include your meter, it sees all of them."
+            )
     return Visibility(observers, warnings)
 
 
