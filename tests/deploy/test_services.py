@@ -1,8 +1,12 @@
 """Forecasts from the meter history, and the driver of the site controller."""
 
 import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from dataclasses import replace as replaced
 from datetime import date, timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.community import veilgrid
+from tests.support.free_ports import free_ports
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
@@ -32,9 +37,10 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.planned_day import load_planned_day
+from veilgrid.deploy.service.runner import _device_tasks
 from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.deploy.state import WRITE_BUDGETS, MemoryDisk
+from veilgrid.deploy.settings import HttpFile, Settings, read_settings
+from veilgrid.deploy.state import STORED_ENERGY, WRITE_BUDGETS, MemoryDisk
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
@@ -297,6 +303,34 @@ def test_a_meter_at_the_substation_is_read_like_a_sites(site: Settings) -> None:
     assert home.controller.offer_mw() == pytest.approx(
         np.full(OFFER_LENGTH, (1.12 - 0.16 + 1.4) / 1e3), abs=1e-6
     )
+
+
+def test_a_site_process_takes_readings_over_http(site: Settings, tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("sesame\n")
+    http = HttpFile(address=f"127.0.0.1:{free_ports(1)}", token_file=str(tmp_path / "token"))
+    site, stopped = replaced(site, file=replace(site.file, http=http)), threading.Event()
+    home = Driven(site, store_plans(site, 20))
+    (serve,) = _device_tasks(site, home.controller, home.status, stopped).values()
+
+    def post(path: str, body: str) -> tuple[int, bytes] | None:
+        with suppress(ConnectionRefusedError), closing(HTTPConnection(http.address)) as connection:
+            connection.request("POST", path, body, {"Authorization": "Bearer sesame"})
+            response = connection.getresponse()
+            return response.status, response.read()
+        return None
+
+    with ThreadPoolExecutor(1) as pool:
+        server = pool.submit(serve)
+        try:
+            while post("/battery-1/soc_percent/set", "40") is None:
+                assert not server.done(), server.result()
+            assert post("/sites/home-1/meter/grid_kw/set", "1.5") == (200, b"yes\n")
+            assert post("/battery-1/kwh/set", "80")[0] == 422
+        finally:
+            stopped.set()
+    home.controller.step()
+    assert home.controller.site_reports()["home-1"].grid_kw == 1.5
+    assert site.state.load(STORED_ENERGY, dict)["battery-1"][1] == pytest.approx(4.0)
 
 
 def test_a_replan_starts_from_the_stored_energy_of_live_readings(site: Settings) -> None:

@@ -38,11 +38,11 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
         street.run()
         assert not street.health("operator")["service_failures"]
         assert len(street.missed) <= 4, street.missed
-        assert street.live_slots >= 24
+        assert street.live_hours >= 12
         for number in (0, 1):
             assert street.billed_costs(number) == street.open_costs(number)
         costs = street.member_costs()
-        print(costs, street.live_slots, street.missed)
+        print(costs, street.live_hours, street.missed, street.waits_s)
 
         # A changed reading leads to a correction.
         street.homes["third"].metered_kwh[street.hours(1).start] += 1.0

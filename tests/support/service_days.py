@@ -2,9 +2,9 @@
 
     python -m tests.support.service_days [DAYS [FOLDER]]
 
-Four organisations run one party each. The clock jumps from one signal to the next, every quarter
-of an hour. Each time, the simulated households publish their readings through mosquitto and follow
-the commands that answer them. At the end, each member's statements are compared with
+Four organisations run one party each. The clock jumps by half hours, and the live signal comes once
+an hour. The simulated households publish their readings through mosquitto, and follow the commands
+that answer them for the hour. At the end, each member's statements are compared with
 `veilgrid.bill` on the same meters, and with `veilgrid.backtest`.
 """
 
@@ -64,10 +64,12 @@ TIMEOUT_S = 400.0
 _OFFSET = 20
 COUNTED = "coop"
 """This member is billed from the energy counters that it publishes, and the others from files."""
-PERIOD_S = 900
+_QUARTER_S = 900
+_INTAKE_S = 5
+"""The parties wait this long for offers."""
 _LEAD_S = 20
 """Readings are published this long before a slot of the signal begins."""
-_SIGNAL_TIMEOUT_S = 60.0
+_SIGNAL_TIMEOUT_S = 90.0
 _ROOT = Path(__file__).parents[2]
 
 
@@ -133,7 +135,8 @@ class Street:
         self.waits_s: list[float] = []
         self.missed: list[str] = []
         self.taken: dict[str, str] = {}
-        self.live_slots = 0
+        self.live_hours = 0
+        self.counter_messages: list[str] = []
         self.clock = ShiftedClock(folder / "clock")
         self.close_gate(0)
         self._set_up()
@@ -164,12 +167,12 @@ class Street:
         validity = ("--valid-days", self.programme.valid_days)
         self.type_command(
             *("init", self.dso, "--scenario", save_scenario(typical, self.folder / "typical")),
-            *("--closes", "13:20", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
+            *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
             *("--prices", self.folder / "prices-{date}.json", "--community-price", "dynamic"),
         )
         keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET}
         keys |= {"patience_s": self.programme.patience_s, "member_power_max_kw": 50}
-        keys |= {"risk": self.programme.risk, "signal_period_s": PERIOD_S, "signal_noise_kw": 0.1}
+        keys |= {"risk": self.programme.risk, "signal_period_s": 900, "signal_noise_kw": 0.05}
         keys |= {"billing_period": "day", "billing_wait_hours": 6}
         path = self.dso / "deployment.toml"
         path.write_text(
@@ -298,7 +301,7 @@ class Street:
         if number < self.programme.count:
             self.publish_prices(number)
         eve = self.day(number - 1)
-        self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 20, tzinfo=ZONE))
+        self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 30, tzinfo=ZONE))
 
     def change_members(self, number: int) -> None:
         """Type the commands for the changes that count from a day on."""
@@ -359,39 +362,59 @@ class Street:
     def _has_answered(self, names: list[str], mark: str) -> bool:
         return all(mark in self.taken.get(BUSES[name], "") for name in names)
 
-    def publish_counters(self, time_s: float) -> None:
+    def note_counters(self, time_s: float) -> None:
+        """Read a home's counters, which are published later with their time."""
         counters = zip(("import_kwh", "export_kwh"), self.homes[COUNTED].counters_kwh, strict=True)
-        message = json.dumps({**dict(counters), "time": time_s})
-        self.client.publish(f"veilgrid/sites/{BUSES[COUNTED]}/meter/set", message)
+        self.counter_messages.append(json.dumps({**dict(counters), "time": time_s}))
 
-    def signal_counts(self, names: list[str]) -> list[int]:
-        return [self.health(f"{name}-site")["sums"].get("finished", 0) for name in names]
-
-    def run_slot(self, number: int, start_s: float) -> None:
-        """Publish the readings, start a slot of the signal, and follow its commands."""
-        names = self.controlled(number)
-        self.set_clock(start_s - _LEAD_S)
-        for name in names:
+    def publish_readings(self, names: list[str], *, with_powers: bool = True) -> None:
+        while self.counter_messages:
+            topic = f"veilgrid/sites/{BUSES[COUNTED]}/meter/set"
+            self.client.publish(topic, self.counter_messages.pop(0))
+        for name in names if with_powers else ():
             for reading in self.homes[name].household.read_now():
                 self.client.publish(*topic_and_payload(BUSES[name], reading))
         self.synchronise(names)
-        before, began = self.signal_counts(names), time.monotonic()
-        self.set_clock(start_s)
-        self.publish_counters(start_s)
+
+    def await_signal(self, names: list[str], start_s: float) -> None:
+        """Start a slot, and wait for its commands. On a loaded machine, a slot may fail."""
+
+        def counts() -> list[int]:
+            return [self.health(f"{name}-site")["sums"].get("finished", 0) for name in names]
 
         def is_over() -> bool:
             if time.monotonic() - began > _SIGNAL_TIMEOUT_S:
                 self.missed.append(str(datetime.fromtimestamp(start_s, ZONE)))
                 return True
-            return bool(np.greater(self.signal_counts(names), before).all())
+            return bool(np.greater(counts(), before).all())
 
+        before, began = counts(), time.monotonic()
+        self.set_clock(start_s)
+        for _ in range(3):  # This takes as long as the offers do, on a loaded machine too.
+            time.sleep(0.2)
+            self.synchronise(names)
+        self.set_clock(max(self.clock.now(), start_s + _INTAKE_S))
         self.waits_s.append(self.wait(is_over, "the signal"))
         self.synchronise(names)
-        for name in self.programme.members(number):
-            self.homes[name].follow(self.setpoints if name in names else {}, start_s + PERIOD_S)
+
+    def run_hour(self, number: int, start_s: float) -> None:
+        """Publish the readings, and follow the commands that answer them for the hour."""
+        names = self.controlled(number)
+        self.set_clock(start_s - _LEAD_S)
+        self.publish_readings(names)
+        self.await_signal(names, start_s)
         devices = [device for name in names for device in self.homes[name].household.appliances]
         counts = {self.setpoints.get(device, {}).get("contributors") for device in devices}
-        self.live_slots += len(names) in counts
+        self.live_hours += len(names) in counts
+        for name in self.programme.members(number):
+            self.homes[name].obey(self.setpoints if name in names else {})
+        for time_s in np.arange(start_s, start_s + 3600, _QUARTER_S).tolist():
+            self.note_counters(time_s)
+            if time_s == start_s + 2 * _QUARTER_S:
+                self.set_clock(time_s - _LEAD_S)  # Gate closure has not come yet.
+                self.publish_readings(names)
+            for name in self.programme.members(number):
+                self.homes[name].advance(time_s + _QUARTER_S)
 
     def await_renewals(self) -> None:
         """Let the clock wait for renewals that have been due for hours; they take seconds."""
@@ -482,12 +505,7 @@ class Street:
             start = self.recorded.horizon.local_time(hour)
             clock_hour = start.hour
             self.switch_hosts(number, clock_hour)
-            for quarter in range(3600 // PERIOD_S):
-                self.run_slot(number, start.timestamp() + quarter * PERIOD_S)
-                if (clock_hour, quarter) == (13, 1) and number + 1 < programme.count:
-                    self.change_members(number + 1)
-                    self.close_gate(number + 1)
-                    self.check_plans(number + 1)
+            self.run_hour(number, start.timestamp())
             self.await_renewals()
             if clock_hour == 0 and self.is_online(ABSENTEE):
                 self.await_bills(number)
@@ -496,6 +514,10 @@ class Street:
             if clock_hour == 6 and number - 1 in programme.offline and number in programme.offline:
                 estimated = self.dso / "plans" / "bills" / str(self.day(number - 1))
                 self.wait(estimated.exists, "the bill with an estimate")
+            if clock_hour == 13 and number + 1 < programme.count:
+                self.change_members(number + 1)
+                self.close_gate(number + 1)
+                self.check_plans(number + 1)
         self.write_readings(number)
         self.date_journals()
 
@@ -515,9 +537,11 @@ class Street:
                 flush=True,
             )
         self.switch_hosts(count, 0)
-        self.clock.set(end := self.recorded.horizon.local_time(self.hours(count).start))
-        self.publish_counters(end.timestamp())
-        self.let_time_pass(2 * PERIOD_S)
+        end_s = self.recorded.horizon.local_time(self.hours(count).start).timestamp()
+        self.set_clock(end_s)
+        self.note_counters(end_s)
+        self.publish_readings([COUNTED], with_powers=False)
+        self.set_clock(end_s + 2 * _QUARTER_S)
         self.await_bills(count)
         assert not [path for path in self.folder.glob("*.log") if "Traceback" in path.read_text()]
 

@@ -90,9 +90,17 @@ def main() -> None:
     with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
         from veilgrid.cli import main as run
         from veilgrid.deploy.devices import agent, live_site, mqtt_link
+        from veilgrid.deploy.service.sums.schedule import Schedule
 
         agent.datetime = mqtt_link.datetime = _ShiftedDatetime
-        live_site._STEP_S = 1800.0  # The minutes between two signals do not take place.
+        # The clock skips most minutes, so the signal and the controller's step come once an hour.
+        live_site._STEP_S, set_up = 5400.0, Schedule.__init__
+
+        def set_up_hourly(schedule: Schedule, *arguments: Any) -> None:
+            set_up(schedule, *arguments)
+            schedule.period_s = 3600.0
+
+        Schedule.__init__ = set_up_hourly
         sys.exit(run())
 
 

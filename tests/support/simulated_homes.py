@@ -126,11 +126,13 @@ class Home:
         day = slice_scenario(part, hours.start, hours.stop, stored_mwh)
         self.household, self._hours = Household.of(day, self.bus, HARDWARE["ideal"]), hours
 
-    def follow(self, setpoints: dict[str, dict], until_s: float) -> None:
-        """Follow the set-points up to a time within the hour, at which the clock arrives next."""
+    def obey(self, setpoints: dict[str, dict]) -> None:
         household = self.household
         for device in household.appliances:
             household.send(command_of(device, setpoints.get(device, {}), household.time_s))
+
+    def advance(self, until_s: float) -> None:
+        household = self.household
         before = np.array([household._imported_kwh, household._exported_kwh])
         household.advance(until_s)
         self.counters_kwh += np.array([household._imported_kwh, household._exported_kwh]) - before
