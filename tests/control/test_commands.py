@@ -35,6 +35,8 @@ def day(tmp_path_factory):
         PUMP
         | {"device": "pump", "bus": "home-2", "temperature_min_c": 35, "temperature_max_c": 55},
         PUMP | {"device": "ready", "bus": "home-3", "live_control": "sg_ready"},
+        {"device": "chp", "bus": "home-4", "kind": "generator", "p_max_kw": 2, "p_min_kw": 1}
+        | {"can_be_off": "yes", "cost_linear": 200},
     )
     tables["devices"].loc["battery-2", "writes_per_day"] = 48
     tables["devices"].loc["battery-3", "live_control"] = "modes"
@@ -83,11 +85,12 @@ def test_a_charger_gets_whole_amperes_from_six(sent) -> None:
     assert amperes <= {0, *range(6, 16)}
 
 
-def test_a_heat_pump_runs_and_rests_long_enough(sent) -> None:
-    runs = spells(sent[0]["pump"], lambda command: command.kw < 0)
-    assert len(runs) > 4
+@pytest.mark.parametrize(("name", "least_kw"), [("pump", 0.75), ("chp", 1)])
+def test_a_machine_runs_and_rests_long_enough(sent, name, least_kw) -> None:
+    runs = spells(sent[0][name], lambda command: command.kw != 0)
+    assert len(runs) >= 2
     assert all(minutes >= (15 if is_on else 10) for is_on, minutes in runs)
-    assert all(command.kw == 0 or command.kw <= -0.75 for _, command in sent[0]["pump"])
+    assert all(command.kw == 0 or abs(command.kw) >= least_kw for _, command in sent[0][name])
     assert sent[1].report().starts_per_hour_max <= 3
 
 

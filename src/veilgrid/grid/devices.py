@@ -225,6 +225,8 @@ class Generator(_CommandedDevice):
     cost_linear: float = 0.0
     cost_quadratic: float = 0.0
     can_be_off: bool = False
+    min_on_minutes: float | None = None
+    min_off_minutes: float | None = None
 
     def validate(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield the generator's validation errors."""

@@ -269,12 +269,12 @@ class DeviceState:
         """Return whether a command may start or stop it, as any change of an SG Ready mode may."""
         if self.settings.interface == "sg_ready":
             return mode != self.command.mode
-        return (demand > 0.0 or mode == "normal") != self.is_on
+        return (demand != 0.0 or mode == "normal") != self.is_on
 
     def write(self, now_s: float, mode: Mode, demand: float, kw: float, kvar: float) -> Command:
         """Record a command, under which the device is expected to have this demand."""
         if self.is_switching(mode, demand):
-            self.is_on, self.switched_s = demand > 0.0 or mode == "normal", now_s
+            self.is_on, self.switched_s = demand != 0.0 or mode == "normal", now_s
         if mode == "normal":
             self._deviating_s = None
         swing, settings = demand - self.target, self.settings

@@ -90,6 +90,10 @@ class IntervalControl:
                 load += device.power
                 for group in role.powers:
                     lower[group] = upper[group] = 0.0
+            elif lock_s(device, now_s) > 0.0:  # A generator has just started or stopped.
+                for group in role.powers:
+                    lower[group] = max(lower[group], device.settings.min_kw) * device.is_on
+                    upper[group] *= device.is_on
             others_kw += device.power
         metered, remaining = meter.energy_kws / interval_s, remaining_s / interval_s
         situation = Situation(metered, remaining, load, idle, lower, upper, peak)
@@ -206,8 +210,9 @@ class IntervalControl:
         change = max(abs(kw - present.kw) * was_set, abs(kvar - present.kvar))
         if not (is_switching or change > deadband_of(device)):
             return None
-        is_urgent = role.renewable is None or (dispatch is not None and dispatch.relief > 0)
-        if not may_write(device, now_s, is_urgent=is_urgent, is_closing=False):
+        is_locked = lock_s(device, now_s) > 0.0 and device.is_switching("power", -kw)
+        is_urgent = device.settings.kind == "flexible_load" or bool(dispatch and dispatch.relief)
+        if is_locked or not may_write(device, now_s, is_urgent=is_urgent, is_closing=False):
             return None
         if feed_in is None:
             return device.write(now_s, "normal", 0.0, 0.0, kvar)

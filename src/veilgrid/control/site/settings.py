@@ -23,7 +23,11 @@ SINGLE_PHASE_KW_MAX: Final = 7.4
 HEAT_PUMP_FRACTION_MIN: Final = 0.25
 """A heat pump without ``p_min_kw`` is taken to modulate down to this fraction of its rating."""
 
-_ON_OFF_MINUTES: Final = {"heat_pump": (15.0, 10.0), "ev_charger": (5.0, 5.0)}
+_ON_OFF_MINUTES: Final = {
+    "heat_pump": (15.0, 10.0),
+    "generator": (15.0, 10.0),
+    "ev_charger": (5.0, 5.0),
+}
 
 
 @dataclass(frozen=True, kw_only=True)
