@@ -112,6 +112,18 @@ def test_the_signal_has_noise_and_sites_get_nothing_but_the_position() -> None:
     assert services.machines["operator"].status.sums == {"finished": 6}
 
 
+def test_the_signal_does_not_reveal_the_demand_modulo_the_step_of_the_noise() -> None:
+    """The steps differ between slots, so a few remainders would give a steady demand exactly."""
+    services = live_services(NAMES[:3], 3, signal_noise_kw=2.0)
+    for inputs in services.inputs.values():
+        inputs.offer = offer_mw(0.0, 4.0)
+    services.run(7 * 8)
+    noise_kw = (6.5 - np.array(services.inputs["ben"].signals[1:])) * 3 * 8 / 13
+    rules = SignalRules(noise=2.0, interval_s=3600, period_s=8)
+    steps = noise_kw / [rules.noise_step(1 - 8 * slot / 3600) for slot in range(6)]
+    assert np.abs(steps - steps.round()).max() > 0.2
+
+
 def test_one_silent_party_stops_neither_the_signal_nor_the_day_ahead_sums() -> None:
     services = live_services(timeout_s=5.0)
     silence(services, "party-2")

@@ -33,6 +33,8 @@ SUBSTATION: Final = "the substation"
 _SCALE: Final = INPUT_SCALE * FADE_S
 """Fixed-point units in one MW of a weighted sum."""
 
+_DITHER_BITS: Final = 10
+
 
 @dataclass(frozen=True, kw_only=True)
 class SignalQuery:
@@ -123,11 +125,20 @@ def compute_signal(
     curve = total[:CURVE_LENGTH]
     if substation is not None:
         curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
-    noise = yield from discrete_gaussian(mpc, 1, float(NOISE_STEPS))
-    position = yield from _open_position(
-        mpc, curve + noise * round(query.noise_step * _SCALE), query
-    )
+    noise = yield from _draw_noise(mpc, query.noise_step * _SCALE)
+    position = yield from _open_position(mpc, curve + noise, query)
     return SignalResult(position, count, fresh, rejected, weights)
+
+
+def _draw_noise(mpc: Engine, step: float) -> MpcCoroutine[Shares]:
+    """Return a whole number of Gaussian steps, plus a uniform dither of up to half a step.
+
+    Without the dither, the position would reveal the sum modulo the step.
+    """
+    steps = yield from discrete_gaussian(mpc, 1, float(NOISE_STEPS))
+    bits = yield from mpc.random_bits(_DITHER_BITS)
+    dither = bits.weighted_sum([2**k for k in range(_DITHER_BITS)]) - 2 ** (_DITHER_BITS - 1)
+    return (steps * 2**_DITHER_BITS + dither) * round(step / 2**_DITHER_BITS)
 
 
 def _slacks(offer: Shares, bound: int) -> Shares:

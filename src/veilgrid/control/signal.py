@@ -34,7 +34,7 @@ SIGNAL_RESOLUTION: Final = 256
 """The number of positions between two knots that the signal can take."""
 
 NOISE_STEPS: Final = 16
-"""The noise is a whole number of steps, and its standard deviation is this many of them."""
+"""The noise's standard deviation in steps. The MPC parties add a dither of up to half a step."""
 
 Member = TypeVar("Member", bound=Hashable)
 
