@@ -356,14 +356,14 @@ def test_a_backtest_and_a_deployment_derive_the_same_policy(community, tmp_path)
             np.testing.assert_allclose(value.marginal, other.marginal, atol=1e-6)
 
 
-def test_a_damaged_file_of_envelopes_allows_no_second_contribution(community, tmp_path) -> None:
+def test_a_damaged_file_of_envelopes_is_requested_again(community, tmp_path) -> None:
     site, _, daily_inputs = bid_day(*community, tmp_path)
     mark_infeasible(site)
     deployed = load(site)
     assert not deployed.has_contributed_to_envelopes
     save_envelopes(site, deployed)
     envelope_path(site.state_folder, daily_inputs.inputs.run_id).write_bytes(b"")
-    assert load(site).has_contributed_to_envelopes
+    assert not load(site).has_contributed_to_envelopes
     assert not load(site).envelopes
 
 

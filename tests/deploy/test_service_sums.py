@@ -198,6 +198,18 @@ def test_one_corrupt_party_gets_no_second_sample_of_a_slot(monkeypatch, corrupt,
     assert len(draws) == 3 * samples
 
 
+def test_a_site_that_restarts_and_submits_again_gets_the_only_sum() -> None:
+    services = SumServices(NAMES, timeout_s=4.0)
+    openings = record_openings(services)
+    load_plans(services)
+    services.run(3)
+    services.start("anna")
+    services.inputs["anna"].demand_kw = 5.0
+    load_plans(services, ["anna"])
+    services.run(3)
+    assert (services.inputs["anna"].sums, len(openings)) == ([TOTAL_KW] * 2, 1)
+
+
 def test_a_party_that_spoils_the_opening_does_not_lose_the_day_ahead_sums() -> None:
     services = SumServices(NAMES, timeout_s=4.0)
     openings = record_openings(

@@ -91,7 +91,7 @@ def derive_envelopes(day: PlannedDay, positions: Floats) -> dict[str, Envelope]:
 
 
 def save_envelopes(settings: Settings, day: PlannedDay) -> None:
-    """Store a day's envelopes in kW; an empty file records that the process has contributed.
+    """Store a day's envelopes in kW.
 
     Other controllers, such as evcc, are served these envelopes and take no part in the live
     clearing. The entry of a bus therefore includes its share of the substation's limits.

@@ -149,11 +149,10 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
         )
         power_max = deployment.member_power_max_kw / day.base_kw
         day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
-    # A damaged file still records that the process has contributed.
-    day.has_contributed_to_envelopes = settings.state.exists(PLAN_ENVELOPES, run_id)
     limits_kw = settings.state.load(PLAN_ENVELOPES, dict[str, list[list[float]]], run_id) or {}
     day.envelopes = {
         bus: Envelope(*np.array(limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus])) / day.base_kw)
         for bus in limits_kw.keys() & day.sites.keys()
     }
+    day.has_contributed_to_envelopes = bool(day.envelopes)
     return day
