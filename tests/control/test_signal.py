@@ -1,15 +1,18 @@
 """The rule of the live signal, and what an observer learns from it and from the day-ahead sums."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
 from tests.support import signal_observer
 from tests.support.recorded_days import community_tables, write_community
-from veilgrid.control import signal
+from veilgrid.control import secure_signal, signal
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
 from veilgrid.control.model import build_site_model
 from veilgrid.control.policy import day_ahead_contribution
 from veilgrid.control.signal import FADE_S, LiveSignal, SignalRules, quorum
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.scenario.folders import open_scenario
 
 MIDDLE = (BUY_POSITION + SELL_POSITION) / 2
@@ -60,6 +63,22 @@ def test_the_noise_shrinks_with_the_interval_but_not_to_zero(remaining, noise) -
     offers = offers_of(dict.fromkeys(range(3), 0.0))
     positions = [rule.step(offers, remaining=remaining) for _ in range(2000)]
     assert np.std(positions) == pytest.approx(noise, rel=0.05)
+
+
+def test_the_parties_open_the_same_comparisons_for_all_curves_that_clear_at_zero() -> None:
+    class Recorder(CleartextEngine):
+        def open_negative(self, x, dropped_bits=0):
+            opened.append((yield from super().open_negative(x, dropped_bits)))
+            return opened[-1]
+
+    mpc, views = Recorder(), []
+    limits = SimpleNamespace(import_max=0.0, export_max=0.0)
+    for lowest in (-1, 1):  # The import limit can just be kept, or not at any price.
+        opened = []
+        curve = mpc.constant([lowest + 1000 * knot for knot in range(CURVE_LENGTH)])
+        assert mpc.run(secure_signal._open_position(mpc, curve, limits)) == 0.0
+        views.append(opened)
+    assert views[0] == views[1]
 
 
 def test_a_member_rarely_recovers_the_demand_of_a_home_that_drops_out(monkeypatch) -> None:

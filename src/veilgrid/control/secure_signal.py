@@ -174,6 +174,8 @@ def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCorouti
         knot, offset = int(knots[0]), int(offsets[0])
         position = knot + offset / SIGNAL_RESOLUTION
         bound = _SCALE * float(exchange_bound(position, query.import_max, query.export_max))
+        if position == 0.0:  # It is the result whether or not the import limit can be kept.
+            return np.array([True])
         if abs(bound) > curve.bound:
             return np.array([bound > 0.0])
         value = curve[knot] * (SIGNAL_RESOLUTION - offset) + curve[knot + 1] * offset
@@ -181,4 +183,4 @@ def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCorouti
         return ~np.array(is_exceeded, bool)
 
     (last,) = yield from bisect_path(fits, CURVE_LENGTH, 1, SIGNAL_RESOLUTION)
-    return max(int(last), 0) / SIGNAL_RESOLUTION
+    return int(last) / SIGNAL_RESOLUTION
