@@ -83,9 +83,13 @@ TABLES = {
     "negative export": renamed("school feed-in"),
     "long form": LONG.to_csv(index=False),
     "long form by member": LONG.sort_values(["member", "time"]).to_csv(index=False, sep=";"),
+    "long form with directions": LONG.replace("school", "school export").to_csv(index=False),
+    "generation of a plant": table(anna=ANNA, ben=BEN, cafe=CAFE, school_Erzeugung=SUN),
+    "calendar": community(weekday=HOURS.weekday, month=HOURS.month),
     "unit column": table(
         anna=1e3 * ANNA, ben=1e3 * BEN, cafe=1e3 * CAFE, school=-1e3 * SUN, unit="Wh"
     ),
+    "row without units": community().replace("\n", "\n-,-,-,-,-\n", 1),
     "unit in words": renamed("school in kWh"),
     "end times": table(EDGES[1:], anna=ANNA, ben=BEN, cafe=CAFE, school=-SUN, unit="kWh"),
     "empty comment": community(comment=""),

@@ -103,6 +103,10 @@ class Assembler:
             and not (channel.is_table and self.options.direction == "export" and roles == {""})
         ):
             return self.options.direction
+        if roles == {"generation"} and channel.label.name not in ("", channel.label.identifier):
+            problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
+            self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
+            return "export"
         return channel.label.role
 
     def _checked(self, series: Series, name: str) -> Series:
@@ -226,7 +230,7 @@ class Assembler:
                 )
                 more = format_more_rows(int(is_gap.sum()) - 1)
                 self.diagnostics.add_warning(series.location(int(is_gap.argmax())), problem + more)
-            elif (has_any & ~known).any() and known.any():
+            elif (has_any & ~known).any():
                 problem = "counts as 0 where only the other direction has a reading"
                 self.diagnostics.add_warning(series.location(), problem)
             completed[role] = replace(series, kwh=kwh, quality=quality.astype(np.uint8))

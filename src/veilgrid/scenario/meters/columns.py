@@ -310,6 +310,13 @@ class Columns:
         """Split the rows of a meter by direction, and by tariff register if their times repeat."""
         by_cell = self._split(group.rows, position)
         roles = {cell: labels.role_of(cell) for cell in by_cell}
+        if _IDENTIFIER.search(split_words(self._grid.header[position])):
+            named = {cell: labels.parse_label(cell, self._grid.layout) for cell in by_cell}
+            if any(label.name for label in named.values()):  # Cells such as "anna import".
+                return [
+                    RowGroup(by_cell[cell], label.name or cell, "", roles[cell], label.part)
+                    for cell, label in named.items()
+                ]
         groups = []
         for role in dict.fromkeys(roles.values()):
             parts = {cell: rows for cell, rows in by_cell.items() if roles[cell] == role}

@@ -17,9 +17,9 @@ _ROLE_WORDS: Final = {
     "export": r"export(ed|s|ation|aci[oó]n|ada)?|return(ed)?|inject(ion|ie|ed)|inje[cç]\w+o|"
     r"(netz|überschuss)?einspeis\w+|eingespeist|feedin|teruglever\w+|invoeding|immissioni|immessa|"
     r"(rest)?(ü|ue)berschuss|vertid[ao]|excedentes?|r(ü|ue)ck(lieferung|speisung)|"
-    r"(rest)?netzlieferung",
+    r"(rest)?netzlieferung|sold",
     "import": r"import(ed|s|ada)?|(rest|netz|restnetz|strom|energie)?bezug|bezogen|afname|offtake|"
-    r"pr[ée]l[èe]vement|soutirage|prelievi|prelevata|purchased|levering|drawn?|delivered",
+    r"pr[ée]l[èe]vement|soutirage|prelievi|prelevata|purchased|levering|drawn?|bought",
     "generation": r"produc(tion|ed|tie|ci[oó]n)|produktion|produzione|genera(tion|ted|ci[oó]n)|"
     r"(gesamt|strom)?erzeugung|yield|ertrag|opwek(king)?",
     "consumption": r"consum(ption|ed|o|i)|consommation|(gesamt|rest|strom|energie)?verbrauch|"
@@ -29,6 +29,8 @@ _ROLE: Final = {role: re.compile(words) for role, words in _ROLE_WORDS.items()}
 _PHRASES: Final = (
     (re.compile(r"(?<![^\W_])(fee?d[ _-]?in|to[ _]grid)(?![^\W_])", re.I), "export"),
     (re.compile(r"(?<![^\W_])(from[ _]grid|grid[ _]consumption)(?![^\W_])", re.I), "import"),
+    (re.compile(r"(?<![^\W_])A\+(?!\w)"), "import"),
+    (re.compile(r"(?<![^\W_])A[-−](?![\w ])"), "export"),
     (re.compile(r"(?<![^\W_])tari[ef]f?[ _]?(\d)\b", re.I), r"T\1"),
 )
 _GENERAL: Final = re.compile(
@@ -56,6 +58,10 @@ _OTHER_QUANTITY: Final = re.compile(
     r"capacit(ive|ief)|induct(ive|ief)|frequency|serial|co2|soc|comments?|notes?|remarks?|"
     r"bemerkung\w*|kommentar|anmerkung\w*|description|beschreibung|eigendeckung|eigenverbrauch|"
     r"ideeller anteil|gemeinschaftsnutzung|self consumption|autoconsumo|g 0[23]r?|unnamed \d+)\b"
+)
+_DESCRIPTIVE: Final = re.compile(
+    r"(week|wochen)?(day|tag) of \w+|weekday|wochentag|week|woche|month|monat|year|jahr|minute|"
+    r"tari[ef]f?|rate|buy|sell|flag|valid|dst|count|samples"
 )
 _OTHER_COMMODITY: Final = re.compile(
     r"gas|water|wasser|current|id|index|row|nr|no|factor|duration|minutes|used|charged?|"
@@ -159,7 +165,8 @@ def parse_label(header: str, layout: Layout) -> Label:
         if re.search(pattern, header, re.IGNORECASE):
             return Label(header, role=role, unit=label.unit or unit_within(header), part=header)
     text = label.text
-    if label.role or _OTHER_QUANTITY.search(split_words(header)):
+    is_descriptive = not label.unit and _DESCRIPTIVE.fullmatch(split_words(header))
+    if label.role or is_descriptive or _OTHER_QUANTITY.search(split_words(header)):
         return replace(label, role="ignore")
     role, code, point = role_of(text), _OBIS.search(text), METERING_POINT.search(text)
     if re.search(r"\([\d.,]+ kWh\)$", text) and _is_quantity(stem := _BRACKET.sub("", text)):

@@ -43,7 +43,7 @@ def _without_dates(text: str) -> str:
 
 def _is_filler(word: str) -> bool:
     lower = word.casefold()
-    return not word or (
+    return word in ("", "w") or (
         len(word) > 1
         and (is_general(lower) or bool(_DOWNLOAD.fullmatch(lower)) or bool(meter_unit(word)))
     )

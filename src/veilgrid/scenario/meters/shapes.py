@@ -171,6 +171,8 @@ def _names_time(row: NumberedRow) -> bool:
 def _is_units_row(cells: Sequence[str]) -> bool:
     texts = [cell.strip("[]()") for cell in cells[1:] if cell not in ("", "-")]
     is_unit = [unit_of(text) is not None for text in texts]
+    if not texts:
+        return "-" in cells[1:]
     return any(map(meter_unit, texts)) and 2 * sum(is_unit) > len(texts)
 
 
