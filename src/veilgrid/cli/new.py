@@ -15,7 +15,7 @@ from veilgrid.cli.console import escape_controls
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import save_files
-from veilgrid.scenario.from_meters import community_of
+from veilgrid.scenario.metered.community import community_of
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario

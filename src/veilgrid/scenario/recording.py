@@ -23,13 +23,13 @@ from veilgrid.scenario.downloads.layout import FORECAST_FILE, LOAD_FILE
 from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart
 from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions
 from veilgrid.scenario.load import _read_tables, _start_draft
-from veilgrid.scenario.metered import convert_exports, warn_of_netting
+from veilgrid.scenario.metered.exports import convert_exports, warn_of_netting
+from veilgrid.scenario.metered.series import Masks, find_faults, with_feed_in
 from veilgrid.scenario.meters.labels import role_of
 from veilgrid.scenario.meters.settings import SETTINGS_FILE as METER_SETTINGS_FILE
 from veilgrid.scenario.meters.settings import read_sections, settings_of
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import FORECAST_TO_RATING_MAX
-from veilgrid.scenario.recorded_series import Masks, find_faults, with_feed_in
 from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import parse_times, repeat_daily

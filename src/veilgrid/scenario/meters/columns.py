@@ -294,6 +294,9 @@ class Columns:
                 raise InputError([Finding(where, "is empty", "name the meter of every row")])
             identifier = "" if name else "".join(points[:1])
             group = RowGroup(own, name or "".join(people[:1]), identifier)
+            if register is None and (role := labels.role_of(name)) in ("import", "export"):
+                name = labels.parse_label(name, self._grid.layout).name or name
+                group = replace(group, name=name, role=role)
             groups += [group] if register is None else self._split_by_role(group, register)
         return groups
 

@@ -1,0 +1,1 @@
+"""Scenarios from meter readings: exports as measured tables, and a community from its meters."""
