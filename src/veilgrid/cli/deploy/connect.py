@@ -1,0 +1,248 @@
+"""``veilgrid connect``: link a member's site process with Home Assistant or evcc."""
+
+import json
+import sys
+import time
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import click
+import msgspec
+
+from veilgrid.deploy.connectors import setup
+from veilgrid.deploy.connectors.connection import (
+    Connection,
+    SetupResult,
+    load_connection,
+    load_report,
+)
+from veilgrid.deploy.connectors.home_assistant.picks import sensor_roles
+from veilgrid.deploy.connectors.member_devices import GRID_NAME, SetupRequest
+from veilgrid.deploy.devices.meter_inputs import read_secret_file
+from veilgrid.deploy.node.supervise import local_node_files
+from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.errors import Finding, InputError
+
+_Decorator = Callable[[Callable[..., int]], Callable[..., int]]
+_RATING = click.FloatRange(0, 1e6, min_open=True)
+_COMMON: tuple[_Decorator, ...] = (
+    click.argument(
+        "folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
+    ),
+    click.option("--bus", default="", help="The bus of the site, if DIR has several."),
+    click.option(
+        "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
+    ),
+    click.option("--json", "as_json", is_flag=True, help="Print one JSON object."),
+)
+_SETUP: tuple[_Decorator, ...] = (
+    *_COMMON,
+    click.argument("arguments", metavar="[URL] [DEVICE.ROLE=VALUE]...", nargs=-1),
+    click.option("--control", is_flag=True, help="Command the devices. Default: only observe."),
+    click.option("--battery-kw", type=_RATING, help="Power of a battery that is not listed yet."),
+    click.option(
+        "--battery-kwh", type=_RATING, help="Capacity of a battery that is not listed yet."
+    ),
+    click.option(
+        "--ca-file",
+        type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+        help="CA certificate of an https URL. Default: those of the system.",
+    ),
+)
+
+
+def _with(decorators: Iterable[_Decorator]) -> _Decorator:
+    def decorate(function: Callable[..., int]) -> Callable[..., int]:
+        for decorator in reversed(list(decorators)):
+            function = decorator(function)
+        return function
+
+    return decorate
+
+
+@click.group()
+def connect() -> None:
+    """Connect your devices through Home Assistant or evcc."""
+
+
+@connect.command("home-assistant")
+@_with(_SETUP)
+@click.option(
+    "--token-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="File with a long-lived access token. Default: ask, or read standard input.",
+)
+@click.option("--new-token", is_flag=True, help="Ask for a token even if one is stored.")
+def home_assistant(
+    folder: Path, as_json: bool, token_file: Path | None, new_token: bool, **options: Any
+) -> int:
+    """Read the sensors of Home Assistant's Energy dashboard, and command the entities you pick.
+
+    DIR is your folder. The URL, the token and the picks are kept, so a later call needs only what
+    changes. A running process follows within seconds.
+
+    Example:
+      veilgrid connect home-assistant home-2 http://homeassistant.local:8123 --battery-kw 5
+    """
+    request, token = _request(**options), ""
+    settings = _site(folder, request.bus)
+    if token_file is not None:
+        token = read_secret_file(token_file)
+        if token_file.is_file() and token_file.stat().st_mode & 0o044:
+            click.echo(f"warning: others can read {token_file}; delete it afterwards", err=True)
+    elif not setup.has_token_for(settings, request.url) or new_token:
+        token = _ask_for_token()
+    result = setup.connect_home_assistant(settings, request, token, time.time())
+    return _print_setup(result, folder, as_json=as_json)
+
+
+@connect.command()
+@_with(_SETUP)
+def evcc(folder: Path, as_json: bool, **options: Any) -> int:
+    """Read the site state of evcc, and set its battery mode and charging plans.
+
+    DIR is your folder. With several cars or loadpoints, pick each as in car.loadpoint=2.
+
+    Example:
+      veilgrid connect evcc home-2 http://evcc.local:7070
+    """
+    request = _request(**options)
+    result = setup.connect_evcc(_site(folder, request.bus), request)
+    return _print_setup(result, folder, as_json=as_json)
+
+
+@connect.command()
+@_with(_COMMON)
+def status(folder: Path, bus: str, as_json: bool) -> int:
+    """Show the readings, the problems, and the commands that were or would have been sent."""
+    settings = _site(folder, bus)
+    if (connection := load_connection(settings)) is None:
+        advice = "run `veilgrid connect home-assistant` or `veilgrid connect evcc`"
+        raise InputError([Finding(str(folder), "has no connection", advice)])
+    report = load_report(settings)
+    is_running = report is not None and report.is_current(time.time())
+    if as_json:
+        extra = {"running": is_running, "report": msgspec.to_builtins(report)}
+        click.echo(json.dumps(_summary(connection) | extra))
+        return 0
+    _print_connection(connection)
+    if report is None or not is_running:
+        click.echo(f"The site process has not reported lately; `veilgrid up {folder}` starts it.")
+    else:
+        click.echo(
+            "The site process is " + ("connected." if report.is_connected else "not connected.")
+        )
+        for device, values in report.readings.items():
+            click.echo(f"  {device}: {', '.join(f'{key} {v:g}' for key, v in values.items())}")
+        for problem in report.problems:
+            click.echo(f"problem: {problem}")
+    for record in report.commands[-20:] if report else ():
+        when = datetime.fromtimestamp(record.time_s, ZoneInfo(settings.deployment.zone))
+        verb = "was set to" if record.was_sent else "would have been set to"
+        click.echo(f"{when:%Y-%m-%d %H:%M} {record.device} {verb}: {record.command}")
+    return 0
+
+
+@connect.command()
+@_with(_COMMON)
+def remove(folder: Path, bus: str, as_json: bool) -> int:
+    """Return the devices to their own control, and delete the watchdogs and the stored token."""
+    warnings = _print_warnings(setup.disconnect(_site(folder, bus)))
+    click.echo(json.dumps({"remarks": warnings}) if as_json else f"{folder} has no connection now")
+    return 0
+
+
+def _request(
+    arguments: tuple[str, ...],
+    bus: str,
+    control: bool,
+    ca_file: str | None,
+    **ratings: float | None,
+) -> SetupRequest:
+    has_url = bool(arguments) and ("://" in arguments[0] or "=" not in arguments[0])
+    return SetupRequest(
+        url=arguments[0] if has_url else "",
+        picks=arguments[has_url:],
+        bus=bus,
+        ca_file=ca_file or "",
+        is_controlling=control,
+        battery_kw=ratings["battery_kw"],
+        battery_kwh=ratings["battery_kwh"],
+    )
+
+
+def _site(folder: Path, bus: str) -> Settings:
+    processes = [read_settings(path) for path in local_node_files(folder)]
+    sites = [p for p in processes if p.me.role == "site" and (not bus or bus in p.me.buses)]
+    if len(sites) != 1:
+        problem = f"has {len(sites) or 'no'} site processes" + (bus and f" for {bus}")
+        advice = "name the folder that `veilgrid join` created, and with several sites --bus"
+        raise InputError([Finding(str(folder), problem, advice)])
+    return sites[0]
+
+
+def _ask_for_token() -> str:
+    prompt = "Long-lived access token (in Home Assistant: your profile, Security)"
+    is_interactive = sys.stdin.isatty()
+    token = (
+        click.prompt(prompt, hide_input=True, err=True) if is_interactive else sys.stdin.readline()
+    )
+    if not token.strip():
+        raise InputError([Finding("the token", "is missing", "give --token-file, or pipe it in")])
+    return str(token).strip()
+
+
+def _summary(connection: Connection) -> dict[str, object]:
+    """Return what may be shown of a connection, which excludes its token."""
+    devices = {name or GRID_NAME: device for name, device in connection.devices.items()}
+    return {
+        "system": connection.system,
+        "url": connection.url,
+        "bus": connection.bus,
+        "control": connection.is_controlling,
+        "devices": msgspec.to_builtins(devices),
+    }
+
+
+def _print_connection(connection: Connection) -> None:
+    task = "controls the devices" if connection.is_controlling else "only observes"
+    click.echo(f"{connection.bus} is linked with {connection.name}, and {task}.")
+    for name, device in connection.devices.items():
+        parts = [
+            f"{role} {' '.join(term.entity for term in device.sensors[key])}"
+            for role, key in sensor_roles(device.kind).items()
+            if key in device.sensors
+        ]
+        parts += [f"loadpoint {device.loadpoint}"] * bool(device.loadpoint)
+        parts += [f"commands: {device.interface}"] * (device.interface != "none")
+        parts += [f"watchdog {device.watchdog}"] * bool(device.watchdog)
+        click.echo(f"  {name or GRID_NAME}: {', '.join(parts) or 'readings'}")
+
+
+def _print_warnings(warnings: Iterable[Finding]) -> list[str]:
+    texts = [str(warning) for warning in warnings]
+    for text in texts:
+        click.echo(f"warning: {text}", err=True)
+    return texts
+
+
+def _print_setup(result: SetupResult, folder: Path, *, as_json: bool) -> int:
+    connection, warnings = result.connection, _print_warnings(result.warnings)
+    if as_json:
+        extra = {"added": result.added, "history_hours": result.history_hours, "remarks": warnings}
+        click.echo(json.dumps(_summary(connection) | extra))
+        return 0
+    _print_connection(connection)
+    if result.added:
+        click.echo(f"Added to your devices from the next plan on: {', '.join(result.added)}.")
+    if result.history_hours:
+        click.echo(f"Loaded {result.history_hours} hours of history for the forecast.")
+    if not connection.is_controlling:
+        click.echo(
+            f"`veilgrid connect status {folder}` shows what would have been commanded; "
+            "--control turns the commands on."
+        )
+    return 0

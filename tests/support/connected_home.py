@@ -1,0 +1,88 @@
+"""A member's folder with a stored plan, and its controller and connector without the parties."""
+
+from collections.abc import Callable
+from datetime import date
+from pathlib import Path
+
+import numpy as np
+
+from tests.support.community import veilgrid
+from veilgrid.deploy.connectors.connector import Connector
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.messages import OperatorInputs
+from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.member_data import open_member_data
+from veilgrid.deploy.node.role import site_plan_json
+from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.scenario.folders import open_scenario
+
+ZONE = "Europe/Berlin"
+SCARCITY = 0.0
+"""The position of the signal at which every store gives all that it can."""
+
+
+def create_member(home: Path) -> Path:
+    """Return the folder of a new member at home-2, which has no devices."""
+    veilgrid("new", "street", home / "street", "--time-zone", ZONE)
+    requests: list[object] = []
+    for name, bus in (("anna", "home-2"), ("ben", "home-6")):
+        veilgrid("join", home / name, "--bus", bus)
+        requests += ["--request", home / name / f"{name}.request"]
+    options = ("--closes", "13:30", "--zone", ZONE, "--community-price", "15 ct/kWh", *requests)
+    veilgrid("init", home / "dso", "--scenario", home / "street", *options)
+    veilgrid("join", home / "anna", home / "dso" / "bundles" / "anna.bundle")
+    return home / "anna"
+
+
+def settings_of(member: Path) -> Settings:
+    return read_settings(member / "nodes" / "anna-site.toml")
+
+
+def bid(settings: Settings, day: date) -> Settings:
+    """Return the settings of a day's planning run, with the snapshot of its forecast."""
+    typical = open_member_data(settings.owner_folder, settings.me.buses)
+    horizon = horizon_on(typical.horizon, str(day), ZONE)
+    inputs = OperatorInputs(
+        run_id=str(day),
+        name=typical.name,
+        membership_text=settings.deployment_path.read_text(),
+        horizon=horizon,
+        buy=(300.0,) * horizon.interval_count,
+        sell=(80.0,) * horizon.interval_count,
+        limit_mw=(np.inf,) * horizon.interval_count,
+        estimated={},
+        warnings=(),
+    )
+    return snapshot_at_gate_closure(settings, PlanningRun(0.0, str(day)), inputs)
+
+
+def plan(settings: Settings, day: date) -> None:
+    """Store a plan in which the devices are not controlled."""
+    closed = bid(settings, day)
+    scenario = open_scenario(closed.data_folder)
+    models = [model for model in scenario.day().sites if model.name in settings.me.buses]
+    base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}
+    store_plan(closed, [site_plan_json(m, m.uncontrolled, base_mva, **money) for m in models])
+
+
+class ConnectedHome:
+    """The controller and the connector of a site process, stepped by the caller."""
+
+    def __init__(self, settings: Settings, clock: Callable[[], float]) -> None:
+        self.status = ServiceStatus()
+        self.controller = Controller(settings, clock, self.status)
+        self.connector = Connector(settings, self.controller, self.status, clock)
+        self.controller.step()
+
+    def step(self, position: float | None) -> float:
+        """Read, offer, take a signal and command; return the flexibility offered, in kW."""
+        self.connector.step()
+        self.controller.step()
+        offer = self.controller.offer_mw()
+        if position is not None:
+            self.controller.on_signal(position, 3)
+        self.connector.step()
+        return 1e3 * float(np.ptp(offer[:-1]))

@@ -1,0 +1,295 @@
+"""Try the connector against a real Home Assistant with a template battery, in about six minutes.
+
+    python -m tests.support.real_home_assistant FOLDER
+
+FOLDER keeps the installation (1 GB) between runs. Installing needs `uv`, and a Python 3.14 that uv
+can find or that `--python` names. The trial needs root: Home Assistant tries to call out, so it
+runs in a new network namespace that has only loopback. The site's controller and connector run in
+a process of their own. Its plan is stored beforehand, and its signal always asks for power.
+"""
+
+import argparse
+import contextlib
+import json
+import logging
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from urllib.parse import urlencode
+from zoneinfo import ZoneInfo
+
+from click.testing import CliRunner
+
+from tests.support.connected_home import (
+    SCARCITY,
+    ZONE,
+    ConnectedHome,
+    create_member,
+    plan,
+    settings_of,
+)
+from veilgrid.cli.deploy.connect import connect
+from veilgrid.deploy.connectors.connection import Connection, load_report
+from veilgrid.deploy.connectors.home_assistant.client import Client
+from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.errors import TransportError, VeilgridError
+
+VERSION, URL = "2026.11.0", "http://127.0.0.1:8123"
+MODULE = [sys.executable, "-m", "tests.support.real_home_assistant"]
+CONFIGURATION = """
+homeassistant: {time_zone: Europe/Berlin, country: DE, latitude: 50, longitude: 10, elevation: 0}
+recorder:
+energy:
+automation: !include automations.yaml
+input_select:
+  battery_mode: {options: [Auto, Manual]}
+input_number:
+  battery_setpoint: {min: -5000, max: 5000, step: 10, unit_of_measurement: W}
+template:
+  - sensor:
+      - name: battery charging
+        unit_of_measurement: W
+        device_class: power
+        state_class: measurement
+        state: >-
+          {{ -(states('input_number.battery_setpoint') | float(0))
+             if is_state('input_select.battery_mode', 'Manual') else -800 }}
+      - name: grid power
+        unit_of_measurement: W
+        device_class: power
+        state_class: measurement
+        state: "{{ 800 + states('sensor.battery_charging') | float(0) }}"
+      - {name: solar power, unit_of_measurement: W, device_class: power, state: "0"}
+      - {name: battery level, unit_of_measurement: "%", device_class: battery, state: "80"}
+      - {name: grid in, unit_of_measurement: kWh, device_class: energy, state: "1"}
+      - {name: grid out, unit_of_measurement: kWh, device_class: energy, state: "1"}
+      - {name: solar out, unit_of_measurement: kWh, device_class: energy, state: "1"}
+      - {name: battery in, unit_of_measurement: kWh, device_class: energy, state: "1"}
+      - {name: battery out, unit_of_measurement: kWh, device_class: energy, state: "1"}
+"""
+HOURLY_WH = {"grid_in": 500, "grid_out": 100, "solar_out": 300, "battery_in": 50, "battery_out": 40}
+SOURCES = [
+    {
+        "type": "grid",
+        "stat_energy_from": "sensor.grid_in",
+        "stat_energy_to": "sensor.grid_out",
+        "cost_adjustment_day": 0,
+        "power_config": {"stat_rate": "sensor.grid_power"},
+    },
+    {"type": "solar", "stat_energy_from": "sensor.solar_out", "stat_rate": "sensor.solar_power"},
+    {
+        "type": "battery",
+        "stat_energy_to": "sensor.battery_in",
+        "stat_energy_from": "sensor.battery_out",
+        "capacity": 10,
+        "stat_soc": "sensor.battery_level",
+        "power_config": {"stat_rate_inverted": "sensor.battery_charging"},
+    },
+]
+MODE = "input_select.battery_mode"
+PICKS = (
+    "battery.setpoint=input_number.battery_setpoint",
+    f"battery.setpoint={MODE}:Manual",
+    f"battery.normal={MODE}:Auto",
+    "battery.normal=input_number.battery_setpoint:0",
+)
+
+
+def install(folder: Path, python: str) -> None:
+    """Install Home Assistant with the requirements of the integrations that the trial loads."""
+    environment = folder / "ha"
+    if (environment / "installed").exists():
+        return
+    if (uv := shutil.which("uv")) is None:
+        sys.exit("uv is not installed; run `pip install uv`")
+    subprocess.run([uv, "venv", "-q", "--allow-existing", "-p", python, environment], check=True)
+    pip = [uv, "pip", "install", "-q", "-p", environment]
+    subprocess.run([*pip, f"homeassistant=={VERSION}"], check=True)
+    script = "from homeassistant.const import BASE_PLATFORMS as names; print(*names)"
+    names = subprocess.check_output([environment / "bin/python", "-c", script], text=True).split()
+    names += ["homeassistant", "frontend", "backup", "hardware", "network", "isal", "analytics"]
+    names += ["automation", "energy", "recorder", "template"]
+    package, requirements = next(environment.glob("lib/*/site-packages/homeassistant")), set()
+    for name in names:  # The list grows by the dependencies.
+        manifest = json.loads((package / "components" / name / "manifest.json").read_text())
+        requirements.update(manifest.get("requirements", ()))
+        needed = {*manifest.get("dependencies", ()), *manifest.get("after_dependencies", ())}
+        names.extend(needed - set(names))
+    subprocess.run([*pip, "-c", package / "package_constraints.txt", *requirements], check=True)
+    (environment / "installed").touch()
+
+
+def wait_for(description: str, condition: Callable[[], object], timeout_s: float) -> None:
+    began_s = time.monotonic()
+    while True:
+        with contextlib.suppress(TransportError, KeyError):
+            if condition():
+                break
+        assert time.monotonic() - began_s < timeout_s, f"not within {timeout_s} s: {description}"
+        time.sleep(2.0)
+    print(f"{description}: after {time.monotonic() - began_s:.0f} s", flush=True)
+
+
+@contextlib.contextmanager
+def running(command: list, log: Path) -> Iterator[subprocess.Popen]:
+    with log.open("ab") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(60)
+            process.kill()
+
+
+class Trial:
+    def __init__(self, folder: Path) -> None:
+        self.run, self.token = folder / "run", ""
+        shutil.rmtree(self.run, ignore_errors=True)
+        (config := self.run / "config").mkdir(parents=True)
+        (config / "configuration.yaml").write_text(CONFIGURATION)
+        (config / "automations.yaml").write_text("[]\n")
+        self.hass = [folder / "ha/bin/hass", "-c", config, "--skip-pip"]
+        self.member = create_member(self.run)
+        self.site = [*MODULE, self.member, "--site"]
+
+    def client(self) -> Client:
+        return Client(Connection(system="home-assistant", url=URL, bus="", token=self.token))
+
+    def call(self, command: str, **fields: object):
+        with self.client() as client:
+            return client.call(command, **fields)
+
+    def state(self, entity: str) -> str:
+        with self.client() as client:
+            return client.all_states()[entity].state
+
+    def connect(self, *arguments: object, token: str = "") -> str:
+        """Run the command as a member would, with a token on standard input."""
+        words = [str(word) for word in (arguments[0], self.member, *arguments[1:])]
+        done = CliRunner().invoke(connect, words, input=token, standalone_mode=False)
+        assert done.exception is None or isinstance(done.exception, VeilgridError), done.exception
+        output = done.output + str(done.exception or "")
+        print(f"$ veilgrid connect {arguments[0]} ...\n{output}", flush=True)
+        return output
+
+    def onboard(self) -> None:
+        context, app = tls_context(None), {"client_id": f"{URL}/"}
+        wait_for("Home Assistant answers", lambda: fetch(f"{URL}/api/onboarding", context), 300)
+        user = {"name": "a", "username": "a", "password": secrets.token_hex(), "language": "en"}
+        body = json.dumps(app | user).encode()
+        code = json.loads(fetch(f"{URL}/api/onboarding/users", context, body=body))["auth_code"]
+        body = urlencode(app | {"grant_type": "authorization_code", "code": code}).encode()
+        self.token = json.loads(fetch(f"{URL}/auth/token", context, body=body))["access_token"]
+        self.token = self.call("auth/long_lived_access_token", client_name="veilgrid", lifespan=1)
+        self.await_start()
+
+    def await_start(self) -> None:
+        wait_for("Home Assistant runs", lambda: self.call("get_config")["state"] == "RUNNING", 300)
+
+    def seed(self) -> None:
+        first = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(days=14)
+        for name, wh in HOURLY_WH.items():
+            metadata = {"statistic_id": f"sensor.{name}", "source": "recorder", "name": None}
+            metadata |= {"has_sum": True, "mean_type": 0, "unit_class": "energy"}
+            rows = [
+                {"start": (first + timedelta(hours=hour)).isoformat(), "sum": wh * (hour + 1)}
+                for hour in range(336)
+            ]
+            metadata["unit_of_measurement"] = "Wh"
+            self.call("recorder/import_statistics", metadata=metadata, stats=rows)
+        self.call("energy/save_prefs", energy_sources=SOURCES)
+        wait_for(
+            "the history is seeded",
+            lambda: self.call(
+                "recorder/statistics_during_period",
+                start_time=first.isoformat(),
+                statistic_ids=["sensor.battery_out"],
+                period="day",
+            ),
+            120,
+        )
+
+    def is_discharging(self) -> bool:
+        return self.state(MODE) == "Manual" and float(self.state("sensor.grid_power")) < -200
+
+    def carry_out(self) -> None:
+        settings, hass_log = settings_of(self.member), self.run / "home-assistant.log"
+        with contextlib.ExitStack() as first_start, contextlib.ExitStack() as stack:
+            first_start.enter_context(running(self.hass, hass_log))
+            self.onboard()
+            assert "rejects the token" in self.connect(
+                "home-assistant", URL, token=secrets.token_hex()
+            )
+            assert "is not set up" in self.connect("home-assistant", URL, token=self.token)
+            self.seed()
+            output = self.connect("home-assistant", URL, "--battery-kw", 5, token=self.token)
+            assert "Loaded 33" in output
+            for days in (0, 1):
+                plan(settings, datetime.now(ZoneInfo(ZONE)).date() + timedelta(days))
+            site = stack.enter_context(running(self.site, self.run / "site.log"))
+            wait_for(
+                "a command is previewed",
+                lambda: getattr(load_report(settings), "commands", ()),
+                300,
+            )
+            assert "would have been set to: feed in" in self.connect("status")
+            assert self.state(MODE) == "Auto"
+
+            assert "controls the devices" in self.connect("home-assistant", *PICKS, "--control")
+            wait_for("the first command is at the battery", self.is_discharging, 300)
+            first_start.close()
+            stack.enter_context(running(self.hass, hass_log))
+            self.await_start()
+            time.sleep(10.0)  # The watchdog ends the restored command when Home Assistant starts.
+            wait_for("the battery is commanded after a restart", self.is_discharging, 400)
+
+            site.kill()
+            wait_for("the watchdog acts after a kill", lambda: self.state(MODE) == "Auto", 300)
+            lease = "input_number.veilgrid_lease_home_2_battery"
+            wait_for("the lease has ended", lambda: float(self.state(lease)) == 0.0, 30)
+            assert float(self.state("input_number.battery_setpoint")) == 0.0
+            self.connect("status")
+            assert "warning" not in self.connect("remove")
+            with self.client() as client:
+                assert not [entity for entity in client.all_states() if "veilgrid" in entity]
+        assert self.token not in (self.run / "site.log").read_text()
+        print(f"passed with Home Assistant {VERSION}")
+
+
+def run_site(member: Path) -> None:
+    logging.basicConfig(level=logging.DEBUG, format="%(asctime)s %(message)s")
+    home = ConnectedHome(settings_of(member), time.time)
+    while True:
+        home.step(SCARCITY)
+        time.sleep(2.0)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--python", default="3.14", help="the Python for Home Assistant")
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--site", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    folder = options.folder.absolute()
+    if options.site:
+        run_site(folder)
+    elif options.isolated:
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "there is another interface"
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        Trial(folder).carry_out()
+    else:
+        install(folder, options.python)
+        os.execvp("unshare", ["unshare", "--net", *MODULE, str(folder), "--isolated"])  # noqa: S606
+
+
+if __name__ == "__main__":
+    main()
