@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.test_device_link import PROGRAM
-from tests.support.service_days import CLOCK_CHANGE, Programme, Street
+from tests.support.service_days import CLOCK_CHANGE, Programme, Street, check_against_backtest
 from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_period
 from veilgrid.web.processes import ProcessMonitor
@@ -42,7 +42,6 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
         for number in (0, 1):
             assert street.billed_costs(number) == street.open_costs(number)
         costs = street.member_costs()
-        print(costs, street.live_hours, street.missed, street.waits_s)
 
         # A changed reading leads to a correction.
         street.homes["third"].metered_kwh[street.hours(1).start] += 1.0
@@ -59,4 +58,4 @@ def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Pa
         assert len(view[bills]) >= 2
         assert view["ac_check"]["passed"] if host == "dso" else view["plan"]["grid"]["power_kw"]
     assert street.expiry_count() >= 2
-    assert costs["billed"].sum() == pytest.approx(costs["backtest"].sum(), rel=0.02)
+    check_against_backtest(costs, 2)

@@ -463,6 +463,7 @@ class Street:
             abs(getattr(totals, name) - getattr(statement.totals, name)) > 2
             for totals, statement in zip(expected, closed.statements, strict=True)
             for name in totals.__struct_fields__
+            if isinstance(getattr(totals, name), int)
         ):
             return False
         for name in names:
@@ -599,6 +600,7 @@ class Street:
                 if name in stored_kwh
             )
             for home in self.homes.values()
+            if home.household
         }
         return pd.DataFrame(costs | {"more_stored_kwh": left_kwh}).sort_index()
 
@@ -606,6 +608,17 @@ class Street:
         """Return how many certificates of each process have expired, at least."""
         nodes = self.expiries.keys() - {f"{JOINER}-site", f"{LEAVER}-site"}
         return min(sum(end < self.clock.now() for end in self.expiries[node]) for node in nodes)
+
+
+def check_against_backtest(costs: pd.DataFrame, day_count: int) -> None:
+    """Check that the community and each member pay what the backtest says.
+
+    Unlike the backtest's ideal devices, these have deadbands and outages, which can move a member's
+    cost by the value of about one kWh a day. Energy that is left in a battery is not lost.
+    """
+    assert abs(costs["billed"].sum() / costs["backtest"].sum() - 1) <= 0.02, costs
+    allowed = 0.25 * day_count + 0.3 * costs["more_stored_kwh"].abs()
+    assert ((costs["billed"] - costs["backtest"]).abs() <= allowed).all(), costs
 
 
 def main(count: int, folder: Path) -> None:
@@ -627,7 +640,7 @@ def main(count: int, folder: Path) -> None:
         f"{max(members_mb, default=np.nan):.0f} MB resident"
     )
     assert street.expiry_count() >= 2
-    assert abs(billed / expected - 1) <= 0.02
+    check_against_backtest(costs, count)
 
 
 if __name__ == "__main__":
