@@ -147,7 +147,7 @@ class Household:
 
     def advance(self, until_s: float) -> list[Reading]:
         """Run up to a time, or to the end of the model; return the readings that have arrived."""
-        slot_s, count = self._interval_s / self._slot_count, self.setpoints.shape[1]
+        slot_s, count = self._interval_s / self._slot_count, len(self._loads)
         inbox, is_ideal = self._inbox, self._hardware.is_ideal
         while self.time_s < until_s and self._t < count:
             now_s, begin_s = self.time_s, self._start_s + self._t * self._interval_s
