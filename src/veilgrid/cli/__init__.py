@@ -54,7 +54,7 @@ _SUMMARIES = {
     "attack": "Run an attack against a scheme and report its outcome.",
     "audit": "Measure how much of a site's data each role can recover.",
     "report": "Render the report of an earlier run again.",
-    "new": "Create a small example scenario to edit.",
+    "new": "Create a scenario: an example, or one from meter files.",
     "import": "Import a scenario from SimBench or pandapower.",
     "aggregate": "Compute a private aggregate of meter readings (MPC).",
     "committee": "Set up and query a service for private aggregates.",

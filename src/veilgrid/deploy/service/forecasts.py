@@ -166,7 +166,9 @@ def open_member_history(settings: Settings) -> Scenario:
     """
     try:
         return open_history(
-            settings.owner_folder / HISTORY_FOLDER, own_buses=settings.me.buses
+            settings.owner_folder / HISTORY_FOLDER,
+            own_buses=settings.me.buses,
+            is_for_forecast=True,
         ).scenario
     except InputError as error:
         errors = [replace(item, where=f"{HISTORY_FOLDER}/{item.where}") for item in error.findings]
