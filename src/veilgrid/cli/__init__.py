@@ -43,6 +43,7 @@ _COMMANDS = {
     "key": "veilgrid.cli.deploy.key:key",
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
+    "connect": "veilgrid.cli.deploy.connect:connect",
 }
 """Import path of each command. A command is imported on use, so that startup stays fast."""
 
@@ -75,6 +76,7 @@ _SUMMARIES = {
     "key": "Create, rotate and inspect the keys of a deployment.",
     "serve": "Serve a dashboard of results.",
     "devices": "Send set-points to devices and receive their reports.",
+    "connect": "Connect your devices through Home Assistant or evcc.",
 }
 """One-line summary of each command, so that ``--help`` need not import it."""
 

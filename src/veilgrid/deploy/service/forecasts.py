@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.deploy.connectors.history import with_imported_history
 from veilgrid.deploy.member_data import HISTORY_FOLDER
 from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
 from veilgrid.deploy.service.meters import MeterHistory
@@ -178,6 +179,7 @@ def open_member_history(settings: Settings) -> Scenario:
 def _load_history(settings: Settings, past_horizon: Horizon) -> dict[SeriesKey, Floats]:
     """Return the recorded readings; those in the member's history folder take precedence."""
     readings = MeterHistory(settings).means(past_horizon, _COVERAGE_MIN)
+    readings = with_imported_history(settings, past_horizon, readings)
     folder = settings.owner_folder / HISTORY_FOLDER
     if not folder.is_dir():
         return readings
