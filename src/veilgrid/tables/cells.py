@@ -32,8 +32,8 @@ SPREADSHEET_ERROR: Final = re.compile(
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 _LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
-_NOT_PLAIN: Final = re.compile(r"[^\n !#-&(-~]")
-"""Quotes, apostrophes and everything but printable ASCII."""
+_PLAIN_BYTES: Final = bytes(code for code in (10, *range(32, 127)) if code not in b"\"'")
+"""Line feeds and printable ASCII, except for quotes and apostrophes."""
 _PLAIN_CHARACTERS_MAX: Final = 2**23
 """Longer texts are parsed cell by cell, so that equal cells share their memory."""
 CHUNK_BYTES: Final = 2**20
@@ -159,10 +159,8 @@ def _rows(
     while True:
         first = previous_line + 1
         if previous_line == HEADER_SEARCH_ROWS and (rest := _plain_rest(text, separator)):
-            blank = separator * COLUMN_COUNT_MAX
-            for number, line in enumerate(rest, first):
-                if not blank.startswith(line):
-                    yield number, line.split(separator)
+            rows = enumerate((line.split(separator) for line in rest), first)
+            yield from [row for row in rows if row[1][0] or any(row[1])]
             return
         try:
             cells = next(lines)
@@ -187,11 +185,12 @@ def _plain_rest(text: str, separator: str) -> list[str]:
     if len(text) > _PLAIN_CHARACTERS_MAX:
         return []
     rest = text[sum(map(len, islice(_lines(text), HEADER_SEARCH_ROWS))) :].replace("\r\n", "\n")
-    spaced = ("  ", f" {separator}", f"{separator} ", " \n", "\n ")
-    if _NOT_PLAIN.search(rest.replace(separator, "")) or any(
-        mark in f"\n{rest}\n" for mark in spaced
-    ):
+    if not rest.isascii() or rest.encode().translate(None, _PLAIN_BYTES + separator.encode()):
         return []
+    if " " in rest:
+        lined, spaced = f"\n{rest}\n", ("  ", f" {separator}", f"{separator} ", " \n", "\n ")
+        if any(mark in lined for mark in spaced):
+            return []
     lines = rest.split("\n")
     return lines if max(map(len, lines)) < COLUMN_COUNT_MAX else []
 

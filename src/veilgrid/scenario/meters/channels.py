@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from operator import itemgetter
 from typing import Final
 
 import numpy as np
@@ -112,11 +113,11 @@ class TableReader:
         self._grid, self._settings, self._context = grid, settings, context
         self._file_unit, self._diagnostics = file_unit, context.diagnostics
         width, rows = len(grid.header), [cells for _, cells in grid.rows]
-        ragged = [row for row, cells in enumerate(rows) if len(cells) != width]
+        ragged = np.flatnonzero(np.fromiter(map(len, rows), int, len(rows)) != width).tolist()
         for row in ragged:
             rows[row] = [*rows[row], *[""] * width][:width]
-        self._cells = [[cells[position] for cells in rows] for position in range(width)]
-        self._lines = np.array([line for line, _ in grid.rows], np.int32)
+        self._cells = [list(map(itemgetter(position), rows)) for position in range(width)]
+        self._lines = np.fromiter(map(itemgetter(0), grid.rows), np.int32, len(rows))
         self._times = RowTimes(grid, self._cells, settings, context)
         self._columns = Columns(grid, self._cells, self._times, settings, context)
         needed = 1 + max(self._columns.labels) if self._columns.is_table else 0

@@ -1,6 +1,8 @@
 """Read meter files into meters on one time axis. docs/meter-files.md describes the files."""
 
-from collections.abc import Sequence
+import gc
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import date, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -53,7 +55,8 @@ def read_meters(
     channels: list[Channel] = []
     for file in files:
         try:
-            channels += _read_file(file, settings_of(sections, file.name), context)
+            with _paused_garbage_collector():
+                channels += _read_file(file, settings_of(sections, file.name), context)
         except InputError as error:
             own.errors += error.findings
     _raise_errors(own)
@@ -87,6 +90,18 @@ def read_meters(
     diagnostics.warnings += merge_repeated_findings(own.warnings)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
+
+
+@contextmanager
+def _paused_garbage_collector() -> Iterator[None]:
+    """Spare the collector the rows of a file, which are many, have no cycles and are soon freed."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _read_file(file: InputFile, settings: FileSettings, context: Context) -> list[Channel]:
