@@ -239,6 +239,9 @@ def test_the_driver_falls_back_from_the_signal_to_its_tariff_and_to_own_control(
     assert "No readings of the grid meter" in home.status.warnings["meter_readings"]
 
     assert controller.take_day_summand(str(DAY)).values.shape == (3, 25)
+    assert controller.take_day_summand(str(DAY)) is None
+    summand = Driven(site, home.now_s).controller.take_day_summand(str(DAY))
+    summand.on_sum(summand.values, 3)  # A process that restarts while it waits submits again.
     assert Driven(site, home.now_s).controller.take_day_summand(str(DAY)) is None
 
 
@@ -385,6 +388,9 @@ def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings, m
     base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(13).timestamp()
     store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     controller = Controller(site, lambda: now_s)
+    controller.step()
+    assert controller.take_envelope_summand(str(DAY)) is not None
+    controller = Controller(site, lambda: now_s)  # It restarts before the positions arrive.
     controller.step()
     # Import may grow to the end of its path, and export to half of the plan.
     controller.take_envelope_summand(str(DAY)).on_sum(np.repeat([[3.0], [0.5]], 25, axis=1), 3)

@@ -57,13 +57,13 @@ _ARCHIVE_ERRORS: Final = (
     *(zipfile.BadZipFile, zlib.error, lzma.LZMAError),
 )
 """The exceptions that `zipfile` raises for a damaged archive."""
+_CONTRACT_TABLES: Final = ("shares.csv", "members.csv")
 _SHARED_FILES: Final = (
     DEPLOYMENT_FILE,
     POLICY_FILE,
     PUBLIC_PARAMETERS_FILE,
     QUERIES_FILE,
-    "shares.csv",
-    "members.csv",
+    *_CONTRACT_TABLES,
 )
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
@@ -308,6 +308,9 @@ def install_bundle(
         for name in files
         if not name.startswith(f"{SITES_FOLDER}/") and name != DEPLOYMENT_FILE
     ]
+    for name in _CONTRACT_TABLES:  # A table that the operator has withdrawn would stop all bills.
+        if name not in files and (folder / name).is_file():
+            (folder / name).replace(folder / f"{name}.old")
     for name in (*others, DEPLOYMENT_FILE):
         if name.startswith("nodes/") and (folder / name).exists():
             continue

@@ -198,12 +198,12 @@ class Controller:
         }
 
     def take_day_summand(self, run_id: str) -> Summand | None:
-        """Return the summand of a plan's day-ahead sums, but only once, even across restarts."""
+        """Return the summand of a plan's day-ahead sums, once, and again after a restart."""
         day = next((day for day in self._days.values() if day.run_id == run_id), None)
         if day is None or day.has_contributed_to_sums or not day.members:
             return None
         store, base_mva = self._settings.state, day.base_kw / 1e3
-        is_first, day.has_contributed_to_sums = store.claim(PLAN_SUMS, run_id), True
+        day.has_contributed_to_sums = True
 
         def on_sum(sums_mw: Floats, contributors: int) -> None:
             day.sums = sums = sums_mw / base_mva
@@ -213,7 +213,7 @@ class Controller:
             )
 
         total_mw = base_mva * np.sum([*map(day.contribution, day.members)], axis=0)
-        return Summand(total_mw, on_sum, total_mw.shape) if is_first else None
+        return Summand(total_mw, on_sum, total_mw.shape)
 
     def plans_without_envelopes(self) -> tuple[str, ...]:
         """Return the current plans whose operating envelopes still lack this process's input."""
@@ -226,11 +226,10 @@ class Controller:
         )
 
     def take_envelope_summand(self, run_id: str) -> Summand | None:
-        """Return the input to a plan's operating envelopes, but only once, even across restarts."""
+        """Return the input to a plan's operating envelopes, once, and again after a restart."""
         day = next((day for day in self._days.values() if day.run_id == run_id), None)
         if day is None or run_id not in self.plans_without_envelopes():
             return None
-        save_envelopes(self._settings, day)
         day.has_contributed_to_envelopes = True
 
         # The positions say how far all sites may widen their import and export limits.
@@ -386,10 +385,10 @@ class Controller:
 
     def _load_plan(self, plan_path: Path, data_folder: Path) -> PlannedDay:
         day, store = load_planned_day(self._settings, plan_path, data_folder), self._settings.state
-        day.has_contributed_to_sums = store.exists(PLAN_SUMS, day.run_id)
         sums = np.array(store.load(PLAN_SUMS, list[list[float]], day.run_id) or [])
         # Earlier releases summed other rows, which today's valuation cannot use.
         day.sums = sums if sums.shape == (DAY_AHEAD_ROWS, _interval_count(day)) else None
+        day.has_contributed_to_sums = day.sums is not None
         return day
 
 

@@ -15,6 +15,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.connectors.connector import CONNECTOR, Connector
 from veilgrid.deploy.day_files import reports_folder
 from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
@@ -69,6 +70,8 @@ def running_services(
         if role == "site":
             controller = Controller(settings, time.time, status)
             tasks[_CONTROL] = partial(_run_controller, settings, controller, status, stopped)
+            connector = Connector(settings, controller, status, time.time)
+            tasks[CONNECTOR] = partial(connector.run, stopped)
         archive = Archive(plans / BILLS_FOLDER, render)
         tasks[_LINKS] = lambda: asyncio.run(
             until_fatal(_run_jobs(settings, archive, controller, status, stopped))
