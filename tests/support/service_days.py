@@ -2,7 +2,7 @@
 
     python -m tests.support.service_days [DAYS [FOLDER]]
 
-Four organisations run one party each. The clock jumps by half hours, and the live signal comes once
+Four organisations run one party each. The clock jumps twice an hour, and the live signal comes once
 an hour. The simulated households publish their readings through mosquitto, and follow the commands
 that answer them for the hour. At the end, each member's statements are compared with
 `veilgrid.bill` on the same meters, and with `veilgrid.backtest`.
@@ -410,8 +410,9 @@ class Street:
             self.homes[name].obey(self.setpoints if name in names else {})
         for time_s in np.arange(start_s, start_s + 3600, _QUARTER_S).tolist():
             self.note_counters(time_s)
-            if time_s == start_s + 2 * _QUARTER_S:
-                self.set_clock(time_s - _LEAD_S)  # Gate closure has not come yet.
+            if time_s == start_s + _QUARTER_S:
+                # The previous day's counters are complete now, and gate closure is ten minutes off.
+                self.set_clock(start_s + 1200)
                 self.publish_readings(names)
             for name in self.programme.members(number):
                 self.homes[name].advance(time_s + _QUARTER_S)
