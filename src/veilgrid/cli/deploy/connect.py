@@ -90,7 +90,10 @@ def home_assistant(
     request, token = _request(**options), ""
     settings = _site(folder, request.bus)
     if token_file is not None:
-        token = read_secret_file(token_file)
+        try:
+            token = read_secret_file(token_file)
+        except UnicodeDecodeError:
+            raise InputError([Finding(str(token_file), "is not UTF-8", "save it again")]) from None
         if token_file.is_file() and token_file.stat().st_mode & 0o044:
             click.echo(f"warning: others can read {token_file}; delete it afterwards", err=True)
     elif not setup.has_token_for(settings, request.url) or new_token:

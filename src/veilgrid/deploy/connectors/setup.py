@@ -27,7 +27,7 @@ from veilgrid.deploy.connectors.home_assistant.sensors import (
     Source,
     dashboard_sources,
     fetch_history,
-    is_entity,
+    live_sensors,
     read_sensor,
 )
 from veilgrid.deploy.connectors.home_assistant.watchdog import install_watchdog, remove_watchdog
@@ -79,8 +79,9 @@ def connect_home_assistant(
         A watchdog cannot be installed; the connection is then saved to observe only.
     """
     connection = _new_connection(settings, "home-assistant", request)
-    connection, bus = replace(connection, token=token or connection.token), connection.bus
-    if not (connection.token.isascii() and connection.token.isprintable() and connection.token):
+    token = token.strip("\ufeff \t\r\n") or connection.token
+    connection, bus = replace(connection, token=token), connection.bus
+    if not (token and token.isascii() and token.isprintable()):
         raise InputError([Finding("the token", "is empty or damaged", "copy it again")])
     with Client(connection) as client:
         sources, states = dashboard_sources(client), client.all_states()
@@ -241,8 +242,7 @@ def _sensor_warnings(
 ) -> Iterator[Finding]:
     """Yield what is missing or unavailable; raise ``InputError`` without a live grid sensor."""
     for name, device in devices.items():
-        live = {key: terms for key, terms in device.sensors.items() if all(map(is_entity, terms))}
-        label = name or GRID_NAME
+        live, label = live_sensors(device), name or GRID_NAME
         if name == GRID and not live.keys() & {"grid_kw", "import_kwh"}:
             problem = "is not set up, or has no live sensor of the grid"
             advice = (

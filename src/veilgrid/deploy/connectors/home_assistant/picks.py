@@ -22,7 +22,7 @@ from veilgrid.deploy.connectors.home_assistant.actions import (
     takes_power,
 )
 from veilgrid.deploy.connectors.home_assistant.client import EntityState
-from veilgrid.deploy.connectors.home_assistant.sensors import is_entity, unit_problem
+from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors, unit_problem
 from veilgrid.deploy.connectors.member_devices import GRID_NAME, split_pick
 from veilgrid.deploy.devices.readings import GRID
 from veilgrid.errors import Finding, InputError
@@ -155,6 +155,10 @@ def _control_errors(
     name: str, device: LinkedDevice, own: DeviceSettings, states: Mapping[str, EntityState]
 ) -> Iterator[Finding]:
     """Yield what keeps a device from following every command that the site may offer."""
+    if own.interface == "none":
+        yield Finding(
+            name, "has live_control = none", "change that in devices.csv, or pick nothing"
+        )
     if "normal" not in device.actions:
         advice = f"pick {name}.normal=ENTITY:VALUE, which the watchdog also uses"
         yield Finding(name, "has no way back to its own control", advice)
@@ -164,7 +168,7 @@ def _control_errors(
         yield Finding(name, "has too few entities to be commanded", advice)
     roles = [] if device.kind == "ev_charger" else list(_KIND_ROLES.get(device.kind, ()))
     keys = sensor_roles(device.kind)
-    if roles and not any(is_entity(t) for r in roles for t in device.sensors.get(keys[r], ())):
+    if roles and not any(keys[role] in live_sensors(device) for role in roles):
         advice = f"pick {name}.{roles[0]}=SENSOR"
         yield Finding(name, "cannot be commanded without a sensor of its state", advice)
     for role in _POWER_ROLES:

@@ -98,9 +98,16 @@ def _rate_terms(entry: dict[str, Any]) -> list[Term]:
     ]
 
 
-def is_entity(term: Term) -> bool:
-    """Return whether a term has a live state, which an external statistic does not."""
-    return ":" not in term.entity
+def live_sensors(device: LinkedDevice) -> dict[str, tuple[Term, ...]]:
+    """Return the sensors that have a live state, which an external statistic does not.
+
+    A counter is left out with that of the other direction, which would pass for standing still.
+    """
+    sensors = device.sensors
+    external = {key for key, terms in sensors.items() if any(":" in term.entity for term in terms)}
+    if external & _DEMAND_SIGNS.keys():
+        external |= _DEMAND_SIGNS.keys()
+    return {key: terms for key, terms in sensors.items() if key not in external}
 
 
 def unit_problem(key: str, state: EntityState) -> str:

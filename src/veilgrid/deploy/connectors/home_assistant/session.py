@@ -8,7 +8,7 @@ from veilgrid.deploy.connectors.connection import Connection, LinkedDevice
 from veilgrid.deploy.connectors.feed import COUNTER_KEYS
 from veilgrid.deploy.connectors.home_assistant.actions import action_problem, carry_out
 from veilgrid.deploy.connectors.home_assistant.client import CallFailed, Client
-from veilgrid.deploy.connectors.home_assistant.sensors import is_entity, read_sensor
+from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors, read_sensor
 from veilgrid.deploy.connectors.home_assistant.watchdog import (
     LEASE_MAX,
     RENEWAL_S,
@@ -33,8 +33,7 @@ class HomeAssistantSession:
         self._sensors = {
             (name, key): terms
             for name, device in self._devices.items()
-            for key, terms in device.sensors.items()
-            if all(map(is_entity, terms))
+            for key, terms in live_sensors(device).items()
         }
         self.problems, self.reachable = list[str](), set[str]()
         self._read_s: dict[tuple[str, str], float] = {}
