@@ -29,7 +29,9 @@ from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.service.billing.bill_messages import SuppliedMeter
 from veilgrid.deploy.service.billing.bills import Archive, PeriodRecords, check_delivery
 from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
+from veilgrid.deploy.service.billing.meter_files import MeterFiles
 from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
+from veilgrid.deploy.service.billing.supplied import plan_supply
 from veilgrid.deploy.service.billing.terms_check import (
     party_rejection_reason,
     site_rejection_reason,
@@ -238,6 +240,25 @@ def test_a_gap_in_the_file_is_estimated_and_never_filled_with_the_members_own_re
     estimate_kwh = (with_gap[2] + with_gap[4]) / 2
     assert cara.drawn / 1e6 == pytest.approx(np.nansum(with_gap) + estimate_kwh)
     assert cara.estimated_intervals == 1
+
+
+def test_a_file_of_one_direction_leaves_the_billed_readings_of_the_other_in_force(street):
+    operator = Directory(street.settings("operator"))
+    deployment, files = operator.settings.deployment, MeterFiles(operator.settings, "Europe/Berlin")
+    job = make_bill_job(operator, period_of(deployment, DAY))
+
+    def supply(billed):
+        files.refresh()
+        return plan_supply(deployment, job, files, billed, frozenset()).meters
+
+    path = drop(street, "first_kwh.csv", true("home-6"))
+    billed = supply({})
+    path.unlink()
+    drop(street, "amended_kwh.csv", {"home-6 import": _LOADS[4].round(3)})
+    corrected = supply(billed)["home-6"]
+    assert np.array(corrected.drawn) / 1e6 == pytest.approx(_LOADS[4].round(3))
+    assert corrected.fed_in == billed["home-6"].fed_in != (0,) * 24
+    assert supply({})["home-6"].fed_in == (0,) * 24
 
 
 def test_a_bill_waits_for_a_file_that_has_begun_and_stops_at_an_invalid_one(street):

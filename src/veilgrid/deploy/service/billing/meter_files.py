@@ -45,10 +45,13 @@ class FileReadings(NamedTuple):
         NaN where no file has a reading of that direction.
     is_substitute : (import or feed-in, interval)
         Whether the file marks the reading as an estimate.
+    is_metered : (import or feed-in,)
+        Whether any file has that direction. Otherwise it is zero beside the other's readings.
     """
 
     kwh: Floats
     is_substitute: NDArray[np.bool_]
+    is_metered: NDArray[np.bool_]
 
 
 class _Stamp(NamedTuple):
@@ -129,7 +132,6 @@ class MeterFiles:
         """
         start_s = horizon.local_time(0).timestamp()
         readings: dict[str, FileReadings] = {}
-        directions: dict[str, set[int]] = {}
         for path, survey in self._files():
             if survey.end_s <= start_s or survey.start_s >= start_s + 60 * horizon.minutes:
                 continue
@@ -143,17 +145,17 @@ class MeterFiles:
             replaced = []
             for name, meter in meters.items():
                 shape = 2, horizon.interval_count
-                empty = FileReadings(np.full(shape, np.nan), np.zeros(shape, bool))
+                empty = FileReadings(
+                    np.full(shape, np.nan), np.zeros(shape, bool), np.zeros(2, bool)
+                )
                 rows = sorted({row for direction in meter.directions for row in _ROWS[direction]})
-                directions.setdefault(name, set()).update(rows)
                 replaced += [name] * _overwrite(readings.setdefault(name, empty), meter, rows)
             if replaced:
                 problem = f"replaces readings of {format_names(replaced)} in older files"
                 diagnostics.add_warning(path.name, problem)
-        for name, rows_read in directions.items():
-            if len(rows_read) == 1:  # The meter counts in one direction only.
-                (row,), kwh = rows_read, readings[name].kwh
-                kwh[1 - row] = 0.0 * kwh[row]
+        for kwh, _, is_metered in readings.values():
+            if is_metered.sum() == 1:  # The meter counts in one direction only.
+                kwh[~is_metered] = 0.0 * kwh[is_metered]
         return {name: meter for name, meter in readings.items() if not np.isnan(meter.kwh).all()}
 
     def _list(self) -> Iterator[_Stamp]:
@@ -213,6 +215,7 @@ def _overwrite(target: FileReadings, meter: Meter, rows: list[int]) -> bool:
     kwh = np.array([meter.import_kwh, meter.export_kwh])
     is_new = ~np.isnan(kwh) & np.isin([0, 1], rows)[:, np.newaxis]
     is_changed = (np.abs(target.kwh - kwh)[is_new] > _RESOLUTION_KWH).any()
+    target.is_metered[rows] = True
     np.copyto(target.kwh, kwh, where=is_new)
     np.copyto(target.is_substitute, meter.quality == Quality.ESTIMATED, where=is_new)
     return bool(is_changed)

@@ -239,7 +239,7 @@ def _merge(
     kwh = np.full((2, len(is_billed)), np.nan) if billed is None else energies_kwh(billed)
     is_substitute = np.isin(np.arange(len(is_billed)), billed.substitutes if billed else ())
     if read is not None:
-        is_new = ~np.isnan(read.kwh)
+        is_new = ~np.isnan(read.kwh) & (read.is_metered[:, np.newaxis] | np.isnan(kwh))
         kwh = np.where(is_new, read.kwh, kwh)
         is_substitute = np.where(is_new.any(axis=0), read.is_substitute.any(axis=0), is_substitute)
     micro = np.rint(np.where(is_billed, kwh, np.nan) * MICRO).tolist()
