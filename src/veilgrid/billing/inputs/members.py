@@ -66,6 +66,11 @@ class Contracts:
         Whether a meter is a pure producer, by meter, where the table states its role.
     absent
         The members that have rows, but none in the period.
+    has_shares
+        Whether the table states shares.
+    whole_share
+        The share that stands for the whole feed-in, even if all of it is given out; ``None`` if the
+        shares are relative weights.
     """
 
     members: tuple[Member, ...]
@@ -73,6 +78,8 @@ class Contracts:
     meters: tuple[str, ...] = ()
     is_producer: Mapping[str, bool] = field(default_factory=dict)
     absent: tuple[str, ...] = ()
+    has_shares: bool = False
+    whole_share: float | None = None
 
 
 class _Entry(NamedTuple):
@@ -131,10 +138,10 @@ def read_contracts(
     for name in absent:
         diagnostics.add_warning(file.name, f"{name} is not a member in this period")
     members = [_member(own, file.name, diagnostics) for own in by_member.values() if own]
-    total = _share_total(file, table, [e.assignment for e in billed], key, diagnostics)
+    whole, total = _share_total(file, table, [e.assignment for e in billed], key, diagnostics)
     raise_errors(diagnostics)
     meters = tuple(dict.fromkeys(entry.assignment.meter for entry in entries))
-    return Contracts(tuple(members), total, meters, roles, absent)
+    return Contracts(tuple(members), total, meters, roles, absent, "share" in table.header, whole)
 
 
 def listed_names(file: InputFile) -> list[str]:
@@ -263,20 +270,20 @@ def _share_total(
     assignments: Sequence[Assignment],
     key: SharingKey,
     diagnostics: Diagnostics,
-) -> float | None:
-    """Return the share that stands for the whole feed-in, if a part of it is not given out.
+) -> tuple[float | None, float | None]:
+    """Return `Contracts.whole_share`, and the same again only if a part of it is not given out.
 
     Shares are fixed parts of the feed-in if they are percentages, fractions that add up to at most
     one, or numbers that add up to 100. Any other numbers are relative weights.
     """
     if not assignments or "share" not in table.header:
-        return None
+        return None, None
     are_unequal = len({a.share for a in assignments}) > 1
     if key == "pro-rata":
         if are_unequal:
             problem = "has shares, which the pro-rata key does not use"
             diagnostics.add_warning(file.name, problem, "choose --key static, hybrid or repeated")
-        return None
+        return None, None
     times = sorted({a.first for a in assignments} | {a.end for a in assignments})
     active = ([a.share for a in assignments if a.first <= t < a.end] for t in times)
     sums = [round(math.fsum(shares), 6) for shares in active if shares]
@@ -284,7 +291,7 @@ def _share_total(
     if highest == 0:
         problem, advice = "gives no member a share", "this key needs a share above zero"
         diagnostics.add_error(file.name, problem, advice)
-        return None
+        return None, None
     are_ones = {a.share for a in assignments} <= {0, 1}
     is_percent = _has_percent_sign(file, table.header.index("share"))
     whole = 1.0 if is_percent or (highest <= 1 and not are_ones) else None
@@ -293,13 +300,14 @@ def _share_total(
         total = f"{100 * highest:g} %" if is_percent else f"{highest:g}"
         problem = f"has shares that sum to {total}; they are scaled to sum to 100 %"
         diagnostics.add_warning(file.name, problem)
-    if whole is None or min(sums) >= whole or key == "repeated":
-        return None
+    whole = None if key == "repeated" else whole
+    if whole is None or min(sums) >= whole:
+        return whole, None
     given = f"{100 * min(sums) / whole:g} % of the feed-in{' at times' * (len(set(sums)) > 1)}"
     fate = "goes to the grid" if key == "static" else "is shared pro rata"
     advice = "to share all of it, give weights such as 1, 2 and 3"
     diagnostics.add_warning(file.name, f"gives out only {given}; the rest {fate}", advice)
-    return whole
+    return whole, whole
 
 
 def _has_percent_sign(file: InputFile, position: int) -> bool:

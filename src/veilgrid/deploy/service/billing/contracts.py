@@ -78,7 +78,7 @@ def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -
     for name in sorted(by_name.keys() - job.accounts.keys() - buses):
         problem = f"{name} is not a member in this period, so its rows are not used"
         diagnostics.add_warning(MEMBERS_FILE, problem, suggest_name(name, buses - by_name.keys()))
-    has_shares = terms.key != "pro-rata" and any(m.share != 1 for m in contracts.members)
+    has_shares = terms.key != "pro-rata" and contracts.has_shares
     applied, unlisted = [], []
     for member in terms.members:
         name = member.name if member.name in listed else job.accounts[member.name].bus
@@ -95,7 +95,7 @@ def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -
             [Finding(MEMBERS_FILE, "gives no member a share", "name them by their bus")]
         )
     job = replace(
-        job, terms=replace(terms, members=tuple(applied), share_total=contracts.share_total)
+        job, terms=replace(terms, members=tuple(applied), share_total=contracts.whole_share)
     )
     shortened = {
         old.name: (old.first, old.end)
