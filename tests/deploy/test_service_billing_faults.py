@@ -356,6 +356,19 @@ def test_the_limit_allows_36_rounds_while_a_period_can_be_corrected(template):
     assert max(earliest_s) == 36
 
 
+def test_terms_that_cannot_be_computed_stop_the_run_but_not_the_party(street, monkeypatch):
+    """Parties leave fees to the sites, and an exception would also end their live signal."""
+
+    def forged_job(*arguments):
+        return with_terms(make_bill_job(*arguments), network_fees=(0.0, 0.0))
+
+    monkeypatch.setattr(bill_runs, "make_bill_job", forged_job)
+    street.start(*street.nodes())
+    party = street.machines[PARTIES[0]]
+    street.run(30, lambda: "billing" in party.status.failures)
+    assert "cannot be computed" in party.status.failures["billing"]
+
+
 def test_a_restarted_party_rejects_a_replayed_run(street):
     job = replace(weekly_job(street), issued_s=120.0)
     for is_first in (True, False):

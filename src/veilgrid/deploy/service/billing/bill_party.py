@@ -8,9 +8,29 @@ from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.supplied import with_supplied_keys
 from veilgrid.deploy.service.billing.terms_check import party_rejection_reason
 from veilgrid.deploy.service.jobs import JobHost
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.state import LAST_BILLING_RUN, StateError
-from veilgrid.machine import Effect, Machine, NodeId
+from veilgrid.machine import Effect, Event, Machine, NodeId
 from veilgrid.secret import SystemRandomness
+
+
+class _IsolatedRun:
+    """Ends a run that raises an exception, which would otherwise also stop the live signal.
+
+    A party does not check fees and contracts, so the operator can send any.
+    """
+
+    def __init__(self, machine: Machine, status: ServiceStatus) -> None:
+        self._machine: Machine | None = machine
+        self._status = status
+
+    def handle(self, event: Event) -> list[Effect]:
+        try:
+            return self._machine.handle(event) if self._machine else []
+        except Exception as error:  # noqa: BLE001 - the terms are the operator's unchecked input
+            self._machine = None
+            self._status.set_failure("billing", f"the run cannot be computed: {error}", is_bug=True)
+            return []
 
 
 class PartyBilling:
@@ -43,7 +63,7 @@ class PartyBilling:
         return ""
 
     def _bill_machine(self, job: BillJob) -> Machine:
-        return PartyMachine(
+        machine = PartyMachine(
             self._host.settings.node,
             job.terms,
             with_supplied_keys(self._host.roster(job), job),
@@ -51,3 +71,4 @@ class PartyBilling:
             signer=self._host.signer,
             randomness=SystemRandomness(),
         )
+        return _IsolatedRun(machine, self._host.status)
