@@ -246,6 +246,16 @@ def test_a_producer_without_readings_owes_nothing_and_needs_confirmation(
     assert run(complete, "--members", "m.csv")["members"][3]["due"] < 0
 
 
+def test_a_correction_that_would_lose_readings_needs_confirmation(run):
+    with_gap = june()
+    with_gap.iloc[40:44, 0] = np.nan
+    run(with_gap)
+    assert run(june())["revision"] == 1
+    with pytest.raises(InputError, match="anna has 4 estimated intervals, but only 0 in the bill"):
+        run(with_gap)
+    assert run(with_gap, "--confirm-missing")["revision"] == 2
+
+
 def test_a_producer_is_recognised_by_the_lack_of_feed_in_or_by_an_earlier_period(run):
     assert column(bill_of(june().assign(school=np.nan)))["school"] == 0
     run(june(), "--to", "2026-06-02")

@@ -175,6 +175,7 @@ def bill(
     producers = meters.missing_producers(terms, matched, series, contracts.is_producer, known)
     if closed and not confirm_missing:
         producers = meters.keep_estimates(producers, closed, series, diagnostics)
+        meters.warn_of_lost_readings(terms, series, closed, diagnostics)
     confirmed = producers if confirm_missing else closed.terms.producers if closed else ()
     meters.warn_of_missing_energy(terms, series, producers, confirmed, diagnostics)
     terms = msgspec.structs.replace(

@@ -37,8 +37,8 @@ from veilgrid.tables.units import stem_and_unit
 _BASIC_NAMES: Final = {
     "member": ("name", "site", "bus", "participant", "mitglied"),
     "share": ("shares", "weight", "key", "anteil"),
-    "start": ("joins", "joined", "from", "first day", "eintritt"),
-    "end": ("leaves", "left", "to", "until", "last day", "austritt"),
+    "start": ("joins", "joined", "from", "first day", "eintritt", "einzug", "move in"),
+    "end": ("leaves", "left", "to", "until", "last day", "austritt", "auszug", "move out"),
 }
 _CONTRACT_NAMES: Final = {
     **RATE_NAMES,

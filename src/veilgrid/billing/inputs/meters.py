@@ -213,6 +213,26 @@ def keep_estimates(
     return kept
 
 
+def warn_of_lost_readings(
+    terms: BillingTerms, series: Mapping[str, MeterSeries], closed: Bill, diagnostics: Diagnostics
+) -> None:
+    """Report members whose readings in the bill in force a correction would turn into estimates."""
+    estimated = dict.fromkeys((member.name for member in terms.members), 0)
+    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+        own = series.get(connection.name)
+        count = int(is_billed.sum()) if own is None else own.estimated_intervals
+        estimated[terms.members[connection.member].name] += count
+    for statement in closed.statements:
+        before, now = statement.totals.estimated_intervals, estimated.get(statement.member, 0)
+        if now > before:
+            problem = (
+                f"is not given, and {statement.member} has {now} estimated intervals, but only "
+                f"{before} in the bill in force"
+            )
+            advice = "give all meter files of the earlier run too, or confirm the estimates"
+            diagnostics.add_warning(MISSING_OPTION, problem, advice)
+
+
 def _has_feed_in(series: Mapping[str, MeterSeries]) -> bool:
     return any((s.net_kwh < 0).any() or s.two_way_kwh is not None for s in series.values())
 

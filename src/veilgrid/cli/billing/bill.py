@@ -128,7 +128,8 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option(
     "--confirm-missing",
     is_flag=True,
-    help="Close the period although a producer has no readings; it then feeds in nothing.",
+    help="Close the period although a producer has no readings and so feeds in nothing, or "
+    "although a correction has fewer readings than the bill in force.",
 )
 @date_options
 @click.option("--no-invoices", is_flag=True, help="Write statements only, and issue no invoices.")
