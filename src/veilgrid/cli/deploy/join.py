@@ -33,6 +33,17 @@ from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, write_file
 
 _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
+_BILLING_KEYS = (
+    *("community_price", "network_fee", "membership_fee", "vat_percent", "currency"),
+    *("sharing_key", "shared_only", "separate_directions", "billing_period"),
+    *("member_power_max_kw", "hosted_members"),
+)
+_BILLING_RISKS = {
+    "hosted_members": "With invented readings of a hosted member, the operator can probe your "
+    "readings. Check that each listed bus is a real member.",
+    "members.csv": "A row that holds for only a short time can reveal single readings. Read the "
+    "rows of all members.",
+}
 
 
 @click.command()
@@ -114,9 +125,9 @@ def join(
       veilgrid join coop coop.bundle --up
     """
     _check_broker(mqtt, mqtt_user, mqtt_password_file, mqtt_authority)
-    trusted: dict[str, str] = {}
+    trusted, rules = dict[str, str](), dict[str, object]()
     with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
-        trusted = party_keys(folder)
+        trusted, rules = party_keys(folder), _billing_rules(folder)
     if invitation is not None:
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
@@ -143,6 +154,7 @@ def join(
     sites = [entry.node for entry in entries if entry.role == "site"]
     forget_leave(folder, sites)  # A member that has left before is joining again.
     _show_parties(folder, trusted)
+    _warn_of_billing_changes(rules, _billing_rules(folder))
     if mqtt:
         files = {"password_file": mqtt_password_file, "authority": mqtt_authority}
         _connect_devices(folder, sites, mqtt, mqtt_user, files)
@@ -185,6 +197,24 @@ def _show_parties(folder: Path, before: dict[str, str]) -> None:
     for node, key in after.items():
         is_changed = before and before.get(node) != key
         click.echo(f"  {node}  {key[:32]}{'  (new)' if is_changed else ''}", err=True)
+
+
+def _billing_rules(folder: Path) -> dict[str, object]:
+    """Return the keys and tables from which a host derives its bills; empty before it joins."""
+    if not (folder / DEPLOYMENT_FILE).is_file():
+        return {}
+    deployment = read_deployment(folder / DEPLOYMENT_FILE)
+    tables = (folder / "shares.csv", folder / "members.csv")
+    return {key: getattr(deployment, key) for key in _BILLING_KEYS} | {
+        path.name: path.read_bytes() if path.is_file() else None for path in tables
+    }
+
+
+def _warn_of_billing_changes(before: dict[str, object], after: dict[str, object]) -> None:
+    if changed := [name for name, value in before.items() if value != after[name]]:
+        warning = f"warning: this bundle has changed the billing rules: {', '.join(changed)}"
+        risks = [f"  {name}: {risk}" for name, risk in _BILLING_RISKS.items() if name in changed]
+        click.echo("\n".join([warning, *risks]), err=True)
 
 
 def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None:
