@@ -209,6 +209,22 @@ def test_an_invalid_bundle_is_not_installed(hosts: dict[str, Path], tmp_path: Pa
     assert read_deployment(home / "deployment.toml").format == 1
 
 
+def test_a_bundle_retires_the_table_that_the_operator_has_replaced(
+    hosts: dict[str, Path], tmp_path: Path
+) -> None:
+    """With both tables, the member's process would reject every bill."""
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    (home / "shares.csv").write_text("member,share\nfarm,2\n")
+    bundle = shutil.copy(hosts["dso"] / "bundles" / "coop.bundle", tmp_path)
+    with zipfile.ZipFile(bundle, "a") as archive:
+        archive.writestr("members.csv", "member,share\nfarm,3\n")
+    veilgrid("join", home, bundle)
+    assert [path.name for path in home.glob("*.csv")] == ["members.csv"]
+    assert (home / "shares.csv.old").read_text() == "member,share\nfarm,2\n"
+    veilgrid("join", home, hosts["dso"] / "bundles" / "coop.bundle")
+    assert not list(home.glob("*.csv"))
+
+
 def test_a_key_in_upper_case_cannot_spoil_the_membership_file(hosts: dict[str, Path]) -> None:
     request = (hosts["coop"] / "coop.request").read_text()
     key = party_keys(hosts["coop"])["coop-party"]
