@@ -178,6 +178,20 @@ def test_a_bundle_cannot_replace_a_party_unnoticed(hosts: dict[str, Path], tmp_p
     assert f"third-party  {'ab' * 16}  (new)" in output
 
 
+def test_a_bundle_cannot_change_the_bill_unnoticed(hosts: dict[str, Path], tmp_path: Path) -> None:
+    home = shutil.copytree(hosts["coop"], tmp_path / "coop")
+    assert "billing" not in veilgrid("join", home, hosts["dso"] / "bundles" / "coop.bundle")
+    rules = 'format = 1\nhosted_members = ["school"]\nvat_percent = 7'
+    bundle = edited_bundle(hosts, tmp_path / "bundle", "deployment.toml", "format = 1", rules)
+    with zipfile.ZipFile(bundle, "a") as archive:
+        archive.writestr("members.csv", "member,start\nfarm,2026-06-01T12:00\n")
+    output = veilgrid("join", home, bundle)
+    assert "has changed the billing rules: vat_percent, hosted_members, members.csv" in output
+    assert "can probe your readings" in output
+    assert "can reveal single readings" in output
+    assert "billing" not in veilgrid("join", home, bundle)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "loss"),
     [
