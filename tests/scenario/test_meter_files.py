@@ -86,6 +86,8 @@ TABLES = {
     "long form with directions": LONG.replace("school", "school export").to_csv(index=False),
     "generation of a plant": table(anna=ANNA, ben=BEN, cafe=CAFE, school_Erzeugung=SUN),
     "calendar": community(weekday=HOURS.weekday, month=HOURS.month),
+    "output of a backtest": "site,interval,start,load_kw,net_demand_kw,net_demand_kvar\n"
+    + "".join(f"{m},{n // 4},{t},1.5,{kw},0.1\n" for n, (t, m, kw) in enumerate(LONG.to_numpy())),
     "unit column": table(
         anna=1e3 * ANNA, ben=1e3 * BEN, cafe=1e3 * CAFE, school=-1e3 * SUN, unit="Wh"
     ),
@@ -333,6 +335,7 @@ DAILY = ANNA.reshape(-1, 24).cumsum(axis=1).round(3).ravel()
 REGISTERS = {
     "daily total that includes its row": (HOURS, DAILY, []),
     "daily total at the ends": (EDGES, [0, *DAILY], []),
+    "daily total without a first reading": (EDGES[1:], DAILY, []),
     "new meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 0)[1:]], [70]),
     "used meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 500)[1:]], [70]),
     "higher meter": (EDGES, [*registers(ANNA[:70]), *registers(ANNA[70:], 5e4)[1:]], [70]),
@@ -439,3 +442,41 @@ def test_an_archive_and_wrong_settings_are_named(tmp_path):
         read_meters(tmp_path, MeterOptions(), Diagnostics())
     with pytest.raises(InputError, match=r"(?s)did you mean direction.*one of start, end"):
         read(community(), settings='directon = "export"\ntimes = "middle"')
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "name"),
+    [
+        ("Energie A", "Energie B", "mill"),
+        ("Otto", "Anto", "mill"),
+        ("Dirk Bezug", "Dirk Lieferung", "Dirk"),
+        ("Bezug", "Lieferung", "mill"),
+    ],
+)
+def test_an_unknown_word_for_feed_in_makes_no_second_consumer(first, second, name):
+    files = {"mill_kwh.csv": table(**{first: ANNA, second: CAFE}), "ben_kwh.csv": table(usage=BEN)}
+    with pytest.raises(InputError, match=f'"{second}" = "export"'):
+        read(files)
+    setting = f'file = "mill*"\ncolumns = {{ "{first}" = "import", "{second}" = "export" }}'
+    meters = read(files, settings=setting).meters
+    assert list(meters) == [name, "ben"]
+    assert_energy(meters[name], ANNA, CAFE)
+
+
+def test_files_name_their_meters_and_a_copy_adds_none():
+    files = {
+        "flat 2012.csv": table(Odběr=ANNA),
+        "ben_2026.csv": table(Odběr=BEN),
+        "cafe.csv": table(usage=CAFE),
+        "cafe - Kopie.csv": table(usage=CAFE),
+    }
+    assert list(read(files, unit="kWh").meters) == ["flat 2012", "ben", "cafe"]
+    warnings = []
+    read(files | {"old.csv": files["cafe.csv"]}, unit="kWh", warnings=warnings)
+    assert any("old.csv: has the same readings" in warning for warning in warnings)
+
+
+def test_a_value_with_an_invalid_status_is_missing():
+    status = np.where(np.arange(len(HOURS)) == 7, "ungültig", "gültig")
+    meter = read(table(usage=with_value(ANNA, 7, 0), Status=status), "a_kwh.csv").meters["a"]
+    assert np.flatnonzero(meter.quality == Quality.MISSING).tolist() == [7]

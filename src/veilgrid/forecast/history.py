@@ -171,8 +171,9 @@ def open_history(
     ``forecasts`` is a folder of external forecasts. Prices are read for up to ``days_ahead`` days
     after the last reading. With ``own_buses``, only these buses need a load.
 
-    For a replay, short gaps are estimated, and a member has no load before its first reading or
-    after its last. With ``is_for_forecast`` these stay gaps, and so do the spans of dead sensors.
+    For a replay, glitches and the short gaps of meter exports are estimated, and a member has no
+    load before its first reading or after its last. With ``is_for_forecast`` these stay gaps, and
+    so do the spans of dead sensors.
 
     Raises
     ------
@@ -209,7 +210,7 @@ def open_history(
     if not is_for_forecast:
         warnings = [
             *_zero_outside_membership(scenario, marked),
-            *_fill_short_gaps(scenario, marked),
+            *_fill_short_gaps(scenario, marked, recording.estimable),
         ]
         scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
     return History(
@@ -254,8 +255,12 @@ def _zero_outside_membership(scenario: Scenario, series: dict[SeriesKey, Floats]
     return warnings
 
 
-def _fill_short_gaps(scenario: Scenario, series: dict[SeriesKey, Floats]) -> list[Finding]:
-    """Estimate each short gap between readings from the readings before it."""
+def _fill_short_gaps(
+    scenario: Scenario,
+    series: dict[SeriesKey, Floats],
+    estimable: Mapping[SeriesKey, NDArray[np.bool_]],
+) -> list[Finding]:
+    """Estimate each short ``estimable`` gap between readings from the readings before it."""
     horizon, warnings = scenario.horizon, []
     per_day = MINUTES_PER_DAY // horizon.interval_minutes
     for (table, name), values in series.items():
@@ -264,6 +269,7 @@ def _fill_short_gaps(scenario: Scenario, series: dict[SeriesKey, Floats]) -> lis
         for begin, end in edges.reshape(-1, 2).tolist():
             if begin and end < len(values) and (end - begin) * horizon.hours <= SHORT_GAP_HOURS:
                 is_filled[begin:end] = True
+        is_filled &= estimable.get((table.replace("q_mvar", "p_mw"), name), False)
         for interval in np.flatnonzero(is_filled):
             earlier = readings[interval::-per_day][: HISTORY_DAYS + 1]
             is_known = ~np.isnan(earlier)

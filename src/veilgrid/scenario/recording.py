@@ -63,6 +63,8 @@ class Recording:
     ----------
     gaps
         The intervals without a reading or with a glitch, for the series that have any.
+    estimable
+        Those gaps that a user cannot be asked to fill: glitches, and the gaps of meter exports.
     dead
         The intervals in which a sensor seems to have been dead. They keep their readings.
     files
@@ -71,6 +73,7 @@ class Recording:
 
     scenario: Scenario
     gaps: Masks = field(default_factory=dict, repr=False)
+    estimable: Masks = field(default_factory=dict, repr=False)
     dead: Masks = field(default_factory=dict, repr=False)
     files: Mapping[tuple[str, str], str] = field(default_factory=dict, repr=False)
 
@@ -185,6 +188,7 @@ class _RecordingReader(_GapReader):
     """
 
     sections: Sequence[Mapping[str, Any]] = ()
+    glitches: Masks = field(default_factory=dict)
     dead: Masks = field(default_factory=dict)
     feed_in_mw: dict[str, Floats] = field(default_factory=dict)
     headers: dict[tuple[str, str], str] = field(default_factory=dict)
@@ -234,6 +238,7 @@ class _RecordingReader(_GapReader):
         )
         if is_glitch.any():
             row[is_glitch], self.gaps[key] = 0.0, is_gap | is_glitch
+            self.glitches[key] = is_glitch
         if is_dead.any():
             self.dead[key] = is_dead
 
@@ -280,13 +285,17 @@ def read_recording(
             reader.horizon, probe.extents, days_ahead, has_interval_count
         )
     scenario_fields = _read_tables(reader)
+    exports = {file.name for _, file in metered.replacements.values()}
+    estimable = reader.glitches | {
+        key: mask for key, mask in reader.gaps.items() if reader.series_files.get(key) in exports
+    }
     if scenario_fields is not None:
         reader.warn_of_netting(scenario_fields)
         scenario_fields = with_feed_in(
             scenario_fields,
             reader.feed_in_mw,
             metered.net_members,
-            (reader.gaps, reader.dead),
+            (reader.gaps, reader.dead, estimable),
             lambda interval, name: reader.cell_location(LOAD_FILE, interval, name),
             reader.diagnostics,
         )
@@ -299,7 +308,11 @@ def read_recording(
     ]
     scenario = Scenario(**scenario_fields, remarks=tuple(merge_repeated_findings(warnings)))
     return Recording(
-        scenario=scenario, gaps=reader.gaps, dead=reader.dead, files=reader.series_files
+        scenario=scenario,
+        gaps=reader.gaps,
+        estimable=estimable,
+        dead=reader.dead,
+        files=reader.series_files,
     )
 
 

@@ -197,7 +197,9 @@ class Assembler:
         if series.channel.label.is_residual:
             problem = "is only what remains after a community's energy has been allocated"
             self.diagnostics.add_warning(series.location(), problem, "prefer the total consumption")
-        if is_net and is_stated:
+        if is_net and is_stated and not (series.kwh > 0).any():
+            self._reject_direction(series, "is marked as consumption, but is never positive")
+        elif is_net and is_stated:
             problem = "has negative values, which are read as feed-in"
             self.diagnostics.add_warning(series.location(int(np.nanargmin(series.kwh))), problem)
         elif not is_net and (series.kwh < 0).any():

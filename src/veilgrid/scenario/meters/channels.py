@@ -20,9 +20,10 @@ from veilgrid.scenario.meters.labels import Label, meter_unit
 from veilgrid.scenario.meters.model import Quality
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.shapes import Grid
-from veilgrid.scenario.meters.times import DAY, Axis, Fault, wall_times
+from veilgrid.scenario.meters.times import DAY, Axis, Fault, is_midnight, wall_times
 from veilgrid.tables.diagnostics import format_more_rows, format_names, quote_text
 from veilgrid.tables.numbers import NO_READING, Numbers, parse_columns
+from veilgrid.tables.reader import parse_quantity
 from veilgrid.tables.units import unit_of, unit_symbol
 
 UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
@@ -186,12 +187,19 @@ class TableReader:
                 if problem := column.problems.get(self._cells[position][row]):
                     where = grid.location(position, int(self._lines[row]))
                     advice = "leave the cell empty if the reading is missing"
+                    if parse_quantity(self._cells[position][row])[0] > 0:
+                        advice = "save the file without thousands separators"
                     faults.append(Fault(axis.instants[index] - shift, where, problem, advice))
 
     def _scaled(self, position: int, numbers: Numbers) -> tuple[Floats, Sequence[str] | str]:
         """Return a column in kWh or kW, and its unit or that of each row."""
         label, settings = self._columns.labels[position], self._settings
         values = np.where(self._marks[position][1] & np.isnan(numbers.values), 0.0, numbers.values)
+        if len(invalid := np.flatnonzero(self._marks[position][2] & ~np.isnan(values))):
+            where = self._grid.location(position, int(self._lines[invalid[0]]))
+            problem = "has a status that marks it as invalid, so it counts as missing"
+            self._diagnostics.add_warning(where, problem + format_more_rows(len(invalid) - 1))
+            values[invalid] = np.nan
         if numbers.unit and not meter_unit(unit_symbol(numbers.unit)):
             problem = "has cells in a unit that is not one of energy or power"
             advice = advise(self._grid.file, f'ignore = ["{self._grid.header[position]}"]')
@@ -412,6 +420,13 @@ class TableReader:
         if len(known) < 2:
             own = replace(own, values=np.full(len(own.values), np.nan))
             return self._from_intervals(own, is_strict=False)
+        if (
+            kind == "daily"
+            and axis.edge == "end"
+            and is_midnight(instants[0] - axis.step, axis.zone)
+        ):
+            instants = np.append(instants[0] - axis.step, instants)  # The day begins with 0.
+            known, values = np.append(known[0], known), np.append(0.0, values)
         kwh = np.diff(values).round(9)
         if kind == "daily":
             walls = wall_times(instants, axis.zone)

@@ -37,6 +37,11 @@ _QUALITY: Final = re.compile(r"status|qualit|ersatzwert|validat|estado|^messwert
 _ESTIMATED: Final = re.compile(
     r"\bL[23]\b|^E(ST)?$|ersatz|gesch(at|ätzt)|estim|fraglich|interpol|rechnerisch|substitut", re.I
 )
+_INVALID: Final = re.compile(
+    r"fehlt|fehlend|ungültig|nicht gültig|kein wert|invalid|not valid|missing|no data|ontbre|"
+    r"ongeldig|manquant|error|fehler|gestört",
+    re.IGNORECASE,
+)
 _DIRECTION_TITLE: Final = re.compile(r"richtung|direction|grandeur metier|kennzahl|^daten 1\b")
 _COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]", re.IGNORECASE)
 
@@ -191,17 +196,26 @@ class Columns:
         has_own_units = any(own[position].unit for position in others)
         for position, label in list(own.items()):
             is_empty = not (label.role or any(self._cells[position][row] for row in self._rows))
-            is_stray = position in named and (
-                label.is_register or (not label.unit and (has_own_units or has_units))
+            is_stray = (
+                position in named
+                and label.part != grid.header[position]
+                and (label.is_register or (not label.unit and (has_own_units or has_units)))
             )
             if fold_name(label.name) not in self._known and len(own) > 1 and (is_empty or is_stray):
                 del own[position]
                 self._unread += [position] * (not is_empty)
-        named = [position for position in named if position in own]
+        for position in named if any(not own[other].name for other in directed) else ():
+            if position in own and own[position].part == grid.header[position]:  # Set by columns.
+                own[position] = replace(own[position], name="")
+        named = [position for position in named if position in own and own[position].name]
         if named and (unnamed := [position for position in directed if not own[position].name]):
             names = format_names(grid.header[position] for position in named)
             problem = f"names no meter, while these columns may name meters: {names}"
-            advice = f"add the meter's name to it, or {advise(grid.file, 'ignore = [...]')}"
+            setting = f'columns = {{ "{grid.header[named[0]]}" = "export" }}'
+            advice = (
+                f"if one of them is this meter's feed-in, {advise(grid.file, setting)}; if they are "
+                "members, add the meter's name to this header; ignore = [...] leaves columns out"
+            )
             raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
 
     def _settle_names(self, settings: FileSettings) -> None:
@@ -241,21 +255,22 @@ class Columns:
         following = [other for other in candidates if other > position]
         return self._cells[(following or candidates)[0]] if candidates else None
 
-    def marked(self, position: int) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
-        """Return the rows that a quality column marks as estimated, and as without consumption."""
+    def marked(self, position: int) -> tuple[NDArray[np.bool_], ...]:
+        """Return the rows whose status is estimated, no consumption, and invalid."""
         header, count = self._grid.header, len(self._grid.rows)
         flags = [other for other in self._texts if _QUALITY.search(split_words(header[other]))]
         if len(self.labels) > 1 and (len(flags) > 1 or self._grid.labels):
             flags = [other for other in flags if other == position + 1]
-        is_estimated, is_zero = np.zeros(count, bool), np.zeros(count, bool)
+        is_estimated, is_zero, is_invalid = np.zeros((3, count), bool)
         for other in flags:
             texts, is_substitute = self._texts[other], "ersatzwert" in header[other].casefold()
             estimated = {text for text in texts if is_substitute or _ESTIMATED.search(text)}
             zero = set(filter(headers.NO_CONSUMPTION.fullmatch, texts))
-            for mask, chosen in ((is_estimated, estimated), (is_zero, zero)):
+            invalid = set(filter(_INVALID.search, texts)) - estimated
+            for mask, chosen in ((is_estimated, estimated), (is_zero, zero), (is_invalid, invalid)):
                 if chosen:
                     mask |= np.fromiter(map(chosen.__contains__, self._cells[other]), bool, count)
-        return is_estimated, is_zero
+        return is_estimated, is_zero, is_invalid
 
     def groups(self) -> list[RowGroup]:
         """Split the rows by meter and direction."""

@@ -39,7 +39,7 @@ def find_dead_spans(activity: Floats, hours: float, *, is_plant: bool) -> NDArra
     needed = np.where((activity[starts] == 0) & is_plant, _DARK_HOURS_MIN, _DEAD_HOURS_MIN)
     is_dead = np.repeat(lengths * hours >= needed, lengths)
     is_other = ~is_dead & ~np.isnan(activity)
-    if not is_dead.any() or is_other.sum() * hours < 2 * _DEAD_HOURS_MIN:
+    if not is_dead.any() or is_other.sum() * hours < _DEAD_HOURS_MIN / 2:
         return np.zeros(len(activity), bool)
     # A meter that often rests for hours, such as that of a charger, may also rest for days.
     rests = np.repeat(lengths * hours >= (20 if is_plant else 4), lengths)

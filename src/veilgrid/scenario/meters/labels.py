@@ -14,12 +14,12 @@ from veilgrid.scenario.meters.layouts import Layout
 from veilgrid.tables.units import unit_of, unit_symbol
 
 _ROLE_WORDS: Final = {
-    "export": r"export(ed|s|ation|aci[oó]n|ada)?|return(ed)?|inject(ion|ie|ed)|inje[cç]\w+o|"
+    "export": r"export(ed|s|ation|aci[oó]n|ada)?|return(ed)?|inject(ion|ie|ed|[ée]e?)|inje[cç]\w+o|"
     r"(netz|überschuss)?einspeis\w+|eingespeist|feedin|teruglever\w+|invoeding|immissioni|immessa|"
     r"(rest)?(ü|ue)berschuss|vertid[ao]|excedentes?|r(ü|ue)ck(lieferung|speisung)|"
-    r"(rest)?netzlieferung|sold",
+    r"(rest)?netzlieferung|sold|teruggeleverd|surplus|exc[ée]dent|(netz)?abgabe",
     "import": r"import(ed|s|ada)?|(rest|netz|restnetz|strom|energie)?bezug|bezogen|afname|offtake|"
-    r"pr[ée]l[èe]vement|soutirage|prelievi|prelevata|purchased|levering|drawn?|bought",
+    r"pr[ée]l[èe]vement|soutir(age|[ée]e?)|geleverd|prelievi|prelevata|purchased|levering|drawn?|bought",
     "generation": r"produc(tion|ed|tie|ci[oó]n)|produktion|produzione|genera(tion|ted|ci[oó]n)|"
     r"(gesamt|strom)?erzeugung|yield|ertrag|opwek(king)?",
     "consumption": r"consum(ption|ed|o|i)|consommation|(gesamt|rest|strom|energie)?verbrauch|"
@@ -29,6 +29,9 @@ _ROLE: Final = {role: re.compile(words) for role, words in _ROLE_WORDS.items()}
 _PHRASES: Final = (
     (re.compile(r"(?<![^\W_])(fee?d[ _-]?in|to[ _]grid)(?![^\W_])", re.I), "export"),
     (re.compile(r"(?<![^\W_])(from[ _]grid|grid[ _]consumption)(?![^\W_])", re.I), "import"),
+    (re.compile(r"(?<![^\W_])(k?wh|energy|grid)[ _]in$", re.I), r"\1 import"),
+    (re.compile(r"(?<![^\W_])(k?wh|energy|grid)[ _]out$", re.I), r"\1 export"),
+    (re.compile(r"^index(?= h[pc]\b| base)", re.I), "import counter"),
     (re.compile(r"(?<![^\W_])A\+(?!\w)"), "import"),
     (re.compile(r"(?<![^\W_])A[-−](?![\w ])"), "export"),
     (re.compile(r"(?<![^\W_])tari[ef]f?[ _]?(\d)\b", re.I), r"T\1"),
@@ -38,7 +41,7 @@ _GENERAL: Final = re.compile(
     r"menge|state|power|leistung|total|gesamt|in|of|the|from|to|grid|netz|electric(ity)?|"
     r"elektriciteit|stroo?m|real|gemessene?r?|lt|messung|registado|lastg\w+|lastprofil|vorschub|"
     r"readings?|meter|net|first|mean|today|daily|einheitstarif|tari[ef]f?|sensor|demand|quantity|"
-    r"[km]?wh?"
+    r"[km]?wh?|énergie|puissance|heute|täglich|vandaag|jour"
 )
 _PLANT: Final = re.compile(r"pv|solar|photovoltai[ck]")
 _REGISTER: Final = re.compile(r"z(ä|ae)hlerstand|meterstand|cumulative|counter")

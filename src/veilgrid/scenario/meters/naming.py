@@ -1,36 +1,43 @@
 """Name the meters of files whose headers name none, and join the files of one meter."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
+from datetime import UTC
 from typing import Final
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.labels import METERING_POINT, is_general, meter_unit, role_of
+from veilgrid.scenario.meters.times import DAY, moment_of
 from veilgrid.tables.encoding import fold_name, normalise_text
 
 _EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xls[xm]?|ods|gz|json))+$", re.IGNORECASE)
 _DATE: Final = re.compile(
     r"(?<!\d)(20\d\d(-\d-\d\d?|[-_ ]?q[1-4]|"
     r"[-_.]?[01]\d([-_.]?[0-3]\d([-_. ]?\d\d([-_.]?\d\d){2})?)?)|[0-3]\d[-.][01]\d[-.]20\d\d)(?!\d)"
-    r"|(?<=[^\W\d][-_ ])20[1-4]\d(?![\d-])| \(\d\)$",
+    r"|( ?-? (kopie|copy|copie|kopia|copia))?( ?\(\d\))?$",
     re.IGNORECASE,
 )
 _DOWNLOAD: Final = re.compile(r"download|data|daten|csv")
 
 
-def name_of_file(file: str) -> str:
+def name_of_file(file: str, years: Collection[int] = ()) -> str:
     """Return a file's name without dates, units and words for what any meter file holds.
 
-    If nothing remains, the name of its folder is tried. The result may be empty.
+    If nothing remains, the name of its folder is tried. The result may be empty. A bare number
+    counts as a date only if it is one of the ``years``.
     """
+    for year in years:
+        file = re.sub(rf"(?<=[^\W\d])[-_ ]{year}(?![-_.]?\d)", "", file)
     for text in reversed(_EXTENSIONS.sub("", normalise_text(file)).split("/")):
         pieces = re.split(r"([\W_]+)", _without_dates(text))
         for end in (-1, 0):
             while pieces and _is_filler(pieces[end]):
                 if len(pieces) == 3 and end == 0 and len(pieces[2]) <= 3:
                     break  # "meter 7" is a name.
+                if end and pieces[-2:] == [" ", "kW"] and pieces[-3].isdigit():
+                    break  # "Wallbox 11 kW" is one too.
                 pieces = pieces[:-2] if end else pieces[2:]
         if pieces:
             return "".join(pieces)
@@ -75,7 +82,12 @@ def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
         name, point = min(names)
         if own[0].settings.name or (len(names) == 1 and name in ("", point)):
             in_name = METERING_POINT.search(file)
-            stems[file], points[file] = name_of_file(file), point or (in_name[0] if in_name else "")
+            edges = own[0].begins[0] + DAY / 2, own[0].ends[-1] - DAY / 2
+            years = [moment_of(edge, UTC).year for edge in edges]
+            stems[file], points[file] = (
+                name_of_file(file, years),
+                point or (in_name[0] if in_name else ""),
+            )
     meters: dict[str, list[Channel]] = {}
     spellings: dict[str, str] = {}
     for file, own in by_file.items():

@@ -81,21 +81,28 @@ def infer_horizon(
     steps = Counter(_step(own[0]) for own in meters.values())
     step = min(steps, key=lambda step: (-steps[step], step))
     spans = {name: _span(own) for name, own in meters.items()}
-    (early, start), (late, end) = (
-        extreme(((name, span[edge]) for name, span in spans.items()), key=lambda pair: pair[1])
-        for edge, extreme in enumerate((min, max))
-    )
+    start, end = min(span[0] for span in spans.values()), max(span[1] for span in spans.values())
     first, last = (f"{moment_of(instant, zone):%Y-%m-%d}" for instant in (start, end - 1))
     common = max(span[0] for span in spans.values()), min(span[1] for span in spans.values())
     is_open = (days[0] is None and common[0] - start >= DAY) or (
         days[1] is None and end - common[1] >= DAY
     )
     if is_open and not context.options.allows_gaps:
-        problem = f"cover different periods, between {first} ({early}) and {last} ({late})"
+        short = format_names(name for name, span in spans.items() if span != (start, end))
+        problem = f"cover different periods between {first} and {last}; shorter are {short}"
         advice = "choose the period with --from and --to"
         if common[1] - common[0] >= DAY:
             advice += "; all cover " + " to ".join(format_instant(t, zone) for t in common)
         raise InputError([Finding(source, problem, advice)])
+    usual = Counter(spans.values()).most_common(1)[0][0]
+    for name, span in spans.items():
+        if 0 < abs(shift := span[0] - usual[0]) <= 180 and shift == span[1] - usual[1]:
+            file = meters[name][0].file
+            problem = f"covers the period of the others, but shifted by {shift:+g} minutes"
+            advice = "if its times are in another zone, " + advise(file, 'time_zone = "UTC"')
+            context.diagnostics.add_warning(
+                file, problem, advice + '; if they are ends, times = "end"'
+            )
     is_utc = zone == UTC and not context.zone and any(context.file_zones.values())
     if is_utc and start % DAY and (end - start >= 7 * DAY or (end - start) % DAY == 0):
         problem = f"has times in UTC and begins at {format_instant(start, UTC)}, not at midnight"

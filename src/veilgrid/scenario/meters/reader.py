@@ -16,6 +16,7 @@ from veilgrid.scenario.meters import period
 from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
 from veilgrid.scenario.meters.axis import Context
 from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
+from veilgrid.scenario.meters.doubts import check_names, warn_of_copies
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.labels import meter_unit
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
@@ -63,6 +64,8 @@ def read_meters(
     names = list(dict.fromkeys(channel.file for channel in channels))
     source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
     period.check_steps(channels, context)
+    channels = check_names(channels, options, own)
+    _raise_errors(own)
     by_meter = group_by_meter(channels)
     if horizon is None:
         zone = period.local_zone(context, source)
@@ -85,6 +88,7 @@ def read_meters(
     if not (context.horizon or is_decided):
         own.errors += period.check_gaps(list(meters.values()), horizon, source)
     _raise_errors(own)
+    warn_of_copies(list(meters.values()), own)
     if context.horizon is None:  # A caller that knows the period also knows the sizes to expect.
         warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
     diagnostics.warnings += merge_repeated_findings(own.warnings)

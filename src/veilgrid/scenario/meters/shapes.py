@@ -88,7 +88,7 @@ def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
 
 def reject_unsupported(file: str, data: bytes) -> None:
     """Raise an :class:`InputError` that names the format if it is XML, EDIFACT or an archive."""
-    advice = "download the readings as CSV or as a workbook"
+    advice = "download the readings as CSV or as a workbook; remove this file from their folder"
     if is_workbook(data) and zipfile.is_zipfile(stream := io.BytesIO(data)):
         try:
             names = zipfile.ZipFile(stream).namelist()

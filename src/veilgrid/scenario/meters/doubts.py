@@ -1,0 +1,115 @@
+"""Find columns and files that would become members of their own by mistake."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.scenario.downloads.time_columns import split_words
+from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.model import Meter, MeterOptions
+from veilgrid.scenario.meters.naming import name_of_file
+from veilgrid.scenario.meters.settings import advise
+from veilgrid.tables.diagnostics import Diagnostics, format_names
+from veilgrid.tables.encoding import fold_name
+
+_QUANTITY: Final = re.compile(
+    r"\b([ée]nerg(y|ie|ia|ía)|index|puissance|leistung|power|stroo?m|electricity|[km]?wh|"
+    r"volume|menge|arbeit)\b"
+)
+
+
+def check_names(
+    channels: Sequence[Channel], options: MeterOptions, diagnostics: Diagnostics
+) -> list[Channel]:
+    """Take headers that describe one meter for no names, and reject those that may do so.
+
+    A column without a direction is read as a member's consumption. That must not happen to the
+    feed-in of a meter whose export uses words that the reader does not know.
+    """
+    by_file: dict[str, list[Channel]] = {}
+    for channel in channels:
+        by_file.setdefault(channel.file, []).append(channel)
+    known, checked = {fold_name(name) for name in options.names}, []
+    for file, own in by_file.items():
+        names = {channel.label.name for channel in own}
+        if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
+            checked += own
+        elif _describes_one_meter(file, by_file):
+            has_feed_in = any(c.label.role == "export" or (c.kwh < 0).any() for c in own)
+            unclear = [channel for channel in own if not (channel.label.role or has_feed_in)]
+            is_decided = has_feed_in and all(c.column in c.settings.columns for c in own)
+            if len(names) == 1 or is_decided:
+                checked += [replace(c, label=replace(c.label, name="")) for c in own]
+                continue
+            if unclear and not options.direction:
+                _reject(unclear[-1], own, diagnostics)
+            checked += own
+        else:
+            checked += [_with_owner(channel, own, diagnostics) for channel in own]
+    return checked
+
+
+def _describes_one_meter(file: str, by_file: Mapping[str, Sequence[Channel]]) -> bool:
+    """Return whether the headers of a file seem to name quantities rather than members."""
+    own, stem = by_file[file], name_of_file(file)
+    names = {channel.label.name for channel in own}
+    if len({channel.column for channel in own}) < len(own):  # Cells name the meters.
+        return False
+    if all(_QUANTITY.search(split_words(name)) and not re.search(r"\d", name) for name in names):
+        return bool(stem) or len(names) > 1
+    if not stem or len(by_file) == 1 or len(names) > 2 or fold_name(stem) in map(fold_name, names):
+        return False
+    return (len(names) == 2 and any(not c.label.role or c.settings.columns for c in own)) or any(
+        name_of_file(other) not in ("", stem)
+        and {channel.label.name for channel in theirs} == names
+        and min(theirs[0].ends[-1], own[0].ends[-1]) > max(theirs[0].begins[0], own[0].begins[0])
+        and not np.isin(own[0].kwh, theirs[0].kwh).all()
+        for other, theirs in by_file.items()
+    )
+
+
+def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diagnostics) -> Channel:
+    """Check a column such as ``Dirk Lieferung`` beside ``Dirk Bezug``."""
+    label = channel.label
+    words = split_words(label.name).split()
+    for other in siblings:
+        owner = split_words(other.label.name).split()
+        is_extended = len(words) > len(owner) and owner in (
+            words[: len(owner)],
+            words[-len(owner) :],
+        )
+        if not (other.label.role and is_extended) or re.search(r"\d", "".join({*words} - {*owner})):
+            continue
+        if channel.settings.columns.get(channel.column) in ("import", "export"):
+            return replace(channel, label=replace(label, name=other.label.name))
+        if not label.role and not (channel.kwh < 0).any():
+            _reject(channel, [other, channel], diagnostics)
+    return channel
+
+
+def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnostics) -> None:
+    headers = [own.column for own in columns]
+    entries = ", ".join(
+        f'"{own.column}" = "{"export" if own is channel else "import"}"'
+        for own in columns
+        if not own.label.role
+    )
+    problem = f"has no known direction, and {format_names(headers)} may belong to one meter"
+    advice = (
+        f"{advise(channel.file, f'columns = {{ {entries} }}')}, with the right directions; if they "
+        'are members of their own, write direction = "net" there'
+    )
+    diagnostics.add_error(f"{channel.file} column {channel.column}", problem, advice)
+
+
+def warn_of_copies(meters: Sequence[Meter], diagnostics: Diagnostics) -> None:
+    """Warn of files that hold the same readings under two names."""
+    first_by_content: dict[int, Meter] = {}
+    for meter in meters:
+        first = first_by_content.setdefault(hash(meter.net_kwh.tobytes()), meter)
+        if first.files != meter.files and len(np.unique(np.nan_to_num(meter.net_kwh))) > 2:
+            problem = f"has the same readings as {first.files[0]}, but counts as another meter"
+            diagnostics.add_warning(meter.files[0], problem, "remove it if it is a copy")
