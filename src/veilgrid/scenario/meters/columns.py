@@ -205,7 +205,7 @@ class Columns:
                 del own[position]
                 self._unread += [position] * (not is_empty)
         for position in named if any(not own[other].name for other in directed) else ():
-            if position in own and own[position].part == grid.header[position]:  # Set by columns.
+            if position in own and own[position].part == grid.header[position]:
                 own[position] = replace(own[position], name="")
         named = [position for position in named if position in own and own[position].name]
         if named and (unnamed := [position for position in directed if not own[position].name]):
@@ -213,8 +213,8 @@ class Columns:
             problem = f"names no meter, while these columns may name meters: {names}"
             setting = f'columns = {{ "{grid.header[named[0]]}" = "export" }}'
             advice = (
-                f"if one of them is this meter's feed-in, {advise(grid.file, setting)}; if they are "
-                "members, add the meter's name to this header; ignore = [...] leaves columns out"
+                f"if one of them is this meter's feed-in, {advise(grid.file, setting)}; if they "
+                "are members, add the meter's name to this header; ignore = [...] leaves columns out"
             )
             raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
 

@@ -58,6 +58,9 @@ def _describes_one_meter(file: str, by_file: Mapping[str, Sequence[Channel]]) ->
     names = {channel.label.name for channel in own}
     if len({channel.column for channel in own}) < len(own):  # Cells name the meters.
         return False
+    owners = {channel.label.name for channel in own if channel.label.role}
+    if any(name.startswith(f"{owner} ") for name in names for owner in owners):
+        return False
     if all(_QUANTITY.search(split_words(name)) and not re.search(r"\d", name) for name in names):
         return bool(stem) or len(names) > 1
     if not stem or len(by_file) == 1 or len(names) > 2 or fold_name(stem) in map(fold_name, names):
