@@ -16,6 +16,8 @@ from tests.support.controlled_days import (
     plain_tables,
 )
 from veilgrid.backtesting.hardware import HARDWARE
+from veilgrid.control.standalone import operate_standalone
+from veilgrid.control.terms import site_terms
 
 TODAY, MORNING = 96 * HISTORY_DAYS, 30
 
@@ -104,3 +106,16 @@ def test_batteries_hold_a_joint_limit_that_the_loads_alone_exceed(tmp_path, hard
     assert (tables["load_p_kw"].iloc[TODAY:].sum(axis=1) > 400).sum() >= 4
     _, flows = PlannedDays(tmp_path, tables).run(hardware, 72)
     assert 1e3 * flows.net_p_mw.sum(axis=0).max() < 400
+
+
+def test_without_a_controller_a_car_and_a_heat_pump_catch_up_behind_a_limit(tmp_path) -> None:
+    devices = in_each_home("car", CAR | {"window_start": "00:00"}, 1) + in_each_home(
+        "pump", PUMP, 1
+    )
+    tables = with_heat(plain_tables(devices), 1, 3.0)
+    tables["contracts"] = pd.DataFrame({"import_max_kw": [6]}, pd.Index(["home-1"], name="bus"))
+    actual, models = PlannedDays(tmp_path, tables).truth()
+    setpoints = operate_standalone(models[2], site_terms(actual, actual.day())[2], 96)
+    net_kw = 100 * models[2].net_demand(setpoints)[0]
+    assert net_kw.max() == pytest.approx(6)
+    assert net_kw.sum() / 4 == pytest.approx(24 * 0.5 + 20 + 24 * 3.0 / 3)

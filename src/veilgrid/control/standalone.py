@@ -3,6 +3,8 @@
 This is the baseline against which savings are measured, and the behaviour of a passive member.
 """
 
+from typing import Final
+
 import numpy as np
 
 from veilgrid.control.model import SiteModel, Store
@@ -10,15 +12,25 @@ from veilgrid.control.rows import cancel_simultaneous_flow, enforce_conditional_
 from veilgrid.control.terms import SiteTerms
 from veilgrid.grid.network import Floats
 
+_TOLERANCE: Final = 1e-12
+
 
 def operate_standalone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
     """Return a site's set-points, (group, interval), in the first intervals of its model.
 
-    The limits in ``terms`` are enforced as far as the devices allow.
+    The limits in ``terms`` are enforced as far as the devices allow. A car, an appliance or a heat
+    pump that they have held back catches up as soon as it can.
     """
     energies, setpoints = model.initial_energy.tolist(), np.zeros((len(model.spans), count))
+    unhindered = energies.copy()
     for t in range(count if model.spans else 0):
-        setpoints[:, t] = _self_consume(model, t, energies, terms)
+        wanted = model.uncontrolled[:, t].copy()
+        for index, store in enumerate(model.stores):
+            backlog = store.retention[t] * (unhindered[index] - energies[index])
+            unhindered[index] = _next_energy(store, t, unhindered[index], wanted)
+            if backlog > _TOLERANCE:
+                wanted[store.charge] += backlog / store.charge_gain[t]
+        setpoints[:, t] = _self_consume(model, t, energies, wanted, terms)
         for index, store in enumerate(model.stores):
             energies[index] = max(_next_energy(store, t, energies[index], setpoints[:, t]), 0.0)
             if store.energy is not None:
@@ -26,9 +38,10 @@ def operate_standalone(model: SiteModel, terms: SiteTerms, count: int) -> Floats
     return setpoints
 
 
-def _self_consume(model: SiteModel, t: int, energies: list[float], terms: SiteTerms) -> Floats:
+def _self_consume(
+    model: SiteModel, t: int, energies: list[float], setpoints: Floats, terms: SiteTerms
+) -> Floats:
     lower, upper = _power_bounds(model, t, energies)
-    setpoints = model.uncontrolled[:, t].copy()
     setpoints[model.renewable] = upper[model.renewable]
     batteries = [
         store for store in model.stores if store.kind == "battery" and not store.has_window
