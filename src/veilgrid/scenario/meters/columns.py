@@ -214,7 +214,7 @@ class Columns:
             setting = f'columns = {{ "{grid.header[named[0]]}" = "export" }}'
             advice = (
                 f"if one of them is this meter's feed-in, {advise(grid.file, setting)}; if they "
-                "are members, add the meter's name to this header; ignore = [...] leaves columns out"
+                "are members, add a meter's name to this header; ignore = [...] leaves columns out"
             )
             raise InputError([Finding(grid.location(unnamed[0]), problem, advice)])
 
