@@ -54,6 +54,11 @@ def test_prices_never_rise_along_the_steps(price, key) -> None:
         assert (np.diff([terms.import_prices, terms.export_prices]) <= 1e-12).all()
 
 
+def test_no_site_expects_a_cheap_dynamic_price_while_generation_is_curtailed() -> None:
+    terms = SiteTerms.of(np.array([0.2, 0.2]), np.array([0.02, -0.02]), None, 1.0, 1e-3)
+    assert terms.import_prices[:, SELL_STEP] == pytest.approx([0.02, 0.2], abs=1e-5)
+
+
 def test_under_a_fixed_price_a_site_trades_only_at_what_its_bill_has() -> None:
     buy, sell = np.array([0.4]), np.array([0.08])
     terms = SiteTerms.of(buy, sell, None, 1.0, 1e-3, SharingRules(price=0.12, network_fee=0.06))

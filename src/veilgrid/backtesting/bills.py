@@ -153,6 +153,13 @@ def open_billing(
     if any(_has_own_prices(member) for member in listed):
         problem = "has prices of single members; the bills use them, but control does not"
         diagnostics.add_warning(str(members), problem)
+    if own := [str(c.bus) for c in period.contracts if c.buy is not None or c.sell is not None]:
+        problem = (
+            f"gives {format_names(own)} own prices; their difference from the common tariff is "
+            "counted on all energy at the meter, also on shared energy"
+        )
+        advice = "if it applies only to energy that is not shared, state the prices in --members"
+        diagnostics.add_warning("contracts.csv", problem, advice)
     warnings = price_warnings(buy, sell, price, price_rule, rules.network_fee, period.currency)
     buses = tuple(names[meter] for meter in meters)
     return Billing(period, terms, buses, (*diagnostics.warnings, *warnings))

@@ -34,7 +34,13 @@ from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
 from veilgrid.forecast.profiles import HISTORY_DAYS
-from veilgrid.forecast.rolling import expand_sessions, has_daily_windows, has_window, slice_scenario
+from veilgrid.forecast.rolling import (
+    device_name,
+    expand_sessions,
+    has_daily_windows,
+    has_window,
+    slice_scenario,
+)
 from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -422,12 +428,20 @@ def _warnings(
         warnings.append(Finding("devices.csv", problem))
     count = history.scenario.horizon.interval_count
     start, stop = period.day_boundaries[0], period.day_boundaries[-1]
-    for session in expand_sessions(history.scenario, max(start - count, 0), stop + count).devices:
-        begin, end = (getattr(session, name, None) or 0 for name in ("window_start", "window_end"))
-        if begin < start < end or begin < stop < end:
-            problem = "windows that reach beyond the period are left out of all three costs"
-            warnings.append(Finding("devices.csv", problem))
-            break
+    cut = [
+        device_name(session.name)
+        for session in expand_sessions(
+            history.scenario, max(start - count, 0), stop + count
+        ).devices
+        for begin, end in [[getattr(session, n, None) or 0 for n in ("window_start", "window_end")]]
+        if begin < start < end or begin < stop < end
+    ]
+    if cut:
+        problem = (
+            f"the windows of {format_names(list(dict.fromkeys(cut)))} that reach beyond the period "
+            "are left out of the cost and of its baselines"
+        )
+        warnings.append(Finding("devices.csv", problem))
     if options.estimate_prices:
         problem = "prices after the end of each day were estimated from earlier days"
         warnings.append(Finding("--estimate-prices", problem))

@@ -208,7 +208,7 @@ class Backtest:
     def saving_share(self) -> float | None:
         """The achieved share of the possible saving; None if no saving is possible."""
         possible = self.cost_alone - self.cost_perfect
-        is_possible = possible > 1e-6 * max(abs(self.cost_alone), 1e-6)
+        is_possible = possible > 0.01 * len(self.sites)  # Each bill is rounded to cents.
         return (self.cost_alone - self.cost) / possible if is_possible else None
 
     @property

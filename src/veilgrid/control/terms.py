@@ -206,7 +206,8 @@ class SiteTerms:
         if self.community_price is None:
             # The dynamic price is at its highest once the members' demand meets their feed-in.
             paid = np.repeat(high, common.shape[1], axis=1)
-            ratio = np.reshape(self.demand_ratio, (-1, 1))
+            # At a negative selling price, generation is curtailed until that is the case.
+            ratio = np.where(sell < 0.0, 1.0, np.reshape(self.demand_ratio, (-1, 1)))
             paid[:, SURPLUS_STEP - BUY_STEP :] = sell + ratio * (high - sell)
             earned = np.maximum(high - TRADING_MARGIN * np.abs(buy), sell)
         else:
