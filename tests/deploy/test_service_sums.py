@@ -1,5 +1,6 @@
 """The live signal and the sums of a plan, against faulty parties, members and operators."""
 
+import dataclasses
 from datetime import timedelta
 
 import numpy as np
@@ -11,6 +12,7 @@ from tests.support.recorded_days import community_tables, write_community
 from tests.support.sum_services import DAY, SumServices, offer_mw
 from veilgrid.control import secure_signal
 from veilgrid.control.clearing import BUY_POSITION
+from veilgrid.control.policy import CAPACITY_HOURS_MAX
 from veilgrid.control.secure_envelopes import KNOT_COUNT
 from veilgrid.control.signal import FADE_S, SIGNAL_RESOLUTION, LiveSignal, SignalRules
 from veilgrid.deploy.node.health import StatusRegistry
@@ -208,6 +210,27 @@ def test_a_site_that_restarts_and_submits_again_gets_the_only_sum() -> None:
     load_plans(services, ["anna"])
     services.run(3)
     assert (services.inputs["anna"].sums, len(openings)) == ([TOTAL_KW] * 2, 1)
+
+
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_restarted_parties_do_not_repeat_a_sum_under_other_bounds(party_count) -> None:
+    """A lower bound would leave a member out, and the difference of the sums is its input."""
+    services, sums_kw = SumServices(NAMES, party_count, timeout_s=4.0), set()
+
+    def lose_results(_sender, send):
+        if send.to in NAMES and send.message.values:
+            sums_kw.add(round(1e3 * send.message.values[0]))
+        return None if send.to in NAMES else send
+
+    services.tamper = lose_results
+    load_plans(services)
+    services.run(3)
+    lower = replace(services.deployment, member_power_max_kw=5 / CAPACITY_HOURS_MAX)
+    for party in services.parties:
+        services.settings[party] = dataclasses.replace(services.settings[party], deployment=lower)
+    services.start(*services.parties)
+    services.run(5)
+    assert sums_kw == {TOTAL_KW}
 
 
 def test_a_party_that_spoils_the_opening_does_not_lose_the_day_ahead_sums() -> None:

@@ -31,10 +31,11 @@ class PlanSlot:
         schedule = context.schedule
         self._window_s = max(schedule.timeout_s / 4, _WINDOW_MIN_S)
         self._inputs = context.mailbox(slot, terms.clients)
+        self._public = terms.clients, terms.input_bounds, terms.needed
         self._attempts: Attempts | None = Attempts(
             context,
             slot,
-            (terms.clients, terms.input_bounds, terms.needed),
+            self._public,
             max(schedule.timeout_s / 2, _TIMEOUT_MIN_S),
             self._program,
             self._on_finished,
@@ -100,7 +101,9 @@ class PlanSlot:
         if self._count(agreed) < self._terms.needed:
             raise RunAborted("too few inputs have reached enough parties")
         yield from mpc.verify_and_agree()
-        digest = hashlib.sha256(msgspec.msgpack.encode(agreed, order="sorted")).digest()
+        # After a restart the bounds may differ, and with them the inputs that count.
+        encoded = msgspec.msgpack.encode((agreed, self._public), order="sorted")
+        digest = hashlib.sha256(encoded).digest()
         self._context.lock(self._slot, digest, self.end_s)
         inputs.received = {name: inputs.received[name] for name in agreed}
         self._inputs, self._is_locked = snapshot(inputs, members), True
