@@ -278,6 +278,22 @@ def test_hosted_members_complete_no_group_for_the_envelopes(tmp_path) -> None:
     assert party.sums._schedule.plan_terms(Slot("envelope", 0, run_id), services.now_s) is None
 
 
+def test_inputs_to_a_plan_without_such_a_slot_cause_one_read_in_a_period(monkeypatch) -> None:
+    services = SumServices(NAMES, 3, **QUICK)
+    party, anna = services.machines["party-1"], services.machines["anna"].sums
+    disk, reads = party.settings.disk, []
+    monkeypatch.setattr(disk, "read", lambda name: reads.append(name) or disk.files[name])
+    message = anna._submit(Slot("envelope", 0, str(DAY)), "anna", np.zeros(1))
+    party.on_message("anna", message)
+    count = len(reads)
+    for index in (0, 0, 1, 2):
+        party.on_message("anna", replace(message, slot=Slot("envelope", index, str(DAY))))
+    assert len(reads) == count > 0
+    services.now_s += 8
+    party.on_message("anna", message)
+    assert len(reads) == 2 * count
+
+
 def test_a_falling_curve_does_not_count(monkeypatch) -> None:
     services = live_services(party_count=3)
     site = services.machines["emil"].sums

@@ -28,6 +28,8 @@ class PartySums:
         self._group, self._health = GroupState(), SumHealth(context.status)
         self._reports = Reports(self._schedule.parties, self._schedule.degree)
         self._recorded: set[Slot] = set()
+        self._tried_plans: set[Slot] = set()
+        self._tried_index = 0
 
     def on_tick(self) -> list[Effect]:
         """Start the attempts that are due, and close the slots that are over."""
@@ -78,7 +80,7 @@ class PartySums:
         is_current = not slot.run_id and 0 <= slot.index - schedule.live_index(now_s) <= 1
         try:
             if slot.kind != "live":
-                if plan_terms := schedule.plan_terms(slot, now_s):
+                if self._may_try(slot, now_s) and (plan_terms := schedule.plan_terms(slot, now_s)):
                     self._slots[slot] = PlanSlot(context, slot, plan_terms)
             elif is_current and (live_terms := schedule.live_terms(slot)):
                 self._slots[slot] = LiveSlot(context, slot, live_terms, self._group)
@@ -87,3 +89,12 @@ class PartySums:
         if slot in self._slots:
             context.status.set_failure("daily_inputs", "")
         return self._slots.get(slot)
+
+    def _may_try(self, slot: Slot, now_s: float) -> bool:
+        """Allow one try to open a plan's slot in each live period, since it reads from the disk."""
+        if (index := self._schedule.live_index(now_s)) != self._tried_index:
+            self._tried_index, self._tried_plans = index, set()
+        if slot in self._tried_plans or not self._schedule.has_plan(slot):
+            return False
+        self._tried_plans.add(slot)
+        return True

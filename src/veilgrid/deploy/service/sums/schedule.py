@@ -132,6 +132,10 @@ class Schedule:
         )
         return LiveTerms(query=query, clients=clients, holdable=holdable)
 
+    def has_plan(self, slot: Slot) -> bool:
+        """Return whether a slot names a stored planning run, without reading the disk."""
+        return not slot.index and bool(self._directory.planned_sites(slot.run_id))
+
     def plan_terms(self, slot: Slot, now_s: float) -> PlanTerms | None:
         """Return the terms of a plan's slot, or None if there is no such slot or it is over."""
         directory, run_id = self._directory, slot.run_id
