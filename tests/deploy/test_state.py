@@ -74,25 +74,23 @@ def test_damaged_history_is_kept_aside_and_recording_continues(
     assert f"kept as {DAY}.json.damaged-2" in caplog.text
 
 
-def test_damaged_markers_fail_closed(host: Host) -> None:
-    assert host.store.claim(state.PLAN_SUMS, DAY)
+def test_damage_is_ignored_or_raised_as_the_table_says(host: Host) -> None:
     host.overwrite(f"sums/{DAY}.json", b"")
     assert host.store.load(state.PLAN_SUMS, list[float], DAY) is None
-    assert not host.store.claim(state.PLAN_SUMS, DAY)
     host.overwrite("last-billing-run", b"")
     for _ in range(2):
         with pytest.raises(StateError, match=r"last-billing-run cannot be read .*restore it"):
             host.store.load(state.LAST_BILLING_RUN, float)
 
 
-def test_a_failing_disk_grants_no_claim() -> None:
+def test_a_failing_disk_raises_a_state_error() -> None:
     store = StateStore(Path("state"), disk := MemoryDisk())
     disk.is_full = True
     with pytest.raises(StateError, match="cannot be written"):
-        store.claim(state.PLAN_SUMS, DAY)
+        store.save(state.PLAN_SUMS, [], DAY)
     disk.is_full, disk.is_unreadable = False, True
     with pytest.raises(StateError, match="cannot be read"):
-        store.claim(state.PLAN_SUMS, DAY)
+        store.exists(state.PLAN_SUMS, DAY)
     assert not disk.files
 
 

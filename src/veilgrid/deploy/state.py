@@ -47,7 +47,7 @@ class OnDamage(Enum):
     SET_ASIDE = auto()
     """Rename it, log a warning, and continue as if it had never existed."""
     IGNORE = auto()
-    """Read it as None and leave it in place, so that it still counts as a marker."""
+    """Read it as None and leave it in place."""
     FAIL = auto()
     """Raise `StateError` until somebody restores it: guessing could cost privacy or money."""
 
@@ -86,7 +86,7 @@ RUN_DEPLOYMENT: Final = StateKind("bulletins/{}/deployment.toml", _IGNORE, _RUN_
 RUN_PARAMETERS: Final = StateKind("bulletins/{}/register.day", _IGNORE, _RUN_DAYS, "bytes")
 REPLACED_RUN: Final = StateKind("replaced-run", _IGNORE, encoding="bytes")
 LEFT_AT: Final = StateKind("left-at", _IGNORE)
-# Control. The existence of a plan's sums or envelopes records that the site has contributed.
+# Control.
 METER_HISTORY: Final = StateKind("meters/{}.json", _SET_ASIDE, _HISTORY_DAYS)
 METER_COUNTERS: Final = StateKind("meter-counters.json", _SET_ASIDE)
 PLAN_SUMS: Final = StateKind("sums/{}.json", _IGNORE, _HISTORY_DAYS)
@@ -170,16 +170,6 @@ class StateStore:
         """Replace a file. JSON has no NaN or infinity; they are stored as ``null``."""
         name, content = kind.pattern.format(key), _encode(kind, value)
         self._call(name, "written", lambda: self._disk.write(name, content, flush=kind.is_flushed))
-
-    def claim(self, kind: StateKind, key: str = "", value: object = None) -> bool:
-        """Store a marker for something that may happen only once; false if it exists already.
-
-        Act only after this has returned true. A damaged marker counts as present.
-        """
-        if self.exists(kind, key):
-            return False
-        self.save(kind, value, key)
-        return True
 
     def exists(self, kind: StateKind, key: str = "") -> bool:
         """Return whether a file exists, even if it is damaged."""
