@@ -145,6 +145,20 @@ def billed(template, tmp_path_factory):
     return street
 
 
+def test_a_correction_does_not_name_a_later_tenant(street):
+    table = street.dso / "inputs" / "addresses.csv"
+    table.write_text("member,name,address\nhome-5,Old Tenant,Weg 5\nhome-6,Eva,Weg 6\n")
+    drop(street, "all_kwh.csv", true(*ALL))
+    street.start(*street.nodes())
+    run_until_revision(street, "statements")
+    table.write_text("member,name,address\nhome-5,New Tenant,Weg 5\nhome-6,Eva,Ring 1\n")
+    drop(street, "amended_kwh.csv", {"home-5": CORRECTED_KWH["home-5"]})
+    bill = run_until_revision(street, "correction-1")
+    assert statement_of(bill, "home-5").recipient.name == "Old Tenant"
+    assert statement_of(bill, "home-6").recipient.lines == ("Ring 1",)
+    assert "no longer names the recipient of home-5" in "".join(map(str, bill.remarks))
+
+
 def test_the_files_take_precedence_and_later_ones_lead_to_corrections(billed):
     reported, metered, corrected = (closed.bill for closed in revisions(billed))
     assert_billed(reported, TRUE_KWH | {"home-1": SHIFTED_KWH})

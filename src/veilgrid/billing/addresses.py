@@ -111,6 +111,29 @@ def addresses_of(table: Table, members: list[str], diagnostics: Diagnostics) -> 
     return addresses
 
 
+def keep_recipients(
+    addresses: dict[str, Address], closed: Bill, diagnostics: Diagnostics
+) -> dict[str, Address]:
+    """Return the addresses of an automatic correction, which goes to those who were billed.
+
+    A row with another name may be that of the next tenant.
+    """
+    kept = {
+        statement.member: old
+        for statement in closed.statements
+        if (old := statement.recipient)
+        and old.name
+        and old.name != addresses.get(statement.member, Address()).name
+    }
+    if kept:
+        problem = (
+            f"no longer names the recipient of {format_names(list(kept))}, so this correction "
+            "keeps the name and address of the bill in force"
+        )
+        diagnostics.add_warning("the table of addresses", problem)
+    return addresses | kept
+
+
 def with_addresses(bill: Bill, addresses: dict[str, Address]) -> Bill:
     """Return the bill with the issuer's and the member's address on each statement."""
     statements = tuple(

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from veilgrid.billing.addresses import with_addresses
+from veilgrid.billing.addresses import keep_recipients, with_addresses
 from veilgrid.billing.machines import OperatorMachine
 from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
 from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
@@ -364,18 +364,18 @@ class OperatorBilling:
     def _make_bill(
         self, job: BillJob, run: _Run, result: OpenedResult, *, is_correction: bool
     ) -> Bill:
-        diagnostics = Diagnostics()
+        diagnostics, addresses = Diagnostics(), run.addresses
         if is_correction:
-            result = _keep_billed_readings(
-                self._archive.latest_bill(job.terms), result, diagnostics
-            )
+            closed_bill = self._archive.latest_bill(job.terms)
+            result = _keep_billed_readings(closed_bill, result, diagnostics)
+            addresses = keep_recipients(addresses, closed_bill, diagnostics)
         self._substation.refresh()
         reconciliation = self._substation.reconcile(
             make_bill(job.terms, result.totals), diagnostics
         )
         totals = replace(result.totals, reconciliation=reconciliation)
         bill = make_bill(job.terms, totals, result.proofs, [*run.warnings, *diagnostics.warnings])
-        return with_addresses(bill, run.addresses)
+        return with_addresses(bill, addresses)
 
     def _reconcile_closed_periods(self) -> None:
         """Compare bills with substation readings that may have arrived after they were closed."""
