@@ -256,6 +256,22 @@ def test_a_correction_that_would_lose_readings_needs_confirmation(run):
     assert run(with_gap, "--confirm-missing")["revision"] == 2
 
 
+def test_lost_readings_need_confirmation_also_if_the_terms_change(run):
+    run(june())
+    with pytest.raises(InputError, match=r"anna has \d+ estimated intervals, but only 0"):
+        run(june().assign(anna=june()["anna"].mask(np.arange(len(june())) == 40)), "--change-terms")
+
+
+def test_a_correction_without_a_members_feed_in_needs_confirmation(run):
+    """The file of a meter's export has been forgotten, and that of its import has no gap."""
+    both = june()
+    both.iloc[40:44, 0] = -0.1
+    run(both)
+    with pytest.raises(InputError, match="anna has no feed-in, but has some in the bill in force"):
+        run(june())
+    assert run(june(), "--confirm-missing")["revision"] == 1
+
+
 def test_a_producer_is_recognised_by_the_lack_of_feed_in_or_by_an_earlier_period(run):
     assert column(bill_of(june().assign(school=np.nan)))["school"] == 0
     run(june(), "--to", "2026-06-02")

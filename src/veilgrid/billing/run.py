@@ -175,7 +175,7 @@ def bill(
     producers = meters.missing_producers(terms, matched, series, contracts.is_producer, known)
     if closed and not confirm_missing:
         producers = meters.keep_estimates(producers, closed, series, diagnostics)
-        meters.warn_of_lost_readings(terms, series, closed, diagnostics)
+    _check_correction(terms, series, None if confirm_missing else folder, diagnostics)
     confirmed = producers if confirm_missing else closed.terms.producers if closed else ()
     meters.warn_of_missing_energy(terms, series, producers, confirmed, diagnostics)
     terms = msgspec.structs.replace(
@@ -186,11 +186,23 @@ def bill(
     address_by_member = {}
     if addresses is not None:
         names = [member.name for member in terms.members]
-        file = options.open_table(addresses, "addresses")
-        address_by_member = read_addresses(file, names, diagnostics)
+        address_by_member = read_addresses(
+            options.open_table(addresses, "addresses"), names, diagnostics
+        )
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
     result = _compute(terms, series, substation_kwh, warnings, parties, seed)
     return replace(with_addresses(result, address_by_member), meters=tuple(understood))
+
+
+def _check_correction(
+    terms: BillingTerms,
+    series: dict[str, MeterSeries],
+    folder: Path | None,
+    diagnostics: Diagnostics,
+) -> None:
+    """Compare the readings with those of the bill in force, even if the terms may change."""
+    if folder is not None and (closed := load_closed(terms, folder)):
+        meters.warn_of_lost_readings(terms, series, closed, diagnostics)
 
 
 def _settle_scope(

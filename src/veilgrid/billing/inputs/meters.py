@@ -216,10 +216,13 @@ def keep_estimates(
 def warn_of_lost_readings(
     terms: BillingTerms, series: Mapping[str, MeterSeries], closed: Bill, diagnostics: Diagnostics
 ) -> None:
-    """Report members whose readings in the bill in force a correction would turn into estimates."""
+    """Report members whose readings in the bill in force a correction would estimate or lack."""
     estimated = dict.fromkeys((member.name for member in terms.members), 0)
+    feeding_in = set[str]()
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
         own = series.get(connection.name)
+        if own is not None and _has_feed_in({connection.name: own}):
+            feeding_in.add(terms.members[connection.member].name)
         count = int(is_billed.sum()) if own is None else own.estimated_intervals
         estimated[terms.members[connection.member].name] += count
     for statement in closed.statements:
@@ -230,6 +233,13 @@ def warn_of_lost_readings(
                 f"{before} in the bill in force"
             )
             advice = "give all meter files of the earlier run too, or confirm the estimates"
+            diagnostics.add_warning(MISSING_OPTION, problem, advice)
+        elif statement.totals.fed_in and statement.member in estimated.keys() - feeding_in:
+            problem = (
+                f"is not given, and {statement.member} has no feed-in, but has some in the bill in "
+                "force"
+            )
+            advice = "give all meter files of the earlier run too, or confirm that it has none"
             diagnostics.add_warning(MISSING_OPTION, problem, advice)
 
 
