@@ -43,8 +43,11 @@ Fourteen whole days overstate what is unknown at the time of a decision, and one
 them would make a battery buy energy for the next two weeks.
 """
 
-ABSORBED_FRACTION: Final = 0.2
-"""The part of the community's storage capacity that is expected to lower its export evenly."""
+ABSORBED_FRACTIONS: Final = (0.2, 0.5)
+"""The part of the community's storage capacity that is expected to lower its export evenly.
+
+The first value is for a site with a surplus of its own, and the second for one without.
+"""
 
 SURPLUS_FRACTION: Final = 0.25
 """A site has a surplus of its own if that fills this part of its stores in a day."""
@@ -183,16 +186,15 @@ def _with_idle_batteries(model: SiteModel, plan: Floats) -> Floats:
 def _demand_ratio(own: Floats, sums: Floats, hours: float) -> Floats:
     """Estimate the ratio of the members' demand to their feed-in while stores are charging.
 
-    A site without a surplus of its own has no other gain to make up for a wrong estimate. It
-    therefore assumes that all stores charge at full power at the same time.
+    A site without a surplus of its own has no other gain to make up for a wrong estimate. It is
+    therefore more cautious, and also allows for its own charging at full power.
     """
     day, exported = slice(round(24 / hours)), np.maximum(-sums[0], 0.0)
-    absorbed = ABSORBED_FRACTION * sums[2].max()
+    own_fill = hours * own[1, day].sum() / max(own[2].max(), 1e-300)
+    caution = max(1.0 - own_fill / SURPLUS_FRACTION, 0.0)
+    absorbed = np.interp(caution, (0.0, 1.0), ABSORBED_FRACTIONS) * sums[2].max()
     exported *= 1.0 - min(absorbed / max(hours * exported[day].sum(), 1e-300), 1.0)
-    caution = 1.0 - min(
-        hours * own[1, day].sum() / max(SURPLUS_FRACTION * own[2].max(), 1e-300), 1.0
-    )
-    exported = np.maximum(exported - caution * sums[2] / CAPACITY_HOURS_MAX, 0.0)
+    exported = np.maximum(exported - caution * own[2] / CAPACITY_HOURS_MAX, 0.0)
     return np.asarray(1.0 - exported / np.maximum(np.maximum(sums[1], exported), 1e-300))
 
 
