@@ -119,3 +119,27 @@ def test_without_a_controller_a_car_and_a_heat_pump_catch_up_behind_a_limit(tmp_
     net_kw = 100 * models[2].net_demand(setpoints)[0]
     assert net_kw.max() == pytest.approx(6)
     assert net_kw.sum() / 4 == pytest.approx(24 * 0.5 + 20 + 24 * 3.0 / 3)
+
+
+def test_a_heat_pump_with_a_tiny_store_cycles_by_itself_and_its_owner_is_told(tmp_path) -> None:
+    tiny = PUMP | {"energy_max_kwh": 0.5, "energy_initial_kwh": 0.25}
+    days = PlannedDays(tmp_path, with_heat(plain_tables(in_each_home("pump", tiny, 1)), 1, 3.0))
+    operation, _ = days.run("typical", 8)
+    assert [notice.kind for _, notice in operation.notices] == ["small_store"]
+    assert operation.report()[::2] == (0, 0)
+    actual, models = days.truth()
+    on_or_off = replace(models[2], min_when_on=models[2].upper * [[1], [0]])
+    setpoints = operate_standalone(on_or_off, site_terms(actual, actual.day())[2], 96)
+    assert 100 * setpoints[0].sum() / 4 == pytest.approx(24, abs=0.1)
+
+
+def test_a_home_that_may_not_export_does_not_import_while_it_curtails(tmp_path) -> None:
+    pv = {"device": "pv", "bus": "home-1", "kind": "pv", "p_max_kw": 15}
+    tables = plain_tables([pv, battery(1, charge_max_kw=12)])
+    tables["available_kw"] = pd.DataFrame({"pv": 10.0}, tables["tariff"].index)
+    tables["contracts"] = pd.DataFrame({"export_max_kw": [0]}, pd.Index(["home-1"], name="bus"))
+    _, flows = PlannedDays(tmp_path, tables).run("typical", 24)
+    net_kw = 1e3 * flows.net_p_mw[2, 4:24]
+    assert net_kw.max() < 0.05
+    # Beside a full battery, a load that stops causes export until the next command.
+    assert -net_kw.mean() < 0.02 * 10

@@ -157,6 +157,9 @@ def _choose_power(device: DeviceState, role: StoreRole, wish: Wish, present: Opt
     if role.is_home_battery:
         # The inverter follows the site's load much better than commands can.
         tolerance = 3.0 * deadband if wish.is_balancing and not wish.relief else deadband
+        if wish.is_balancing and wish.relief > 0 and not settings.is_ideal:
+            # With power to spare it holds an export limit of zero, and curtailment sets its power.
+            tolerance = math.inf if demand < 0.8 * role.high_kw else 3.0 * deadband_of(device)
         if abs(demand - wish.own) <= tolerance and (
             wish.is_balancing or present.mode == "normal" or abs(demand - present.demand) > deadband
         ):

@@ -115,7 +115,10 @@ class SiteController:
                 return ""
             if device.advance(time_s):
                 self._update_meter(time_s)
-            return device.read(reading)
+            before, problem = device.power, device.read(reading)
+            if quantity == "available_kw":  # Generation above a limit does not reach the meter.
+                self._meter.rebase(device.power - before)
+            return problem
         if quantity == "kw":
             if time_s >= self._meter.sensor.read_s:
                 self._meter.read_power(time_s, value, *self._devices_kw(time_s))
@@ -238,10 +241,11 @@ class SiteController:
         if curve is None or not is_live:
             curve = interval.curve(now_s, self._meter, self._peak, limits)
         demand = curve.at(self._position) if is_live else curve.at_own_tariff()
-        relief = (demand <= limits[0] + 1e-9) - (demand >= limits[1] - 1e-9)
+        relief = (demand <= curve.limits[0] + 1e-9) - (demand >= curve.limits[1] - 1e-9)
+        is_balancing = demand == 0.0 or (relief > 0 and limits[0] == 0.0)
         if is_live and not relief:
             relief = (self._position > SELL_POSITION) - (self._position < BUY_POSITION)
-        return Dispatch(curve.dispatch(demand), relief, is_balancing=demand == 0.0)
+        return Dispatch(curve.dispatch(demand), relief, is_balancing)
 
     def _new_meter(self) -> IntervalMeter:
         return IntervalMeter(SMOOTHING_S if self._latency_s else 0.0)

@@ -102,10 +102,20 @@ class DeviceState:
         settings, store = self.settings, self.role.store
         if settings.interface == "none" or now_s < self.released_until_s:
             return False
-        if store is not None and settings.kind == "heat_pump":  # Its store must bridge a rest.
-            bridged_kwh = store.gain(0.5 * settings.draw_kw) * settings.min_off_s / 3600.0
-            return self.energy is not None and settings.capacity_kwh > bridged_kwh
-        return store is None or self.energy is not None
+        if store is None or settings.kind != "heat_pump":
+            return store is None or self.energy is not None
+        bridged_kwh = store.gain(0.5 * settings.draw_kw) * settings.min_off_s / 3600.0
+        if settings.capacity_kwh > bridged_kwh:
+            self.notices.pop("small_store", None)
+            return self.energy is not None
+        if not settings.is_ideal and "small_store" not in self.notices:
+            text = (
+                f"{self.name} is left to its own control, because its thermal store cannot bridge "
+                f"a rest of {settings.min_off_s / 60:g} minutes. Check energy_max_kwh and "
+                "min_off_minutes, or set live_control to none."
+            )
+            self.notices["small_store"] = Notice(self.name, "small_store", text)
+        return False
 
     def own_demand(self, others_kw: float, hours: float) -> float:
         """Return its mean demand under its own control, beside that of the rest of the site."""
@@ -183,7 +193,9 @@ class DeviceState:
             return f"has a negative {quantity} for {self.name}"
         elif quantity == "available_kw":
             self.available_kw, self._available_s = value, time_s
-            self.power = max(value - self.command.kw, 0.0) if self.command.mode == "power" else 0.0
+            curtailed = max(value - self.command.kw, 0.0) if self.command.mode == "power" else 0.0
+            change, self.power = curtailed - self.power, curtailed
+            self._before = max(self._before[0] + change, 0.0), max(self._before[1] + change, 0.0)
         elif quantity in ("import_kwh", "export_kwh"):
             self.sensor.count(reading)
         elif problem := self._read_energy(reading):

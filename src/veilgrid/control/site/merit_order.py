@@ -76,11 +76,14 @@ class DemandCurve(NamedTuple):
         The powers in the rest of the interval, for rising net demands.
     totals : (point,)
         The interval's mean net demand with each of them.
+    limits
+        The lowest and highest mean that the site's limits still allow.
     """
 
     demands: list[float]
     setpoints: Floats
     totals: list[float]
+    limits: tuple[float, float]
 
     def at(self, position: float) -> float:
         """Return the mean net demand at a position of the signal."""
@@ -225,16 +228,17 @@ class MeritOrder:
             order = np.argsort(sums, kind="stable")
             points, totals = points[:, order], sorted(by_price)
         # A limit applies to the interval's mean, and also to the power that catches up on it.
-        floor, ceiling = totals[0], totals[-1]
-        if limits[0] > -np.inf:
-            floor = clip(max(limits[0], metered + remaining * limits[0]), floor, totals[-1])
-        if limits[1] < np.inf:
-            ceiling = clip(min(limits[1], metered + remaining * limits[1]), totals[0], ceiling)
+        least, most = limits
+        if least > -np.inf:
+            least = max(least, metered + remaining * least)
+        if most < np.inf:
+            most = min(most, metered + remaining * most)
+        floor, ceiling = clip(least, totals[0], totals[-1]), clip(most, totals[0], totals[-1])
         demands = self._demands(by_price, peak)
         for knot, demand in enumerate(demands):
             floor = demand if demand > floor else floor
             demands[knot] = floor if floor < ceiling else ceiling
-        return DemandCurve(demands, points, totals)
+        return DemandCurve(demands, points, totals, (least, most))
 
     def _demands(self, totals: list[float], peak: float) -> list[float]:
         """Return the net demand at each knot, at which import and export have their own prices."""

@@ -65,7 +65,9 @@ class Notice(NamedTuple):
     """A problem that the owner should know of; ``text`` is a complete sentence."""
 
     device: str
-    kind: Literal["no_readings", "not_following", "oscillation", "car_short", "heat_short"]
+    kind: Literal[
+        "no_readings", "not_following", "oscillation", "car_short", "heat_short", "small_store"
+    ]
     text: str
 
 

@@ -134,6 +134,12 @@ class IntervalMeter:
         if moves_meter:
             self.power_kw = self._latest_kw + kw
 
+    def rebase(self, kw: float) -> None:
+        """Move demand from the baseline to the devices, which leaves the meter where it is."""
+        self._devices_kw += kw
+        self._latest_kw -= kw
+        self.baseline_kw -= kw
+
     def set_interval(self, start_s: float, length_s: float) -> None:
         """State any one interval; the others follow it without gaps."""
         if length_s != self._length_s or (start_s - self._start_s) % length_s:
