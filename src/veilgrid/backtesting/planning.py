@@ -145,7 +145,7 @@ def plan_community(
     """Plan one day jointly, and compute its sums and envelopes."""
     rules = rules or SharingRules()
     expected, relaxed = relax_unreachable(rules.restrict_storage(forecast.scenario))
-    fallbacks = [f"device {name} could not reach its target" for name in relaxed]
+    fallbacks = [f"the plan lowered the target or the minimum power of {name}" for name in relaxed]
     names, horizon = [str(bus.name) for bus in expected.network.buses], expected.horizon
     is_joint = SCHEMES[scheme].is_joint
     bids = with_sharing_rules(expected, rules, [names[bus] for bus in members])
