@@ -170,7 +170,8 @@ class Street:
             *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
             *("--prices", self.folder / "prices-{date}.json", "--community-price", "dynamic"),
         )
-        keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET}
+        # The status port of an invited member follows from the port of the daily inputs.
+        keys = {"bulletin_port": free_ports(_OFFSET), "service_offset": _OFFSET}
         keys |= {"patience_s": self.programme.patience_s, "member_power_max_kw": 50}
         keys |= {"risk": self.programme.risk, "signal_period_s": 900, "signal_noise_kw": 0.05}
         keys |= {"billing_period": "day", "billing_wait_hours": 6}
