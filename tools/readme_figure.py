@@ -1,7 +1,7 @@
 """Plot the README's figure from a backtest of the bundled street.
 
-    veilgrid backtest --out out/street
-    python tools/readme_figure.py out/street docs/img/street-backtest.svg
+    veilgrid backtest --hardware typical --network-fee 6ct/kWh --battery-wear 3ct/kWh --out DIR
+    python tools/readme_figure.py DIR docs/img/street-backtest.svg
 
 It needs matplotlib, which is installed with the extra `dev`.
 """
