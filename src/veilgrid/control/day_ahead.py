@@ -72,11 +72,11 @@ class SiteErrors(NamedTuple):
 class _Continued(NamedTuple):
     """A site beyond its day, with one device for each session.
 
-    ``index`` holds the interval of the day that each interval repeats.
+    ``repeated`` holds the interval of the day that each interval repeats.
     """
 
     outlook: Scenario
-    index: Integers
+    repeated: Integers
     model: SiteModel
     plan: Floats
     devices: dict[str, Device]
@@ -310,8 +310,8 @@ def _with_next_prices(outlook: Scenario, count: int, next_day: Scenario) -> Scen
 
     following = {contract.bus: contract for contract in next_day.contracts}
     contracts = tuple(continued(item, following.get(item.bus)) for item in outlook.contracts)
-    outlook = continued(outlook, next_day)
-    return replace(outlook, contracts=contracts)
+    scenario: Scenario = continued(outlook, next_day)
+    return replace(scenario, contracts=contracts)
 
 
 def _outlook(site: PlannedSite, look_ahead_hours: float) -> tuple[Scenario, Integers]:

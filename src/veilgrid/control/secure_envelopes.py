@@ -112,7 +112,7 @@ def envelope_program(query: EnvelopeQuery, mailbox: Mailbox) -> Program:
                 len(knots),
                 encode_bounds(bounds, scale, len(buses)),
             )
-            return np.array(grid_positions) / PATH_RESOLUTION
+            return np.asarray(np.array(grid_positions) / PATH_RESOLUTION)
 
         positions = yield from find_positions(
             query.limits, count, query.block_length, spread, furthest

@@ -138,7 +138,8 @@ def _draw_noise(mpc: Engine, step: float) -> MpcCoroutine[Shares]:
     steps = yield from discrete_gaussian(mpc, 1, float(NOISE_STEPS))
     bits = yield from mpc.random_bits(_DITHER_BITS)
     dither = bits.weighted_sum([2**k for k in range(_DITHER_BITS)]) - 2 ** (_DITHER_BITS - 1)
-    return (steps * 2**_DITHER_BITS + dither) * round(step / 2**_DITHER_BITS)
+    noise: Shares = (steps * 2**_DITHER_BITS + dither) * round(step / 2**_DITHER_BITS)
+    return noise
 
 
 def _slacks(offer: Shares, bound: int) -> Shares:

@@ -106,8 +106,8 @@ def headline(result: Backtest) -> str:
 def assumptions(result: Backtest) -> str:
     """Return what the costs assume about hardware, prices and wear."""
     rules, currency = result.rules, result.period.currency
-    price = rules.price
-    price = f"the {price} price" if isinstance(price, str) else f"{price:g} {currency}/kWh"
+    rule = rules.price
+    price = f"the {rule} price" if isinstance(rule, str) else f"{rule:g} {currency}/kWh"
     fee = f"a network fee of {rules.network_fee:g} {currency}/kWh"
     fee = fee if rules.network_fee else "no network fee"
     parts = [

@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -103,7 +103,7 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
     names = [str(site.name) for site in problem.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
     has_joint_plan = plan_path.name != NO_PLAN_FILE
-    entries = (
+    entries: list[dict[str, Any]] = (
         json.loads(plan_path.read_bytes())
         if has_joint_plan
         else [{"site": name} for name in names if name in settings.me.buses]

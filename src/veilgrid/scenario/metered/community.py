@@ -88,7 +88,8 @@ def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnos
         filled = estimate_gaps(kwh, np.ones(len(kwh), bool), data.horizon)
         return np.asarray(filled[first:end].reshape(-1, factor).sum(axis=1))
 
-    loads, plants = {}, {}
+    loads: dict[str, Floats] = {}
+    plants: dict[str, Floats] = {}
     for meter in meters:
         if count := int((meter.quality[first:end] == Quality.MISSING).sum()):
             problem = f"has no readings in {count} intervals; its means at those times are used"
@@ -155,7 +156,8 @@ def _battery_sizes(
     texts: Sequence[str], data: MeterData, members: list[str], producers: list[str]
 ) -> dict[str, float]:
     """Parse ``MEMBER=CAPACITY``. A capacity alone applies to every member that feeds in."""
-    sizes, errors, kwh = {}, [], unit_of("kWh")
+    sizes: dict[str, float] = {}
+    errors, kwh = [], unit_of("kWh")
     for text in sorted(texts, key=lambda text: "=" in text):
         name, _, capacity = (piece.strip() for piece in text.rpartition("="))
         size, unit = parse_quantity(capacity)

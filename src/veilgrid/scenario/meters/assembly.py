@@ -41,7 +41,9 @@ class Assembler:
         """Find the local hour of each interval."""
         horizon = self.horizon
         start = horizon.local_time(0).timestamp() / 60
-        begins = start + horizon.interval_minutes * np.arange(horizon.interval_count)
+        begins = start + horizon.interval_minutes * np.arange(
+            horizon.interval_count, dtype=np.float64
+        )
         self._hours = (wall_times(begins, horizon.zone) % DAY // 60).astype(np.int64)
 
     def build(self, name: str, channels: Sequence[Channel]) -> Meter:

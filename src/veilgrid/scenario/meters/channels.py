@@ -184,7 +184,7 @@ class TableReader:
                 np.flatnonzero(np.isnan(column.values[axis.rows])) if column.problems else ()
             ):
                 row = axis.rows[index]
-                if problem := column.problems.get(self._cells[position][row]):
+                if problem := column.problems.get(self._cells[position][row], ""):
                     where = grid.location(position, int(self._lines[row]))
                     advice = "leave the cell empty if the reading is missing"
                     if parse_quantity(self._cells[position][row])[0] > 0:

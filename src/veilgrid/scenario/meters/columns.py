@@ -195,7 +195,9 @@ class Columns:
             return
         has_own_units = any(own[position].unit for position in others)
         for position, label in list(own.items()):
-            is_empty = not (label.role or any(self._cells[position][row] for row in self._rows))
+            is_empty = not (
+                label.role or any(self._cells[position][int(row)] for row in self._rows)
+            )
             is_stray = (
                 position in named
                 and label.part != grid.header[position]
@@ -358,7 +360,9 @@ class Columns:
             others = set(filter(_COMMODITIES.fullmatch, texts[:50]))
             if not others or _PERSON.search(split_words(self._grid.header[position])):
                 continue
-            is_other = np.array([self._cells[position][row] in others for row in rows], bool)
+            is_other = np.array(
+                [self._cells[position][row] in others for row in rows.tolist()], np.bool_
+            )
             for key in self._texts if others & {"m3", "m³"} else ():
                 if re.search(r"\bean\b", split_words(self._grid.header[key])):
                     meters = np.array(self._cells[key])[rows]
@@ -373,8 +377,8 @@ class Columns:
             rows = rows[~is_other]
         for position in self._texts:
             if len(rows) < len(self._rows):
-                texts = dict.fromkeys(self._cells[position][row] for row in rows)
-                self._texts[position] = list(filter(None, texts))
+                distinct = dict.fromkeys(self._cells[position][row] for row in rows.tolist())
+                self._texts[position] = list(filter(None, distinct))
         return rows
 
 

@@ -24,7 +24,7 @@ def find_glitches(power_kw: Floats) -> NDArray[np.bool_]:
     if sizes.max(initial=0.0) <= GLITCH_KW_MIN or np.count_nonzero(sizes) < _READINGS_MIN:
         return np.zeros(len(sizes), bool)
     rare = max(4, int(_GLITCH_SHARE_MAX * len(sizes)))
-    usual = np.sort(sizes)[-min(rare, np.count_nonzero(sizes) // 4) - 1]
+    usual = np.sort(sizes)[-min(rare, int(np.count_nonzero(sizes)) // 4) - 1]
     return np.asarray(sizes > max(GLITCH_KW_MIN, _GLITCH_FACTOR * usual))
 
 

@@ -151,8 +151,8 @@ def split_unit(header: str) -> Label:
         is_other = unit_of(match[1]) and len(match[1]) > 1 and not match[1].endswith("p")
         if is_other or re.fullmatch(r"°.*|m[3³]|[%V€]|Hz", match[1]):
             return Label(text, role="ignore")
-    if match := _BARE_UNIT.search(header):
-        text, unit = header[: match.start()], meter_unit(match[1])
+    if bare := _BARE_UNIT.search(header):
+        text, unit = header[: bare.start()], meter_unit(bare[1])
         if not re.search(r"(?<![^\W_])\d+([.,]\d+)?$", text) or _OBIS.search(text):
             return Label(text, unit=unit)
         if not _EQUIPMENT.search(text.casefold()):
