@@ -119,12 +119,6 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Ti
     return _without_jitter(minutes), errors
 
 
-def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampProblem:
-    """Return the result of :func:`parse_times` if all times are valid, else an error."""
-    minutes, errors = parse_times(texts, horizon)
-    return errors[0] if errors else minutes
-
-
 def _without_jitter(minutes: Floats) -> Floats:
     """Round times to whole minutes if rows are minutes apart, to remove a logger's delay."""
     steps = np.diff(np.unique(minutes[np.isfinite(minutes)]))

@@ -19,7 +19,6 @@ from veilgrid.deploy.state import METER_COUNTERS, METER_HISTORY, StateError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
-METERS_FOLDER: Final = "meters"
 GRID_TABLE: Final = "grid_mw"
 """The table of a site's net demand. Load and available generation are named as in a scenario."""
 DEVICE_TABLE: Final = "device_mw"
