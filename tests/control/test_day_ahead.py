@@ -40,7 +40,7 @@ from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
 from veilgrid.deploy.service.envelopes import derive_envelopes, exchange_limits_at, save_envelopes
-from veilgrid.deploy.service.planned_day import load_planned_day
+from veilgrid.deploy.service.planned_day import controlled_runs, load_planned_day
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.forecast.history import open_history
@@ -299,8 +299,8 @@ def test_a_site_whose_forecast_exceeds_its_connection_is_still_controlled(
 
 
 def load(site):
-    (files,) = controlled_days(site).values()
-    return load_planned_day(site, *files)
+    ((run_id, _),) = controlled_runs(site.state)
+    return load_planned_day(site, run_id)
 
 
 def test_a_backtest_and_a_deployment_derive_the_same_policy(community, tmp_path) -> None:

@@ -269,6 +269,8 @@ def test_the_write_budget_survives_restarts(site: Settings) -> None:
 
 def test_a_full_disk_stops_no_control_and_loses_no_reading(site: Settings) -> None:
     start_s, disk = store_plans(site, 20), MemoryDisk()
+    stored = [path for path in site.state_folder.rglob("*") if path.is_file()]
+    disk.files = {str(path.relative_to(site.state_folder)): path.read_bytes() for path in stored}
     site = replaced(site, disk=disk)
     home, disk.is_full = Driven(site, start_s - 60), True
     for _ in range(61):

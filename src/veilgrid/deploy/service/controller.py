@@ -9,7 +9,6 @@ import logging
 import math
 import threading
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -17,7 +16,6 @@ import numpy as np
 from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.control.site.device import DeviceMemory
 from veilgrid.control.site.meter import IntervalMeter
-from veilgrid.deploy.day_files import controlled_days
 from veilgrid.deploy.devices.live_site import GridMeasurement, LiveSite, to_reading
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.devices.readings import (
@@ -30,7 +28,7 @@ from veilgrid.deploy.devices.readings import (
 from veilgrid.deploy.devices.stored_energy import StoredEnergyFile
 from veilgrid.deploy.service.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.planned_day import PlannedDay, load_planned_day
+from veilgrid.deploy.service.planned_day import PlannedDay, controlled_runs, load_planned_day
 from veilgrid.deploy.service.setpoint_file import SiteReport
 from veilgrid.deploy.service.status import (
     DAY_SUMS,
@@ -81,7 +79,7 @@ class Controller:
         self.fallback_cause, self._stored_energy = "", StoredEnergyFile(settings)
         self.make_site: _SiteFactory = lambda _bus, period_s, memory: LiveSite(period_s, memory)
         self._lock = threading.RLock()
-        self._days: dict[tuple[Path, int], PlannedDay] = {}
+        self._days: dict[tuple[str, float | None], PlannedDay] = {}
         self._loaded_s: dict[str, float] = {}
         self._scanned_s = self._offered_s = -math.inf
         self._sites: dict[str, LiveSite] = {}
@@ -246,8 +244,7 @@ class Controller:
     def step(self) -> None:
         """Load new plans, step the controllers that are due, and store what must last."""
         if abs(self._clock() - self._scanned_s) >= _PLAN_SCAN_INTERVAL_S:
-            self._load_plans()
-            self._scanned_s = self._clock()
+            self.load_plans()
         if (day := self._nearest_day(self._clock())) is not None:
             self._set_schedules(day)
         with self._lock:
@@ -371,20 +368,20 @@ class Controller:
         """Return the day that covers a time, or else the latest one."""
         return self._day_at(time_s) or next(reversed(self._days.values()), None)
 
-    def _load_plans(self) -> None:
-        days: dict[tuple[Path, int], PlannedDay] = {}
-        for plan_path, data_folder in list(controlled_days(self._settings).values())[-2:]:
-            key = plan_path, plan_path.stat().st_mtime_ns
-            day = self._days.get(key) or self._load_plan(plan_path, data_folder)
+    def load_plans(self) -> None:
+        """Read the plans that have been stored since the last call."""
+        days: dict[tuple[str, float | None], PlannedDay] = {}
+        for key in controlled_runs(self._settings.state):
+            day = self._days.get(key) or self._load_plan(key[0])
             days |= {key: day} if day.sites else {}
-        now_s = self._clock()
+        now_s = self._scanned_s = self._clock()
         self._loaded_s = {
             day.run_id: self._loaded_s.get(day.run_id, now_s) for day in days.values()
         }
         self._days = days
 
-    def _load_plan(self, plan_path: Path, data_folder: Path) -> PlannedDay:
-        day, store = load_planned_day(self._settings, plan_path, data_folder), self._settings.state
+    def _load_plan(self, run_id: str) -> PlannedDay:
+        day, store = load_planned_day(self._settings, run_id), self._settings.state
         sums = np.array(store.load(PLAN_SUMS, list[list[float]], day.run_id) or [])
         # Earlier releases summed other rows, which today's valuation cannot use.
         day.sums = sums if sums.shape == (DAY_AHEAD_ROWS, _interval_count(day)) else None

@@ -1,8 +1,7 @@
-"""One day's plan of a site process, read from its files for :mod:`veilgrid.control.day_ahead`."""
+"""One day's plan of a site process, read from its state for :mod:`veilgrid.control.day_ahead`."""
 
 import json
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
@@ -15,19 +14,22 @@ from veilgrid.control.terms import SharingRules
 from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.day_files import NO_PLAN_FILE, read_forecast_errors
+from veilgrid.deploy.day_files import NO_PLAN_FILE
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.service.billing.rules import sharing_rules
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import PLAN_ENVELOPES
+from veilgrid.deploy.state import DATA_SNAPSHOTS, PLAN_ENVELOPES, PLANS, StateStore
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.load import FILES
+from veilgrid.scenario.scenario import Scenario
 
 LINES_SUFFIX: Final = "\x1flines"
 """Marks the stored envelope of a bus without its share of the substation's limits."""
+FORECAST_ERRORS_FILE: Final = ".forecast-errors"
+_RECENT_RUN_COUNT: Final = 64
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,18 +98,32 @@ class PlannedDay:
         return self._schedules[key]
 
 
-def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> PlannedDay:
-    """Read one of the :func:`~veilgrid.deploy.day_files.controlled_days`."""
-    bid, run_id, deployment = open_scenario(data_folder), data_folder.name, settings.deployment
+def controlled_runs(state: StateStore) -> list[tuple[str, float | None]]:
+    """Return the run that guides control on each of the last two days, and its plan's date.
+
+    That is the day's latest run with a plan, or else one that has found no joint plan.
+    """
+    runs = {run_id[:10]: run_id for run_id in state.keys(PLANS)[-_RECENT_RUN_COUNT:]}
+    oldest = min(list(runs)[-2:]) if len(runs) > 1 else ""
+    for run_id in reversed(state.keys(DATA_SNAPSHOTS)[-_RECENT_RUN_COUNT:]):
+        is_open = run_id > oldest and run_id[:10] not in runs
+        if is_open and state.exists(DATA_SNAPSHOTS, f"{run_id}/{NO_PLAN_FILE}"):
+            runs[run_id[:10]] = run_id
+    return [(run_id, state.modified_s(PLANS, run_id)) for run_id in sorted(runs.values())[-2:]]
+
+
+def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
+    """Read one of the :func:`controlled_runs`."""
+    state, deployment = settings.state, settings.deployment
+    files = {name: state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{name}") for name in FILES}
+    bid = Scenario.from_files({name: data for name, data in files.items() if data is not None})
     horizon, base_mva, problem = bid.horizon, bid.network.base_mva, bid.day()
     names = [str(site.name) for site in problem.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
-    has_joint_plan = plan_path.name != NO_PLAN_FILE
-    entries: list[dict[str, Any]] = (
-        json.loads(plan_path.read_bytes())
-        if has_joint_plan
-        else [{"site": name} for name in names if name in settings.me.buses]
-    )
+    entries = state.load(PLANS, list[dict[str, Any]], run_id)
+    has_joint_plan = entries is not None
+    if entries is None:
+        entries = [{"site": name} for name in names if name in settings.me.buses]
     buses = [entry["site"] for entry in entries]
     day = PlannedDay(
         run_id=run_id,
@@ -127,7 +143,8 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
         limits = network_limits(daily_inputs)
         day.needs_envelopes = limits is not None and needs_envelopes(limits)
         day.exchange_limits = ExchangeLimits(*np.array(exchange_limits_mw(daily_inputs)) / base_mva)
-    errors = read_forecast_errors(data_folder)
+    samples = state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{FORECAST_ERRORS_FILE}") or b"{}"
+    errors = {key: np.array(values) for key, values in json.loads(samples).items()}
     zeros = np.zeros((HISTORY_DAYS, horizon.interval_count))
     for bus, entry in zip(buses, entries, strict=True):
         index, net = names.index(bus), errors.get(bus, zeros)
@@ -149,7 +166,7 @@ def load_planned_day(settings: Settings, plan_path: Path, data_folder: Path) -> 
         )
         power_max = deployment.member_power_max_kw / day.base_kw
         day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
-    limits_kw = settings.state.load(PLAN_ENVELOPES, dict[str, list[list[float]]], run_id) or {}
+    limits_kw = state.load(PLAN_ENVELOPES, dict[str, list[list[float]]], run_id) or {}
     day.envelopes = {
         bus: Envelope(*np.array(limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus])) / day.base_kw)
         for bus in limits_kw.keys() & day.sites.keys()
