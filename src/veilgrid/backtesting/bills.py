@@ -19,6 +19,8 @@ from veilgrid.billing.costs import member_costs
 from veilgrid.billing.inputs.members import read_contracts
 from veilgrid.billing.rates import price_warnings
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.control.flexibility.terms import Request, request_price
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
@@ -37,7 +39,8 @@ class Costs(NamedTuple):
     contract, devices : (member,)
         The charges of each member's own contract beyond the common tariff, and its device costs.
     by_interval : (interval,)
-        The sum of all three over the members. The last interval holds the bills' rounding.
+        The sum of all three over the members. The last interval holds the bills' rounding and
+        their credits for requests.
     """
 
     bill: Floats
@@ -74,7 +77,10 @@ class Billing:
 
     def costs(self, flows: FlowRecord, *, is_shared: bool) -> Costs:
         """Bill recorded flows, either with sharing or each member alone at the tariff."""
-        billed = member_costs(self.terms, self._readings_kwh(flows))
+        rows = zip(self.terms.connections(), self.buses, self._readings_kwh(flows), strict=True)
+        shifted = {bus: flows.shifted_kwh[bus] / self.buses.count(bus) for bus in self.buses}
+        series = {c.name: MeterSeries(kwh, flexibility_kwh=shifted[bus]) for c, bus, kwh in rows}
+        billed = member_costs(self.terms, series)
         bill = billed.total if is_shared else billed.alone
         by_interval = (billed.by_interval if is_shared else billed.alone_by_interval).sum(axis=0)
         by_interval[-1] += bill.sum() - by_interval.sum()
@@ -85,6 +91,16 @@ class Billing:
             self.by_member(devices.sum(axis=1)),
             by_interval + (contract + devices).sum(axis=0),
         )
+
+    def with_requests(self, requests: Sequence[Request], stated_price: float) -> "Billing":
+        """Return the billing of a period with requests."""
+        terms, hours = self.terms, sum(part.end_s - part.start_s for part in requests) / 3600.0
+        terms = replace(
+            terms,
+            flexibility_price=request_price(stated_price, terms.buy, terms.sell),
+            flexibility_kwh_max=terms.power_max_kw * hours,
+        )
+        return Billing(self.period, terms, self.buses, self.warnings)
 
     def lowest_costs(self, flows: FlowRecord) -> Floats:
         """Return the unrounded cost of flows, (interval,), if all is shared where that pays."""

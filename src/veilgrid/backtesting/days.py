@@ -4,7 +4,7 @@ The same plans drive up to two communities: the real one, and one without the li
 each site serves only its own tariff. Their difference is what coordination is worth.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -16,6 +16,8 @@ from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.operation import DeviceReport, Operation
 from veilgrid.backtesting.planning import CommunityDay, Planner, site_models
+from veilgrid.backtesting.requests import RequestOutcome
+from veilgrid.control.flexibility.terms import Request
 from veilgrid.control.sums import Aggregator, CleartextAggregator
 from veilgrid.control.terms import SharingRules
 from veilgrid.forecast.history import History
@@ -41,6 +43,7 @@ class RunOptions:
     estimate_prices: bool
     min_group_size: int
     seed: int
+    requests: Sequence[Request] = ()
 
 
 @dataclass
@@ -69,6 +72,7 @@ class CommunityRun:
     envelopes_mw: Floats | None = None
     event_dates: dict[str, list[str]] = field(default_factory=dict)
     plan_gap: float = 0.0
+    requests: Sequence[RequestOutcome] = ()
 
 
 def has_signal(options: RunOptions, period: Period) -> bool:
@@ -113,6 +117,7 @@ def run_community(
             options.seed,
             min_group_size=options.min_group_size,
             has_signal=signal,
+            requests=options.requests if signal else (),
         )
         for signal in signals
     ]
@@ -139,7 +144,9 @@ def run_community(
             flows.add(actual, start, measured, setpoints)
         _record_plan(run, planned, intervals)
         report_progress(end - start)
-    run.devices = operations[0].report()
+    run.devices, run.requests = operations[0].report(), operations[0].outcomes()
+    for outcome in run.requests:
+        run.flows.shifted_kwh[list(outcome.shifted_kwh)] += list(outcome.shifted_kwh.values())
     for day, notice in operations[0].notices:
         run.event_dates.setdefault(notice.text.rstrip("."), []).append(day)
     return run

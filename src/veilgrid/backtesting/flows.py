@@ -23,6 +23,8 @@ class FlowRecord:
         Net demand at each meter.
     device_cost : (bus, interval), currency
         The operating cost of the site's devices.
+    shifted_kwh : (bus,)
+        The energy that each site has shifted for requests.
     p_mw, q_mvar, energy_mwh : (device, interval)
         Injections, and the energy stored after each interval (NaN if the device stores none).
     state_mwh, peak_mw
@@ -37,6 +39,7 @@ class FlowRecord:
         self.net_p_mw, self.net_q_mvar, self.device_cost = (np.zeros(buses) for _ in range(3))
         self.p_mw, self.q_mvar = (np.zeros((len(self.devices), stop - start)) for _ in range(2))
         self.energy_mwh = np.full(self.p_mw.shape, np.nan)
+        self.shifted_kwh = np.zeros(buses[0])
         self.state_mwh: dict[str, float] = {}
         self.peak_mw: dict[str, float] = {}
 

@@ -107,6 +107,11 @@ class Household:
         return sum(appliance.unmet_kwh for appliance in self.appliances.values())
 
     @property
+    def net_kwh(self) -> float:
+        """The true energy that the site has imported so far, less what it has exported."""
+        return self._imported_kwh - self._exported_kwh
+
+    @property
     def net_kw(self) -> Floats:
         """The true mean net demand of each interval of the day that is over."""
         return self._base_kw * self._model.net_demand(self.setpoints[:, : self._t])[0]

@@ -5,18 +5,33 @@ them, and the controllers' commands go back to the households. Real hardware tak
 period of the signal, and ideal hardware one in each interval.
 """
 
+import math
 from collections.abc import Collection, Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
 from veilgrid.backtesting.hardware import HARDWARE, Hardware
 from veilgrid.backtesting.household import Household
+from veilgrid.backtesting.requests import RequestOutcome
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.day_ahead import SiteSchedule
+from veilgrid.control.flexibility.availability import Availability
+from veilgrid.control.flexibility.firm import Firm, FlexibilityQuery
+from veilgrid.control.flexibility.terms import (
+    DURATIONS_S,
+    LEAD_S,
+    FlexibilitySettings,
+    Request,
+    exhausted_side,
+    request_at,
+    signal_limits_kw,
+)
 from veilgrid.control.model import SiteModel
 from veilgrid.control.signal import NOISE_KW, PERIOD_S, LiveSignal, SignalRules
 from veilgrid.control.site.controller import LATENCY_S, SiteController
+from veilgrid.control.site.headroom import ShortForecast, forecast_headroom
 from veilgrid.control.site.messages import ControlDay, Notice
 from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.sums import MIN_GROUP_SIZE
@@ -34,6 +49,15 @@ class DeviceReport(NamedTuple):
     unmet_kwh: float
 
 
+class _Day(NamedTuple):
+    """The times of a day, its limits (import or export, interval), and the passive members."""
+
+    start_s: float
+    interval_s: float
+    limits_kw: Floats
+    passive_kw: Mapping[int, Floats]
+
+
 class Operation:
     """The controllers and households of a community, whose state carries over midnight.
 
@@ -49,6 +73,8 @@ class Operation:
         Without a signal, each site optimises against its own tariff.
     late_s
         By how much cars arrive after the start of their windows, by name.
+    requests
+        Temporary limits without overlaps. Nothing acts on one before its start.
     """
 
     def __init__(
@@ -62,6 +88,7 @@ class Operation:
         has_signal: bool = True,
         noise_kw: float = NOISE_KW,
         late_s: Mapping[str, float] | None = None,
+        requests: Sequence[Request] = (),
     ) -> None:
         self._hardware = HARDWARE[hardware] if isinstance(hardware, str) else hardware
         self._devices, self._passive, self._seed, self._late_s = devices, passive, seed, late_s
@@ -74,6 +101,36 @@ class Operation:
         self.households: dict[int, Household] = {}
         self.controllers: dict[int, SiteController] = {}
         self._notices: dict[tuple[str, str, str], Notice] = {}
+        self.timeline, self.availability = list(requests), Availability()
+        self._outcomes: dict[Request, RequestOutcome] = {}
+
+    def outcomes(self) -> list[RequestOutcome]:
+        """Return what has come of each request that has begun."""
+        for request, outcome in self._outcomes.items():
+            outcome.shifted_kwh = {
+                bus: delivery.shifted_kwh
+                for bus, controller in self.controllers.items()
+                if (delivery := controller.flexibility.deliveries.get(request.start_s))
+            }
+        return [outcome for outcome in self._outcomes.values() if outcome.windows]
+
+    def firm(self, now_s: float, start_s: float) -> list[Firm]:
+        """Return the firm flexibility from ``start_s`` on, as the parties would compute it."""
+        day, roster = self._day, () if self._signal is None else self._signal.roster
+        first = int((start_s - day.start_s) // day.interval_s)
+        last = day.limits_kw.shape[1] - 1
+        counts = [math.ceil(duration_s / day.interval_s) for duration_s in DURATIONS_S]
+        headroom = {
+            str(bus): self.controllers[bus].headroom(now_s, start_s)
+            if bus in self.controllers
+            else [forecast_headroom(day.passive_kw[bus][min(first, last) :][:n]) for n in counts]
+            for bus in roster
+        }
+        largest = max(
+            abs(kw) + max(h.losses) for own in headroom.values() for h in own for kw in h.levels
+        )
+        query = FlexibilityQuery(FlexibilitySettings(), dict.fromkeys(headroom, max(largest, 30.0)))
+        return query.firm_in_the_clear(headroom, self.availability.rates(list(headroom)))
 
     @property
     def notices(self) -> list[tuple[str, Notice]]:
@@ -134,15 +191,10 @@ class Operation:
         if self._signal is not None:
             self._signal.roster = tuple(bus for bus in measured if bus not in outside)
         limits_kw = base_kw * np.array(np.full((2, count), np.inf) if limits is None else limits)
+        passive_kw = {bus: base_kw * demand for bus, demand in (passive_demand or {}).items()}
+        self._day, self._steps = _Day(start_s, interval_s, limits_kw, passive_kw), steps
         for t in range(count):
-            offers = {
-                bus: np.full(OFFER_LENGTH, base_kw * demand[t])
-                for bus, demand in (passive_demand or {}).items()
-            }
-            for step in range(steps):
-                now_s = start_s + (t + step / steps) * interval_s
-                remaining = 0.0 if is_ideal else 1.0 - step / steps
-                self._step(now_s, offers, limits_kw[:, t], remaining, interval_s / steps)
+            self.run_interval(t)
             for controller in self.controllers.values():
                 for notice in controller.notices:
                     self._notices[actual.horizon.start[:10], notice.device, notice.kind] = notice
@@ -154,7 +206,46 @@ class Operation:
             setpoints |= {
                 bus: operate_standalone(measured[bus], terms[bus], count) for bus in passive
             }
+        for bus in (bus for bus in passive if bus not in outside):
+            self._add_to_windows(base_kw * measured[bus].net_demand(setpoints[bus])[0])
         return setpoints
+
+    def run_interval(self, t: int) -> None:
+        """Take the steps of one interval of the day, and one at each end of a request."""
+        day = self._day
+        start_s = day.start_s + t * day.interval_s
+        end_s = start_s + day.interval_s
+        edges = [s for part in self.timeline for s in (part.start_s, part.end_s)]
+        edges = [start_s, *sorted({s for s in edges if start_s < s < end_s}), end_s]
+        regular = [day.start_s + (t + k / self._steps) * day.interval_s for k in range(self._steps)]
+        for first_s, last_s in pairwise(edges):
+            request = request_at(self.timeline, first_s)
+            before_kwh = self._net_kwh(first_s) if request else 0.0
+            times = [first_s, *(s for s in regular if first_s < s < last_s), last_s]
+            for now_s, next_s in pairwise(times):
+                self._step(t, now_s, next_s, request)
+            if request is not None:
+                mean_kw = 3600.0 * (self._net_kwh(last_s) - before_kwh) / (last_s - first_s)
+                self._outcome(request).windows[first_s, last_s] = mean_kw
+
+    def _outcome(self, request: Request) -> RequestOutcome:
+        return self._outcomes.setdefault(request, RequestOutcome(request))
+
+    def _net_kwh(self, now_s: float) -> float:
+        """Return the true net energy so far of the members that have a simulated household."""
+        buses = (
+            [bus for bus in self._signal.roster if bus in self.households] if self._signal else []
+        )
+        for bus in buses:
+            self._deliver(bus, now_s)
+        return sum(self.households[bus].net_kwh for bus in buses)
+
+    def _add_to_windows(self, net_kw: Floats) -> None:
+        """Add a passive member's true net demand to the windows of this day's requests."""
+        for outcome in self._outcomes.values():
+            for span in outcome.windows:
+                if (t := int((span[0] - self._day.start_s) // self._day.interval_s)) >= 0:
+                    outcome.windows[span] += float(net_kw[t])
 
     def _add_site(self, bus: int, name: str, period_s: float) -> None:
         devices = [device for device in self._devices if device.bus == name]
@@ -165,35 +256,51 @@ class Operation:
             signal_period_s=0.0 if self._hardware.is_ideal else period_s,
             latency_s=0.0 if self._hardware.is_ideal else LATENCY_S,
         )
+        self.controllers[bus].flexibility.timeline = self.timeline
+        self.controllers[bus].flexibility.forecast = ShortForecast() if self.timeline else None
 
     def _deliver(self, bus: int, now_s: float) -> None:
         read = self.controllers[bus].read
         for reading in self.households[bus].advance(now_s):
             read(reading)
 
-    def _step(
-        self,
-        now_s: float,
-        offers: dict[int, Floats],
-        limits_kw: Floats,
-        remaining: float,
-        elapsed_s: float,
-    ) -> None:
+    def _step(self, t: int, now_s: float, next_s: float, request: Request | None) -> None:
         roster = () if self._signal is None else self._signal.roster
         for bus, controller in self.controllers.items():
             self._deliver(bus, now_s)
             for reading in self.households[bus].read_now() if self._hardware.is_ideal else ():
                 controller.read(reading)
-            if bus in roster:
-                offers[bus] = controller.offer(now_s)
-        position = None
-        if self._signal is not None:
-            import_max, export_max = limits_kw.tolist()
-            position = self._signal.step(
-                offers, import_max, export_max, remaining=remaining, elapsed_s=elapsed_s
-            )
+        if self._hardware.is_ideal and request is not None and request.start_s == now_s:
+            self._outcome(request).firm = self.firm(now_s, now_s)
+            self._signal_once(t, now_s, next_s, request)  # The sites learn that the limit binds.
+        self._signal_once(t, now_s, next_s, request)
         for bus, controller in self.controllers.items():
-            if position is not None and bus in roster:
-                controller.on_signal(position, now_s)
             for command in controller.step(now_s):
                 self.households[bus].send(command)
+        for soon in () if self._hardware.is_ideal or not roster else self.timeline:
+            if now_s <= soon.start_s - LEAD_S < next_s:
+                self._outcome(soon).firm = self.firm(now_s, soon.start_s)
+
+    def _signal_once(self, t: int, now_s: float, next_s: float, request: Request | None) -> None:
+        if (signal := self._signal) is None:
+            return
+        day, share = self._day, 1.0
+        start_s, limits_kw = day.start_s + t * day.interval_s, tuple(day.limits_kw[:, t].tolist())
+        if request is not None:
+            limits_kw = signal_limits_kw(request, limits_kw, start_s, day.interval_s)
+            share -= max(request.start_s - start_s, 0.0) / day.interval_s
+        offers = {bus: np.full(OFFER_LENGTH, share * kw[t]) for bus, kw in day.passive_kw.items()}
+        members = {bus: own for bus, own in self.controllers.items() if bus in signal.roster}
+        offers |= {bus: controller.offer(now_s) for bus, controller in members.items()}
+        remaining = 0.0 if self._hardware.is_ideal else 1.0 - (now_s - start_s) / day.interval_s
+        position = signal.step(offers, *limits_kw, remaining=remaining, elapsed_s=next_s - now_s)
+        if self.timeline:
+            self.availability.observe(now_s, [*map(str, offers)], has_signal=position is not None)
+        if position is None:
+            return
+        for controller in members.values():
+            controller.on_signal(position, now_s)
+        if request is not None and exhausted_side(position):
+            outcome, kw = self._outcome(request), signal.curve[int(position)] / share
+            if outcome.reported_s is None and (excess_kw := request.excess_kw(kw)):
+                outcome.reported_s, outcome.reported_kw = now_s, float(math.ceil(excess_kw))

@@ -25,6 +25,7 @@ from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.network_check import check_network
 from veilgrid.backtesting.planning import DEFAULT_SCHEME
+from veilgrid.backtesting.requests import read_requests
 from veilgrid.backtesting.result import Backtest, BatteryResult, ForecastQuality, SiteResult
 from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
@@ -70,6 +71,8 @@ def backtest(
     share_grid_energy: bool = True,
     hardware: str = "ideal",
     passive: Collection[str] = (),
+    requests: str | Path | None = None,
+    request_price: str = "",
     seed: int | None = None,
     forecasts: str | Path | None = None,
     estimate_prices: bool = False,
@@ -103,6 +106,9 @@ def backtest(
         The simulated sensors and devices: ``ideal``, ``typical`` or ``modes``.
     passive
         The sites that have no live meter and no control.
+    requests, request_price
+        A table of temporary limits on the community's exchange, each of which becomes known at its
+        start, and the least that their source pays for a shifted kWh.
     seed
         The seed of the simulated hardware and of the signal's noise; 0 by default.
     forecasts
@@ -157,6 +163,7 @@ def backtest(
         min_group_size=min_group_size,
         seed=seed or 0,
     )
+    options, billing = _with_requests(options, billing, period, requests, request_price)
     if risk is not None and Limits.of(recorded.network).are_absent:
         warnings.append(Finding("--risk", "has no effect, because the network has no limits"))
         options = replace(options, risk=None)
@@ -207,7 +214,9 @@ def backtest(
         hardware=hardware,
         passive=tuple(passive),
         buses=period.members,
-        sites=_site_results(billing, costs, costs_alone, 1e3 * np.abs(errors_mw).mean(axis=1)),
+        sites=_site_results(
+            billing, costs, costs_alone, 1e3 * np.abs(errors_mw).mean(axis=1), run.flows.shifted_kwh
+        ),
         flows=run.flows,
         costs=costs.by_interval,
         costs_alone=costs_alone.by_interval,
@@ -216,6 +225,8 @@ def backtest(
         cost_own_control=cost_of(run.own_flows),
         batteries=batteries,
         devices=run.devices,
+        requests=tuple(run.requests),
+        request_price=billing.terms.flexibility_price or 0.0,
         plan_gap=run.plan_gap,
         perfect_gap=optimum.gap,
         forecast=_forecast_quality(recorded, start, stop, run),
@@ -233,6 +244,22 @@ def backtest(
         cost_without_risk=cost_of(flows),
         violations_without_risk=check_network(actual, flows),
     )
+
+
+def _with_requests(
+    options: RunOptions, billing: Billing, period: Period, path: str | Path | None, price: str
+) -> tuple[RunOptions, Billing]:
+    """Add the requests of a table to the options, and their price and warnings to the bills."""
+    stated_price = parse_amount(price, "--request-price", billing.terms.currency, per_kwh=True)
+    if path is None:
+        unused = [Finding("--request-price", "has no effect without --requests")] * bool(price)
+        return options, replace(billing, warnings=(*billing.warnings, *unused))
+    if not has_signal(options, period):
+        advice = f"choose a joint scheme, and at least {options.min_group_size} sites"
+        raise InputError([Finding("--requests", "needs the live signal", advice)])
+    timeline, warnings = read_requests(path, billing.period.horizon)
+    billing = replace(billing, warnings=(*billing.warnings, *warnings))
+    return replace(options, requests=timeline), billing.with_requests(timeline, stated_price)
 
 
 def _check_options(
@@ -306,6 +333,7 @@ def _run_without_batteries(
         devices = tuple(item for item in scenario.devices if not _is_stationary_battery(item))
         return replace(scenario, devices=devices)
 
+    options = replace(options, requests=())
     history = replace(history, scenario=without_batteries(history.scenario))
     period = replace(period, sessions=without_batteries(period.sessions))
     is_inflexible = all(device.kind in RENEWABLE_KINDS for device in period.sessions.devices)
@@ -388,9 +416,11 @@ def _forecast_quality(
 
 
 def _site_results(
-    billing: Billing, costs: Costs, costs_alone: Costs, errors_kw: Floats
+    billing: Billing, costs: Costs, costs_alone: Costs, errors_kw: Floats, shifted_kwh: Floats
 ) -> tuple[SiteResult, ...]:
-    errors_kw = billing.by_member(errors_kw[list(billing.buses)])
+    errors_kw, shifted_kwh = (
+        billing.by_member(values[list(billing.buses)]) for values in (errors_kw, shifted_kwh)
+    )
     return tuple(
         SiteResult(
             site=member.name,
@@ -400,6 +430,7 @@ def _site_results(
             bill=float(costs.bill[index]),
             contract_cost=float(costs.contract[index]),
             device_cost=float(costs.devices[index]),
+            shifted_kwh=float(shifted_kwh[index]),
         )
         for index, member in enumerate(billing.terms.members)
     )
@@ -416,6 +447,7 @@ def _warnings(
 ) -> list[Finding]:
     """Report every assumption and fallback of the replay."""
     warnings = [Finding(format_names(days), problem) for problem, days in run.event_dates.items()]
+    warnings += [outcome.warning() for outcome in run.requests if not outcome.is_met]
     if SCHEMES[options.scheme].is_joint and not has_signal(options, period):
         count = len(period.members)
         problem = (

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import DeviceReport
+from veilgrid.backtesting.requests import RequestOutcome
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats
@@ -41,6 +42,8 @@ class SiteResult:
         The total of its statement, as ``veilgrid bill`` computes it from the same meters.
     contract_cost, device_cost
         What its own contract adds to the common tariff, and its devices' wear and fuel.
+    shifted_kwh
+        The energy that it has shifted for requests, for which its bill has a credit.
     """
 
     site: str
@@ -51,6 +54,7 @@ class SiteResult:
     bill: float
     contract_cost: float
     device_cost: float
+    shifted_kwh: float = 0.0
 
     @property
     def saving(self) -> float:
@@ -179,6 +183,8 @@ class Backtest:
     cost_own_control: float
     batteries: BatteryResult | None = field(repr=False)
     devices: DeviceReport
+    requests: tuple[RequestOutcome, ...] = field(default=(), repr=False)
+    request_price: float = 0.0
     plan_gap: float
     perfect_gap: float
     forecast: ForecastQuality = field(repr=False)
@@ -247,6 +253,11 @@ class Backtest:
             "saving_parts": self.saving_parts,
             "batteries": batteries,
             "devices": self.devices._asdict(),
+            "request_price": self.request_price if self.requests else None,
+            "requests": [
+                outcome.summary(self.period.horizon, self.request_price)
+                for outcome in self.requests
+            ],
             "gap": {"plans": self.plan_gap, "cost_perfect": self.perfect_gap},
             "sites": [vars(site) | {"saving": site.saving} for site in self.sites],
             "violations": self.violations.summary(),

@@ -109,6 +109,19 @@ PRINTED_MEMBERS_MAX = 20
     help="Members without a live meter and without control. Their readings arrive a day late.",
 )
 @click.option(
+    "--requests",
+    type=click.Path(path_type=Path),
+    help="Table of temporary limits on the community's net exchange, with the columns start, end, "
+    "import_max_kw and optionally export_max_kw. Each row becomes known at its start.",
+)
+@click.option(
+    "--request-price",
+    default="",
+    metavar="PRICE",
+    help='What the source of the requests pays for shifted energy, such as "1 EUR/kWh". It is at '
+    "least the price that covers the members' worst loss, which is the default.",
+)
+@click.option(
     "--forecasts",
     type=click.Path(path_type=Path),
     help="Folder of external forecasts, named like the measured tables (available_kw.csv).",

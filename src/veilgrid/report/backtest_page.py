@@ -158,6 +158,7 @@ def facts(result: Backtest) -> list[Fact]:
             "bad" if losing else "",
         ),
         *_device_facts(result),
+        *_request_facts(result),
         Fact(
             "Forecast error",
             f"{forecast['mae_kw']:,.1f} kW",
@@ -179,6 +180,17 @@ def facts(result: Backtest) -> list[Fact]:
         cost = _format_money(result, result.cost - result.cost_without_risk)
         items.append(Fact("Cost of the margins", cost, detail))
     return items
+
+
+def _request_facts(result: Backtest) -> list[Fact]:
+    if not result.requests:
+        return []
+    met_count = sum(outcome.is_met for outcome in result.requests)
+    kwh = sum(site.shifted_kwh for site in result.sites)
+    payment = _format_money(result, kwh * result.request_price)
+    detail = f"their source pays {payment} for {kwh:,.1f} shifted kWh, which the cost includes"
+    verdict = "good" if met_count == len(result.requests) else "bad"
+    return [Fact("Requests met", f"{met_count} of {len(result.requests)}", detail, verdict)]
 
 
 def _device_facts(result: Backtest) -> list[Fact]:

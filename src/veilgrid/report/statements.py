@@ -37,6 +37,7 @@ LABELS: Final = {
     "grid_export": "Sold to the grid",
     "network_fee": "Network fee on shared energy",
     "membership_fee": "Membership fee",
+    "flexibility": "Shifted on the grid operator's request",
     "rounding": "Rounding",
 }
 KEY_DESCRIPTIONS: Final = {

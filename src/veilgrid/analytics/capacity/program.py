@@ -32,7 +32,7 @@ from veilgrid.analytics.capacity.tail_bounds import (
 from veilgrid.coordination.deterministic_float import exponential, logarithm, round_to_32_bits
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.comparison import Mpc, maxima
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, ScaledOneHot
 from veilgrid.mpc.rounds import MpcCoroutine
@@ -49,6 +49,14 @@ OFFSET_SCALE: Final = 2**20
 
 _MIXTURE_SCALE: Final = 2**16
 _TABLE_SCALE: Final = 2**36
+
+SECRET_CAPACITY_BITS: Final = 26
+"""The fractional bits of :func:`secret_capacity`."""
+
+_SECRET_POINTS: Final = 0.125 * 1.5 ** np.arange(20)
+"""The points of its Chernoff bound, in the inverse of the largest capacity."""
+
+_WAIVED_FRACTION: Final = 0.75
 
 
 # -- what is public ------------------------------------------------------------------------------
@@ -235,6 +243,7 @@ def sum_inputs(
     rows: Integers,
     device_count_max: int,
     offset_part: tuple[str, int] = ("fill", 1),
+    bin_part: str = "bin",
 ) -> FleetSums:
     """Sum the inputs by failure class; this needs no communication.
 
@@ -251,9 +260,11 @@ def sum_inputs(
     offset_part
         The part of the layout with a device's offset in its bin, and the factor that scales
         it to :data:`OFFSET_SCALE` per bin.
+    bin_part
+        The part of the layout with a device's bin.
     """
     block_sums = [
-        _sum_block(block, classes, rows[block_rows], device_count_max, offset_part)
+        _sum_block(block, classes, rows[block_rows], device_count_max, offset_part, bin_part)
         for block_rows, block in batch.parts()
     ]
     counts, offset_sums = (
@@ -273,6 +284,7 @@ def _sum_block(
     rows: Integers,
     device_count_max: int,
     offset_part: tuple[str, int],
+    bin_part: str,
 ) -> tuple[list[Shares], list[Shares]]:
     """Return the counts and offset sums by class for a batch whose shares are stored."""
     counts, offset_sums = [], []
@@ -282,7 +294,7 @@ def _sum_block(
         for class_index in range(len(failure_classes.probabilities)):
             class_weights = np.where(lower_class == class_index, _MIXTURE_SCALE - weight, 0)
             class_weights = class_weights + np.where(lower_class + 1 == class_index, weight, 0)
-            class_counts.append(batch.column_sums("bin", class_weights))
+            class_counts.append(batch.column_sums(bin_part, class_weights))
             class_offsets.append(batch.column_sums(offset_part[0], class_weights) * offset_part[1])
         bound = device_count_max * _MIXTURE_SCALE
         counts.append(concatenate(class_counts).with_bound(bound))
@@ -465,6 +477,41 @@ def exact_capacity(
         tail,
         unit,
     )
+
+
+def secret_capacity(
+    batch: BulkBatch,
+    bin_part: str,
+    bins: Bins,
+    failure_model: FailureModel,
+    confidence: float,
+    variance: Shares,
+) -> MpcCoroutine[Shares]:
+    """Return shares of a certified capacity, and reveal nothing [analytics 5.5].
+
+    Each device counts with the lower edge of its bin, and a normal error of the given variance is
+    added to the sum. The result has the unit of the bins, with :data:`SECRET_CAPACITY_BITS`.
+    """
+    mpc, weights, failure = batch.mpc, failure_model.weights, failure_model.failure
+    # The mixture's CGF is not linear in the shares. The worst scenarios therefore count as lost
+    # while they are rare enough, and the bound holds in each of the others.
+    order = np.argsort(-failure.sum(axis=1), kind="stable")
+    is_waived = np.cumsum(weights[order]) <= _WAIVED_FRACTION * (1.0 - confidence)
+    waived = float(weights[order[is_waived]].sum())
+    log_shortfall = logarithm(np.array([(1.0 - confidence - waived) / (1.0 - waived)]))
+    classes = [_classify_failures(failure[scenario]) for scenario in order[~is_waived]]
+    count, points = failure.shape[1], _SECRET_POINTS / bins.max_kw
+    sums = sum_inputs(batch, classes, np.arange(count), count, (bin_part, 0), bin_part)
+    unit, bounds = 2**SECRET_CAPACITY_BITS, []
+    spread = variance.repeat(len(points)) * np.ceil(unit * points / 2).astype(np.int64).tolist()
+    for own, counts in zip(classes, sums.counts, strict=True):
+        values, _, _ = cgf_tables(own.probabilities, bins.edges_kw, -points)
+        table = np.floor(-values / points[:, None, None] * (unit // _MIXTURE_SCALE))
+        offsets = np.floor(unit * (log_shortfall - _mixture_error_bounds(own, values)) / points)
+        mean = apply_public_matrix(table.astype(np.int64).reshape(len(points), -1), counts)
+        bounds.append(mean - spread + offsets.astype(np.int64).tolist())
+    by_scenario = yield from maxima(mpc, concatenate(bounds), len(bounds))
+    return -(yield from maxima(mpc, -by_scenario))
 
 
 def _mixture_error_bounds(failure_classes: FailureClasses, values: Floats) -> Floats:

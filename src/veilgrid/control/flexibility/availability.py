@@ -1,0 +1,81 @@
+"""The failure model of a community, from which members' offers have reached the live signal."""
+
+import math
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import numpy as np
+
+from veilgrid.analytics.capacity.program import FailureModel
+from veilgrid.control.flexibility.terms import QUARTER_S
+
+RATE_SCALE: Final = 10_000
+"""Rates are whole multiples of the inverse of this, so that parties can agree on them."""
+
+_MEMORY_QUARTERS: Final = 14 * 96
+_PRIOR_QUARTERS: Final = 96.0
+_PRIOR_RATE: Final = 0.002
+"""Before any observation, each kind of failure is taken to have this rate, with a day's weight."""
+
+_MISSED_FRACTION: Final = 0.2
+_COMMON_FRACTION: Final = 0.25
+_PARTIAL, _TOTAL = "partial outage", "total outage"  # No process has a space in its name.
+
+
+class Availability:
+    """Counts how often something that worked in one quarter hour fails in the next.
+
+    A member fails if it misses more than a fifth of the slots. If a quarter of the members, and at
+    least two, fail together, that is a *partial outage*. If the signal does, it is a *total* one.
+    """
+
+    def __init__(self) -> None:
+        self._evidence: dict[str, tuple[float, float]] = {}
+        self._quarter, self._working = 0, set[str]()
+        self._slots: Counter[str] = Counter()
+
+    def observe(self, time_s: float, fresh: Collection[str], *, has_signal: bool) -> None:
+        """Record a slot of the live signal, and the members whose offers have arrived in it."""
+        if (quarter := math.floor(time_s / QUARTER_S)) > self._quarter:
+            self._close_quarter()
+            self._quarter = quarter
+        self._slots.update([*fresh, _PARTIAL, *[_TOTAL] * has_signal])
+
+    def rates(self, members: Sequence[str]) -> list[int]:
+        """Return the rates of the partial and the total outage, followed by those of members."""
+        evidence = (self._evidence.get(name, (0.0, 0.0)) for name in (_PARTIAL, _TOTAL, *members))
+        prior = _PRIOR_RATE * _PRIOR_QUARTERS
+        return [
+            math.ceil(RATE_SCALE * (failures + prior) / (count + _PRIOR_QUARTERS))
+            for failures, count in evidence
+        ]
+
+    def _close_quarter(self) -> None:
+        least = (1.0 - _MISSED_FRACTION) * self._slots[_PARTIAL]
+        working = {name for name, count in self._slots.items() if count >= least}
+        observed, failed = self._working, self._working - working
+        if _TOTAL in failed:
+            observed = {_TOTAL}
+        elif len(failed) >= max(2.0, _COMMON_FRACTION * (len(observed) - 2)):
+            observed, failed = {_PARTIAL, _TOTAL}, {_PARTIAL}
+        decay = 1.0 - 1.0 / _MEMORY_QUARTERS
+        for name in observed:
+            failures, count = self._evidence.get(name, (0.0, 0.0))
+            self._evidence[name] = decay * failures + (name in failed), decay * count + 1.0
+        self._working, self._slots = working, Counter()
+
+
+def failure_model(rates: Sequence[int], duration_s: float, device_failure: float) -> FailureModel:
+    """Return the scenarios for a duration: usual, a partial outage that hits half, a total one.
+
+    ``device_failure`` is the probability that a member's devices fail while its offers arrive.
+    """
+    partial, total, *members = np.minimum(np.array(rates) / RATE_SCALE * duration_s / QUARTER_S, 1)
+    partial = min(partial, 1.0 - total)
+    # Few distinct probabilities keep the tables of the computation small.
+    usual = np.minimum(np.ceil(200.0 * (np.array(members) + device_failure)) / 200.0, 1.0)
+    return FailureModel(
+        np.array([1.0 - total - partial, partial, total]),
+        np.array([usual, (1.0 + usual) / 2.0, np.ones_like(usual)]),
+    )

@@ -1,0 +1,167 @@
+"""The public rules of flexibility: its settings, requests, and the limits that they set.
+
+A *request* is a temporary limit on the community's net exchange. It holds for the mean power in
+each *window*, which is the part of a billing interval that the request covers.
+"""
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, SELL_POSITION
+
+QUARTER_S: Final = 900.0
+DURATIONS_S: Final = (900.0, 3600.0)
+"""The durations for which firm flexibility is stated."""
+
+LEAD_S: Final = 180.0
+"""A quarter hour's flexibility is computed this long before it begins, so it can be requested."""
+
+MARGIN_KW: Final = 0.75
+"""Control aims this far inside a requested limit, for the signal's noise and for late readings."""
+
+_DAY_S: Final = 86_400.0
+
+
+class FlexibilitySettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The flexibility that a community offers; docs/flexibility.md explains each setting."""
+
+    sources: tuple[str, ...] = ()
+    price_per_kwh: Annotated[float, Meta(ge=0.0, le=100.0)] = 0.0
+    hours_per_day_max: Annotated[float, Meta(gt=0.0, le=24.0)] = 4.0
+    publish: bool = True
+    confidence: Annotated[float, Meta(ge=0.5, le=0.999)] = 0.95
+    device_failure: Annotated[float, Meta(ge=0.0, le=1.0)] = 0.02
+    resolution_kw: Annotated[float, Meta(ge=0.5, le=1000.0)] = 1.0
+
+
+class Request(msgspec.Struct, frozen=True):
+    """Limits in kW from ``start_s`` to ``end_s``; a request without any cancels earlier ones.
+
+    A negative import limit asks for export, and a negative export limit for import.
+    """
+
+    name: str
+    start_s: float
+    end_s: float
+    import_max_kw: float | None = None
+    export_max_kw: float | None = None
+
+    @property
+    def limits_kw(self) -> tuple[float, float]:
+        """The import and the export limit, which are infinite where there is none."""
+        imports, exports = self.import_max_kw, self.export_max_kw
+        return math.inf if imports is None else imports, math.inf if exports is None else exports
+
+    @property
+    def problem(self) -> str:
+        """Why the request is invalid, or an empty string."""
+        numbers = self.start_s, self.end_s, self.import_max_kw or 0.0, self.export_max_kw or 0.0
+        if not all(abs(number) < 1e11 for number in numbers):
+            return "its times and limits must be finite numbers"
+        if self.end_s <= self.start_s:
+            return "it must end after its start"
+        if sum(self.limits_kw) < 0.0:
+            return "no exchange is within both its import limit and its export limit"
+        return ""
+
+    def excess_kw(self, exchange_kw: float) -> float:
+        """Return by how much a net import is beyond the limits."""
+        import_max, export_max = self.limits_kw
+        return max(exchange_kw - import_max, -exchange_kw - export_max, 0.0)
+
+    def binding_side(self, position: float) -> int:
+        """Return -1 if the signal holds the import limit, 1 for the export limit, and else 0."""
+        import_max, export_max = self.limits_kw
+        if position < (SELL_POSITION if import_max <= 0.0 else BUY_POSITION):
+            return -(import_max < math.inf)
+        if position > (BUY_POSITION if export_max <= 0.0 else SELL_POSITION):
+            return export_max < math.inf
+        return 0
+
+
+class Headroom(NamedTuple):
+    """What a site can hold for one duration, in kW of net demand.
+
+    The pairs are for shedding and for absorbing.
+
+    Attributes
+    ----------
+    baseline
+        The mean that it expects without a request.
+    levels
+        The lowest and the highest net demand that it can keep throughout.
+    losses
+        How far from these it would be if its devices failed.
+    variance, weather
+        The variance of the error of its load forecast, and the standard deviation of that of its
+        generation. The latter is taken to be fully correlated between sites.
+    """
+
+    baseline: float
+    levels: tuple[float, float]
+    losses: tuple[float, float] = (0.0, 0.0)
+    variance: float = 0.0
+    weather: tuple[float, float] = (0.0, 0.0)
+
+
+def build_timeline(requests: Iterable[Request], hours_per_day_max: float = 24.0) -> list[Request]:
+    """Return the requests in force, in the order of time and without overlaps.
+
+    Where two overlap, the later in ``requests`` holds. A request is cut short once the 24 hours
+    before its start and the request itself have used ``hours_per_day_max``.
+    """
+    parts: list[Request] = []
+    for new in requests:
+        before = [replace(old, end_s=min(old.end_s, new.start_s)) for old in parts]
+        after = [replace(old, start_s=max(old.start_s, new.end_s)) for old in parts]
+        parts = [part for part in (*before, new, *after) if part.end_s > part.start_s]
+    timeline: list[Request] = []
+    for part in parts:
+        since_s = part.start_s - _DAY_S
+        used_s = sum(max(old.end_s - max(old.start_s, since_s), 0.0) for old in timeline)
+        left_s = 3600.0 * hours_per_day_max - used_s if hours_per_day_max < 24.0 else math.inf
+        if left_s > 0.0 and min(part.limits_kw) < math.inf:
+            timeline.append(replace(part, end_s=min(part.end_s, part.start_s + left_s)))
+    return timeline
+
+
+def request_at(timeline: Sequence[Request], time_s: float) -> Request | None:
+    """Return the request that is in force at a time."""
+    return next((part for part in timeline if part.start_s <= time_s < part.end_s), None)
+
+
+def signal_limits_kw(
+    request: Request, network_kw: tuple[float, float], interval_start_s: float, interval_s: float
+) -> tuple[float, float]:
+    """Return the import and export limits for the signal, within those of the network.
+
+    During a request, offers count only the energy of its window, as a mean over the whole interval.
+    The limits are scaled likewise, so the noise stays as large against a home's power as ever.
+    """
+    (import_max, export_max), (network_import, network_export) = request.limits_kw, network_kw
+    margin = min(MARGIN_KW, (import_max + export_max) / 2.0)
+    share = 1.0 - max(request.start_s - interval_start_s, 0.0) / interval_s
+    return (
+        share * max(min(import_max - margin, network_import), -network_export),
+        share * max(min(export_max - margin, network_export), -network_import),
+    )
+
+
+def exhausted_side(position: float) -> int:
+    """Return -1 if no site can lower its demand any further, 1 if none can raise it, and else 0."""
+    return (position == CURVE_LENGTH - 1) - (position == 0.0)
+
+
+def request_price(stated: float, buy: Sequence[float], sell: Sequence[float]) -> float:
+    """Return the price of a shifted kWh: the stated one, or what a shift can cost if that is more.
+
+    At worst, a member buys the energy back at the period's highest price, with a fifth lost in its
+    battery, and loses the widest spread on as much energy that it would have shared.
+    """
+    highest, lowest = max(*buy, *sell, 0.0), min(*buy, *sell)
+    return max(stated, round(highest / 0.8 - min(lowest, 0.0) + highest - lowest, 4))
