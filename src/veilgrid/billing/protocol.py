@@ -30,7 +30,9 @@ from veilgrid.billing.totals import (
     PeriodTotals,
     Reconciliation,
     Totals,
+    flexibility_wh,
     to_micro,
+    with_flexibility,
 )
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.network import Floats, Integers
@@ -140,6 +142,11 @@ def readings_client(terms: BillingTerms, connection: str) -> str:
     return client_name(terms.digest(), _READINGS, connection)
 
 
+def _input_length(terms: BillingTerms) -> int:
+    """Return the length of a connection's input: readings, any shifted Wh, and the estimates."""
+    return program.reading_count(terms) + (terms.flexibility_price is not None) + 1
+
+
 def enrol_clients(
     terms: BillingTerms, member_keys: Mapping[str, bytes], operator_key: bytes
 ) -> dict[str, EnrolledClient]:
@@ -147,11 +154,8 @@ def enrol_clients(
     digest, size = terms.digest(), terms.horizon.interval_count + 1
     clients = {client_name(digest, _SUBSTATION): EnrolledClient(operator_key, size)}
     for connection in terms.connections():
-        key, count = (
-            member_keys[terms.members[connection.member].name],
-            program.reading_count(terms),
-        )
-        clients[client_name(digest, _READINGS, connection.name)] = EnrolledClient(key, count + 1)
+        key, count = member_keys[terms.members[connection.member].name], _input_length(terms)
+        clients[client_name(digest, _READINGS, connection.name)] = EnrolledClient(key, count)
     for member in terms.members:
         clients[client_name(digest, _TOTALS, member.name)] = EnrolledClient(operator_key, 1)
     return clients
@@ -187,6 +191,8 @@ def submit_readings(
     parts = [to_micro(series.net_kwh)]
     if terms.separate_directions:
         parts.append(np.minimum(*series.directions(is_separate=True)))
+    if terms.flexibility_price is not None:
+        parts.append(np.array([flexibility_wh(terms, series.flexibility_kwh)]))
     values = np.concatenate([*parts, [series.estimated_intervals]])
     return _submit(round_, readings_client(terms, connection), values, signer, randomness)[0]
 
@@ -238,7 +244,7 @@ def _accept_inputs(
     agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), rejected)
     limit = max(program.reading_limit(terms), intervals)
     limits = {client_name(digest, _READINGS, c.name): limit for c in terms.connections()}
-    sizes = dict.fromkeys(limits, program.reading_count(terms) + 1)
+    sizes = dict.fromkeys(limits, _input_length(terms))
     substation = client_name(digest, _SUBSTATION)
     limits[substation], sizes[substation] = limit * len(sizes), intervals + 1
     vectors = {
@@ -266,7 +272,8 @@ def _compute(
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
     connections = terms.connections()
     clients = {c.name: client_name(digest, _READINGS, c.name) for c in connections}
-    readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
+    size = program.reading_count(terms)
+    readings = {name: inputs[client][:size] for name, client in clients.items() if client in inputs}
     shared = yield from program.compute_shared_totals(mpc, terms, readings)
     rejected |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
     valid_members = {c.member for c in connections if clients[c.name] not in rejected}
@@ -277,10 +284,12 @@ def _compute(
         )
     scale = program.total_scale(terms)
     totals = yield from program.add_masking_noise(mpc, concatenate(shared.totals), scale)
-    counts, reasons = [mpc.constant([0])] * len(terms.members), [""] * len(outputs)
+    zeros = [0] * (_input_length(terms) - size)
+    counts, reasons = [mpc.constant(zeros)] * len(terms.members), [""] * len(outputs)
     for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
         client, row = clients[connection.name], connection.member
-        counts[row] += int(is_billed.sum()) if client in rejected else inputs[client][-1]
+        estimate = [*zeros[1:], int(is_billed.sum())]
+        counts[row] += estimate if client in rejected else inputs[client][size:]
         if row not in valid_members:
             reasons[row] = rejected[client]
     ends = np.cumsum([0, *map(len, shared.totals)]).tolist()
@@ -359,11 +368,14 @@ def open_result(
 def _unpad(table: RateTable, member: int, entry: PaddedOutput, seeds: Seeds) -> Totals:
     scale, rates = program.total_scale(table.terms), table.of_member(member)
     *scaled, count = seeds.remove_pads(entry.padded, _PAD_LABEL)
+    shifted_wh = 0 if table.terms.flexibility_price is None else scaled.pop()
     values = [(2 * value + scale) // (2 * scale) for value in scaled]
     width = len(BASIC_TOTALS) + len(rates.amounts)
     parts = [values[first : first + width] for first in range(0, len(values), width)]
     count_max = table.terms.horizon.interval_count * len(rates.by_connection)
-    return Totals.from_parts(parts, rates.amounts, min(max(count, 0), count_max))
+    totals = Totals.from_parts(parts, rates.amounts, min(max(count, 0), count_max))
+    shifted_wh_max = flexibility_wh(table.terms, np.inf) * len(rates.by_connection)
+    return with_flexibility(table.terms, totals, min(max(shifted_wh, 0), shifted_wh_max))
 
 
 def open_proof(terms: BillingTerms, member: str, proof: Proof) -> Totals:

@@ -64,6 +64,7 @@ class RoleArguments(msgspec.Struct, frozen=True):
     decryption_key: bytes = msgspec.field(default=b"", name="box_key")
     readings: dict[str, tuple[bytes, int]] = {}
     two_way: dict[str, bytes] = {}
+    flexibility_kwh: dict[str, float] = {}
     substation: bytes | None = None
 
 
@@ -94,7 +95,12 @@ def build_role(
     if me == MEMBERS:
         two_way = {name: np.frombuffer(data) for name, data in arguments.two_way.items()}
         readings = {
-            name: MeterSeries(np.frombuffer(data), estimated, two_way.get(name))
+            name: MeterSeries(
+                np.frombuffer(data),
+                estimated,
+                two_way.get(name),
+                arguments.flexibility_kwh.get(name, 0.0),
+            )
             for name, (data, estimated) in arguments.readings.items()
         }
         missing = [c.name for c in terms.connections() if c.name not in readings]
@@ -157,7 +163,12 @@ def assign_roles(
         },
         OPERATOR: RoleArguments(terms, roster, signing_keys[OPERATOR], substation=substation_data),
         MEMBERS: RoleArguments(
-            terms, roster, signing_keys[MEMBERS], readings=series, two_way=two_way
+            terms,
+            roster,
+            signing_keys[MEMBERS],
+            readings=series,
+            two_way=two_way,
+            flexibility_kwh={name: own.flexibility_kwh for name, own in readings.items()},
         ),
     }
 

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 STATEMENT_FORMAT: Final = "veilgrid statement 1"
 ENERGY_ITEMS: Final = ("grid_import", "received", "supplied", "grid_export")
-ITEMS: Final = (*ENERGY_ITEMS, "network_fee", "membership_fee", "rounding")
+ITEMS: Final = (*ENERGY_ITEMS, "network_fee", "membership_fee", "flexibility", "rounding")
 TAXED_ITEMS: Final = ("grid_import", "received", "network_fee", "membership_fee")
-CREDIT_ITEMS: Final = ("supplied", "grid_export")
+CREDIT_ITEMS: Final = ("supplied", "grid_export", "flexibility")
 BASELINE: Final = "the same meter readings at the grid tariff, without sharing"
 """What a statement's saving compares with. Readings do not show how devices would run alone."""
 SHARED_BASELINE: Final = "the shared energy at the grid tariff"
@@ -129,7 +129,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     def to_dict(self) -> dict[str, Any]:
         """Return the member's amounts in kWh and currency; see also `Bill.rows`."""
         energy = ("drawn", "received", "supplied", "fed_in")
-        amounts = {item: self.cents(item) for item in ITEMS} | {
+        items = [i for i in ITEMS if i != "flexibility" or self.totals.flexibility is not None]
+        amounts = {item: self.cents(item) for item in items} | {
             "net": self.net_cents,
             "vat": self.vat_cents,
             "total": self.total_cents,
@@ -337,6 +338,12 @@ def _lines(terms: BillingTerms, rates: MemberRates, totals: Totals) -> list[Line
     for percent, months in rates.months.items() if fee else ():
         cents = to_cents(_decimal_value(fee) * _decimal_value(months) * MICRO)
         lines.append(line("membership_fee", percent, months, fee, cents))
+    if totals.flexibility and (price := terms.flexibility_price):
+        cents, percent = (
+            to_cents(_decimal_value(price) * totals.flexibility),
+            rates.vat_classes[-1].credits,
+        )
+        lines.append(line("flexibility", percent, totals.flexibility / MICRO, price, -cents))
     return lines
 
 

@@ -139,6 +139,10 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     producers
         The names of the connections that count as zero, and not as an average consumer, if they
         have no readings.
+    flexibility_price : currency per kWh
+        What the source of requests pays for the energy that a member has shifted for them.
+    flexibility_kwh_max
+        The most shifted energy that counts for one connection. Both are None without requests.
     """
 
     # The digest covers the encoding, so a new field must be omitted while it has its default, and
@@ -165,6 +169,8 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     shared_only: bool = False
     separate_directions: bool = False
     producers: tuple[str, ...] = ()
+    flexibility_price: float | None = None
+    flexibility_kwh_max: float | None = None
 
     @property
     def has_tariff(self) -> bool:

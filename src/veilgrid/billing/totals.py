@@ -32,11 +32,13 @@ class MeterSeries(msgspec.Struct, frozen=True):
 
     ``two_way_kwh`` is the energy that passed the meter in both directions within an interval, which
     is the smaller of import and feed-in. It counts only under terms with ``separate_directions``.
+    ``flexibility_kwh`` is the energy that the meter's devices have shifted for requests.
     """
 
     net_kwh: Floats
     estimated_intervals: int = 0
     two_way_kwh: Floats | None = None
+    flexibility_kwh: float = 0.0
 
     @classmethod
     def from_directions(
@@ -71,6 +73,8 @@ class Totals(msgspec.Struct, frozen=True, omit_defaults=True):
         one rate holds for all of the member's energy, because it then follows from the energy.
     parts
         The totals for each of the member's VAT classes (`MemberRates`), if it has several.
+    flexibility
+        The energy shifted for requests, or ``None`` if the terms have no price for it.
     """
 
     drawn: int
@@ -86,11 +90,12 @@ class Totals(msgspec.Struct, frozen=True, omit_defaults=True):
     supplied_amount: int | None = None
     fee_amount: int | None = None
     parts: "tuple[Totals, ...]" = ()
+    flexibility: int | None = None
 
     def values(self) -> list[int | None]:
         """Return all energies and amounts, followed by those of the parts."""
         own = [getattr(self, name) for name in BASIC_TOTALS]
-        own += [self.received_amount, self.supplied_amount, self.fee_amount]
+        own += [self.received_amount, self.supplied_amount, self.fee_amount, self.flexibility]
         return [*own, *(value for part in self.parts for value in part.values())]
 
     @classmethod
@@ -132,6 +137,18 @@ class PeriodTotals(msgspec.Struct, frozen=True):
 def to_micro(values: Floats) -> Integers:
     """Round to whole millionths."""
     return np.rint(np.asarray(values) * MICRO).astype(np.int64)
+
+
+def flexibility_wh(terms: BillingTerms, kwh: float) -> int:
+    """Return the whole Wh of one connection's shifted energy that count."""
+    return round(1e3 * min(max(kwh, 0.0), terms.flexibility_kwh_max or 0.0))
+
+
+def with_flexibility(terms: BillingTerms, totals: Totals, shifted_wh: int) -> Totals:
+    """Return a member's totals with its shifted energy, if the terms have a price for it."""
+    if terms.flexibility_price is None:
+        return totals
+    return msgspec.structs.replace(totals, flexibility=shifted_wh * (MICRO // 1000))
 
 
 class Flows(NamedTuple):
@@ -204,6 +221,7 @@ def compute_totals(
         rates = table.of_member(index)
         names = (*BASIC_TOTALS, *rates.amounts)
         sums, estimated = np.zeros((len(rates.vat_classes), len(names))), 0
+        shifted_wh = 0
         for row, own in rates.by_connection.items():
             series = flows.series(row, own)
             values = np.array([series[name] for name in names])
@@ -211,7 +229,9 @@ def compute_totals(
                 part += (values * own.mask(vat_class)).sum(axis=1)
             meter = readings.get(table.connections[row].name)
             estimated += meter.estimated_intervals if meter else int(own.is_billed.sum())
-        members.append(Totals.from_parts(to_micro(sums).tolist(), rates.amounts, estimated))
+            shifted_wh += flexibility_wh(terms, meter.flexibility_kwh) if meter else 0
+        totals = Totals.from_parts(to_micro(sums).tolist(), rates.amounts, estimated)
+        members.append(with_flexibility(terms, totals, shifted_wh))
         if not any(table.connections[row].name in readings for row in rates.by_connection):
             missing[member.name] = "missing"
     reconciliation = None

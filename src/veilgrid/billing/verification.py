@@ -88,6 +88,7 @@ def _has_form(totals: Totals, rates: MemberRates) -> bool:
     names, parts = (*BASIC_TOTALS, *rates.amounts), totals.parts or (totals,)
     values = [[getattr(part, name) or 0 for name in names] for part in parts]
     rebuilt = Totals.from_parts(values, rates.amounts, totals.estimated_intervals)
+    rebuilt = msgspec.structs.replace(rebuilt, flexibility=totals.flexibility)
     return len(parts) == len(rates.vat_classes) and rebuilt == totals
 
 

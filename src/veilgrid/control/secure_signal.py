@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from veilgrid.control.clearing import CURVE_LENGTH, exchange_bound
+from veilgrid.control.flexibility.terms import exhausted_side
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations, range_slacks
 from veilgrid.control.signal import (
     FADE_S,
@@ -34,6 +35,7 @@ _SCALE: Final = INPUT_SCALE * FADE_S
 """Fixed-point units in one MW of a weighted sum."""
 
 _DITHER_BITS: Final = 10
+_SHORTFALL_BITS: Final = 42
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,6 +51,8 @@ class SignalQuery:
         The members that count towards the quorum, and the quorum.
     noise_step
         See :meth:`~veilgrid.control.signal.SignalRules.noise_step`.
+    shortfall_step
+        During a request, the step to which an excess over the limits is rounded up and revealed.
     """
 
     input_bounds: Mapping[str, int]
@@ -58,6 +62,7 @@ class SignalQuery:
     noise_step: float
     import_max: float
     export_max: float
+    shortfall_step: float = 0.0
 
 
 class SignalResult(NamedTuple):
@@ -71,6 +76,8 @@ class SignalResult(NamedTuple):
         The number of members that have counted towards the quorum.
     weights
         The weights after this slot, or None if they have not changed.
+    shortfall_steps
+        By how many of the query's steps the community misses its limits at the extreme price.
     """
 
     position: float | None
@@ -78,6 +85,7 @@ class SignalResult(NamedTuple):
     fresh: Sequence[str] = ()
     rejected: Sequence[str] = ()
     weights: dict[str, int] | None = None
+    shortfall_steps: int = 0
 
 
 def compute_signal(
@@ -127,7 +135,24 @@ def compute_signal(
         curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
     noise = yield from _draw_noise(mpc, query.noise_step * _SCALE)
     position = yield from _open_position(mpc, curve + noise, query)
-    return SignalResult(position, count, fresh, rejected, weights)
+    shortfall_steps = yield from _open_shortfall(mpc, curve + noise, position, query)
+    return SignalResult(position, count, fresh, rejected, weights, shortfall_steps)
+
+
+def _open_shortfall(
+    mpc: Engine, curve: Shares, position: float, query: SignalQuery
+) -> MpcCoroutine[int]:
+    """Open the rounded excess over a limit, only if the position is at that end of the curve."""
+    side = exhausted_side(position)
+    limit = _SCALE * (query.export_max if side > 0 else query.import_max)
+    if not (side and query.shortfall_step) or limit > curve.bound:
+        return 0
+    excess = curve[int(position)] * -side - round(max(limit, -curve.bound))
+    factor = round(2**_SHORTFALL_BITS / (_SCALE * query.shortfall_step))
+    steps = yield from mpc.truncate(excess * factor + (2**_SHORTFALL_BITS - 1), _SHORTFALL_BITS)
+    zero = mpc.constant([0])
+    (count,) = yield from mpc.open(steps + (yield from mpc.select_if_negative(steps, zero - steps)))
+    return count
 
 
 def _draw_noise(mpc: Engine, step: float) -> MpcCoroutine[Shares]:

@@ -109,6 +109,7 @@ class LiveSignal(Generic[Member]):
     def __init__(self, roster: Collection[Member], rules: SignalRules, seed: int = 0) -> None:
         self.roster, self.rules = roster, rules
         self.weights: dict[Member, int] = {}
+        self.curve = np.zeros(CURVE_LENGTH)  # The noisy sum of the latest slot with a position.
         self._held: dict[Member, float] = {}
         self._generator = np.random.default_rng(seed)
 
@@ -158,5 +159,6 @@ class LiveSignal(Generic[Member]):
         else:  # The meter sees the silent members as they are.
             shift = substation - total[CURVE_LENGTH]
         shift += round(self._generator.normal(0.0, NOISE_STEPS)) * rules.noise_step(remaining)
-        position = clearing_position(total[:CURVE_LENGTH] + shift, import_max, export_max)
+        self.curve = total[:CURVE_LENGTH] + shift
+        position = clearing_position(self.curve, import_max, export_max)
         return math.floor(position * SIGNAL_RESOLUTION) / SIGNAL_RESOLUTION

@@ -8,17 +8,21 @@ follows that energy slowly, and leaves fast regulation to the inverters. The est
 
 import math
 from collections.abc import Mapping
+from functools import partial
 from typing import Final, Literal
 
 import numpy as np
 
 from veilgrid.control.clearing import BUY_POSITION, OFFER_LENGTH, SELL_POSITION
+from veilgrid.control.flexibility.terms import DURATIONS_S, Headroom
 from veilgrid.control.signal import PERIOD_S
 from veilgrid.control.site.device import DeviceMemory, DeviceState
+from veilgrid.control.site.headroom import SiteView, forecast_headroom
 from veilgrid.control.site.interval import Dispatch, IntervalControl, release
 from veilgrid.control.site.merit_order import DemandCurve
 from veilgrid.control.site.messages import GRID, Command, ControlDay, Notice, Reading
 from veilgrid.control.site.meter import SMOOTHING_S, IntervalMeter
+from veilgrid.control.site.requests import SiteFlexibility
 from veilgrid.control.site.role import Roles
 from veilgrid.control.site.settings import DeviceSettings
 from veilgrid.grid.network import Floats
@@ -65,6 +69,7 @@ class SiteController:
         self._interval: IntervalControl | None = None
         self._offered: DemandCurve | None = None  # The curve, while nothing has changed.
         self._entered_s = math.nan  # The time to which all estimates have been brought.
+        self.flexibility = SiteFlexibility()
         self.configure(settings)
 
     def configure(self, settings: Mapping[str, DeviceSettings]) -> None:
@@ -132,6 +137,7 @@ class SiteController:
         """Take the position at which the offers of a time have cleared."""
         if offered_s >= self._offered_s:
             self._position, self._offered_s = position, offered_s
+            self.flexibility.on_signal(position)
 
     def offer(self, now_s: float) -> Floats:
         """Return the offer, (OFFER_LENGTH,): the forecast if there are no fresh readings.
@@ -146,12 +152,29 @@ class SiteController:
         start_s = day.start_s + self._t * day.interval_s
         expected = self._meter.expected_kw(now_s, start_s, day.interval_s)
         if expected is None:
-            return np.full(OFFER_LENGTH, self._forecast[self._t])
-        if self._interval is None:
-            return np.array([expected] * OFFER_LENGTH)
-        curve = self._interval.curve(now_s, self._meter, self._peak, self._limits)
-        self._offered = curve
-        return np.array([*curve.demands, expected])
+            forecast = float(self._forecast[self._t])
+            return np.full(OFFER_LENGTH, forecast - self.flexibility.offset_kw(forecast))
+        demands = [expected] * OFFER_LENGTH
+        if self._interval is not None:
+            self._offered = self._live_curve(day, self._interval, now_s)
+            demands[:-1] = self._offered.demands
+        return np.array(demands) - self.flexibility.offset_kw()
+
+    def headroom(self, now_s: float, start_s: float) -> list[Headroom]:
+        """Return what the site can hold for each duration from a time on, which is soon.
+
+        Raises
+        ------
+        ValueError
+            The model does not cover the present time.
+        """
+        if (day := self._enter(now_s)) is None:
+            raise ValueError("the site has no plan for this time")
+        view = self._view(day)
+        if now_s <= self.fresh_until_s:
+            return self.flexibility.headroom(view, now_s, start_s)
+        spans = (view.intervals(start_s, start_s + duration_s) for duration_s in DURATIONS_S)
+        return [forecast_headroom(self._forecast[list(span)]) for span in spans]
 
     def step(self, now_s: float) -> list[Command]:
         """Return the commands that are to be written now."""
@@ -172,6 +195,9 @@ class SiteController:
         if written:
             self._offered = None
             self._update_meter(now_s)
+        if day is not None and self.flexibility.request is not None:
+            position = self._position if self.mode == "live" else None
+            self.flexibility.on_step(self._view(day), now_s, position)
         return written
 
     @property
@@ -238,14 +264,25 @@ class SiteController:
 
     def _dispatch(self, interval: IntervalControl, now_s: float, *, is_live: bool) -> Dispatch:
         limits, curve = self._limits if is_live else self._own_limits, self._offered
-        if curve is None or not is_live:
+        if not is_live or self._day is None:
             curve = interval.curve(now_s, self._meter, self._peak, limits)
+        elif curve is None:
+            curve = self._live_curve(self._day, interval, now_s)
         demand = curve.at(self._position) if is_live else curve.at_own_tariff()
         relief = (demand <= curve.limits[0] + 1e-9) - (demand >= curve.limits[1] - 1e-9)
         is_balancing = demand == 0.0 or (relief > 0 and limits[0] == 0.0)
         if is_live and not relief:
             relief = (self._position > SELL_POSITION) - (self._position < BUY_POSITION)
+            relief = relief or self.flexibility.binding_side
         return Dispatch(curve.dispatch(demand), relief, is_balancing)
+
+    def _live_curve(self, day: ControlDay, interval: IntervalControl, now_s: float) -> DemandCurve:
+        build = partial(interval.curve, now_s, self._meter, self._peak, self._limits)
+        return self.flexibility.curve(self._view(day), now_s, build)
+
+    def _view(self, day: ControlDay) -> SiteView:
+        devices = [*self._devices.values()]
+        return SiteView(day, self._roles, self._t, devices, self._meter, self._planned)
 
     def _new_meter(self) -> IntervalMeter:
         return IntervalMeter(SMOOTHING_S if self._latency_s else 0.0)
@@ -284,6 +321,8 @@ class SiteController:
             return None
         if (t := int((now_s - day.start_s) // day.interval_s)) != self._t:
             self._begin_interval(day, t, now_s)
+        if self.flexibility.is_in_use:
+            self.flexibility.advance(self._view(day), now_s)
         self._entered_s = now_s
         return day
 

@@ -17,6 +17,7 @@ from veilgrid.control.site.merit_order import DemandCurve, MeritOrder, Situation
 from veilgrid.control.site.messages import Command, ControlDay
 from veilgrid.control.site.meter import IntervalMeter
 from veilgrid.control.site.needs import Leeway, Needs, find_leeway, find_needs
+from veilgrid.control.site.requests import Narrow
 from veilgrid.control.site.role import Roles, StoreRole
 
 _MOMENT_HOURS: Final = 0.05
@@ -67,7 +68,12 @@ class IntervalControl:
         self._leeways: dict[str, Leeway] = {}
 
     def curve(
-        self, now_s: float, meter: IntervalMeter, peak: float, limits: tuple[float, float]
+        self,
+        now_s: float,
+        meter: IntervalMeter,
+        peak: float,
+        limits: tuple[float, float],
+        narrow: Narrow | None = None,
     ) -> DemandCurve:
         """Return the demand curve, and note each store's leeway for :meth:`command`."""
         interval_s, lower, upper = self._day.interval_s, self._lower.copy(), self._upper.copy()
@@ -81,6 +87,8 @@ class IntervalControl:
                 load += upper[group]
             elif (store := role.store) is not None:
                 low, high, energy = self._store_range(device, store, now_s, remaining_s, others_kw)
+                if narrow is not None:
+                    low, high = narrow(device, low, high)
                 group = store.charge
                 lower[group], upper[group], idle[group] = low * (low > 0), high * (high > 0), energy
                 if (group := store.discharge) is not None:
