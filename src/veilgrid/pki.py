@@ -1,9 +1,9 @@
-"""TLS certificates that name a process and its role, and the authority that signs them.
+"""TLS keys and certificates, and a certificate authority [runtime 3].
 
-A deployment has one certificate authority. Every process holds an ECDSA P-256 key and a
-certificate whose subject alternative name is ``veilgrid://<role>/<node>`` [runtime 3]. If the
-process also has an Ed25519 signing key, its public key is in a further name,
-``veilgrid-key:<hex>``, so that the authority certifies it as well.
+Every process holds an ECDSA P-256 key and a certificate whose subject alternative names are
+``veilgrid://<role>/<node>`` and ``veilgrid-key:<hex>``, its public signing key. Links between
+processes ignore the issuer and the dates, so a process may sign its own certificate. Only the
+sources of a committee verify one against the authority, that of their coordinator.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
+_PEM: Final = re.compile(f"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", re.DOTALL)
 _URI: Final = "veilgrid://"
 _KEY_URI: Final = "veilgrid-key:"
 VALID_DAYS: Final = 30
@@ -53,10 +54,11 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The paths of a process's certificate, its key and the CA certificates that it trusts.
+    """The paths of a process's certificate, its key and the certificates of its authorities.
 
     ``authority`` may hold several certificates, so that an authority can be replaced while both
-    are trusted. ``password`` decrypts an encrypted key file.
+    are trusted. Only a committee's coordinator needs that file.
+    ``password`` decrypts an encrypted key file.
     """
 
     certificate: Path
@@ -64,44 +66,52 @@ class Credentials:
     authority: Path
     password: Secret[bytes] | None = None
 
-    def server_context(self) -> ssl.SSLContext:
-        """Return a server's TLS 1.3 context, which requires client certificates."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.num_tickets = 0  # Every connection proves its identity afresh.
-        return self._require_peer(context)
-
-    def client_context(self) -> ssl.SSLContext:
-        """Return a client's TLS 1.3 context; the caller checks the peer's node name."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        return self._require_peer(context)
-
-    def public_key(self) -> bytes:
-        """Return the TLS public key that belongs to the key file; see :func:`public_key_of`."""
-        from cryptography.hazmat.primitives import serialization
-
-        password = self.password.reveal_to("key file") if self.password else None
-        content = self.key.read_bytes()
-        key = serialization.load_pem_private_key(
-            content, password if b"ENCRYPTED" in content else None
-        )
-        return key.public_key().public_bytes(
-            serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-        )
-
     def anonymous_server_context(self) -> ssl.SSLContext:
-        """Return a server's TLS 1.3 context for clients without a certificate."""
+        """Return a server's TLS 1.3 context, which asks clients for no certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         self.load_into(context)
         return context
 
-    def _require_peer(self, context: ssl.SSLContext) -> ssl.SSLContext:
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_STRICT
-        self.load_into(context)
-        return context
+    def certificate_der(self) -> bytes:
+        """Return the certificate as a client receives it, or raise :class:`SetupError`."""
+        try:
+            first = _PEM.search(self.certificate.read_text(encoding="ascii"))
+            return ssl.PEM_cert_to_DER_cert(first[0] if first else "")
+        except (OSError, ValueError) as error:
+            raise self._unusable(error) from None
+
+    def self_sign(self, node: str, role: str, verify_key: bytes, valid_days: float) -> None:
+        """Write a self-signed certificate for the key, which is generated if there is none.
+
+        Raises
+        ------
+        SetupError
+            The key cannot be read, or a file cannot be written.
+        """
+        from cryptography.hazmat.primitives import serialization
+        from cryptography.hazmat.primitives.asymmetric import ec
+
+        try:
+            if not self.key.exists():
+                new_key = ec.generate_private_key(ec.SECP256R1())
+                write_private(self.key, _encode_key(new_key, self.password))
+            content = self.key.read_bytes()
+            password = self.password.reveal_to("key file") if self.password else None
+            key: Any = serialization.load_pem_private_key(
+                content, password if b"ENCRYPTED" in content else None
+            )
+            holder = Identity(NodeId(node), role, verify_key)
+            certificate = _certificate(holder, key.public_key(), _subject(node), key, valid_days)
+            write_mounted(self.certificate, certificate)
+        except (OSError, ValueError, TypeError) as error:
+            raise self._unusable(error) from None
+
+    def _unusable(self, error: Exception) -> SetupError:
+        return SetupError(
+            f"certificate {self.certificate} or its key cannot be used "
+            f"({type(error).__name__}); make a new pair with `veilgrid key`"
+        )
 
     def load_into(self, context: ssl.SSLContext) -> None:
         """Load the current files into a context, for all new connections.
@@ -113,14 +123,9 @@ class Credentials:
         """
         password = self.password.reveal_to("key file") if self.password else b""
         try:
-            if context.verify_mode != ssl.CERT_NONE:  # Otherwise the CA only enlarges handshakes.
-                context.load_verify_locations(str(self.authority))
             _load_pair(context, self.certificate, self.key, password)
-        except (OSError, ssl.SSLError) as error:
-            raise SetupError(
-                f"certificate {self.certificate} or its key cannot be used "
-                f"({type(error).__name__}); make a new pair with `veilgrid key`"
-            ) from None
+        except OSError as error:
+            raise self._unusable(error) from None
 
 
 def _load_pair(context: ssl.SSLContext, certificate: Path, key: Path, password: bytes) -> None:
@@ -178,15 +183,6 @@ def identity_of(certificate: Mapping[str, Any] | None) -> Identity:
         )
     verify_key = bytes.fromhex(keys[0]) if keys else b""
     return Identity(NodeId(node), role, verify_key)
-
-
-def public_key_of(certificate: bytes) -> bytes:
-    """Return the public key of a certificate in DER, as a SubjectPublicKeyInfo in DER."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
-    key = x509.load_der_x509_certificate(certificate).public_key()
-    return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def is_valid_name(name: str) -> bool:
@@ -270,8 +266,8 @@ class Authority:
     ) -> Credentials:
         """Generate a key and a certificate for ``node`` and write them to ``folder``.
 
-        Issuing again replaces each file atomically; a running process reloads them with
-        :meth:`veilgrid.runtime.transport.Endpoint.rotate`.
+        Issuing again replaces each file atomically; a running process uses the new ones for its
+        next connection.
 
         Parameters
         ----------
@@ -342,30 +338,37 @@ class Authority:
     def _certify(
         self, public_key: Any, node: str, role: str, verify_key: bytes, valid_days: float
     ) -> bytes:
-        """Return the certificate of a process in PEM."""
-        from cryptography import x509
-        from cryptography.hazmat.primitives import serialization
+        holder, key = Identity(NodeId(node), role, verify_key), self._key.reveal_to("signing")
+        return _certificate(holder, public_key, self._certificate.subject, key, valid_days)
 
-        check_name("node", node)
-        check_name("role", role)
-        names = [x509.UniformResourceIdentifier(f"{_URI}{role}/{node}")]
-        if verify_key:
-            names.append(x509.UniformResourceIdentifier(_KEY_URI + verify_key.hex()))
-        builder = _builder(_subject(node), self._certificate.subject, public_key, valid_days)
-        authority_key = self._key.reveal_to("signing")
-        for extension, is_critical in (
-            (x509.BasicConstraints(ca=False, path_length=None), True),
-            (_key_usage(signs_certificates=False), True),
-            (x509.ExtendedKeyUsage(_server_and_client_usages()), False),
-            (x509.SubjectAlternativeName(names), False),
-            (x509.SubjectKeyIdentifier.from_public_key(public_key), False),
-            (
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()),
-                False,
-            ),
-        ):
-            builder = builder.add_extension(extension, is_critical)
-        return _sign(builder, authority_key).public_bytes(serialization.Encoding.PEM)
+
+def _certificate(
+    holder: Identity,
+    public_key: Any,
+    issuer: x509.Name,
+    issuer_key: EllipticCurvePrivateKey,
+    valid_days: float,
+) -> bytes:
+    """Return the certificate of a process in PEM."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+
+    check_name("node", holder.node)
+    check_name("role", holder.role)
+    names = [x509.UniformResourceIdentifier(f"{_URI}{holder.role}/{holder.node}")]
+    if holder.verify_key:
+        names.append(x509.UniformResourceIdentifier(_KEY_URI + holder.verify_key.hex()))
+    builder = _builder(_subject(holder.node), issuer, public_key, valid_days)
+    for extension, is_critical in (
+        (x509.BasicConstraints(ca=False, path_length=None), True),
+        (_key_usage(signs_certificates=False), True),
+        (x509.ExtendedKeyUsage(_server_and_client_usages()), False),
+        (x509.SubjectAlternativeName(names), False),
+        (x509.SubjectKeyIdentifier.from_public_key(public_key), False),
+        (x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), False),
+    ):
+        builder = builder.add_extension(extension, is_critical)
+    return _sign(builder, issuer_key).public_bytes(serialization.Encoding.PEM)
 
 
 def create_signing_request(folder: Path, node: str) -> bytes:
@@ -394,17 +397,6 @@ def matches_key_file(certificate: bytes, key: Path) -> bool:
         return x509.load_pem_x509_certificate(certificate).public_key() == public_key
     except (OSError, ValueError, TypeError):
         return False
-
-
-def has_same_key(certificate: bytes, other: bytes) -> bool:
-    """Return whether two certificates in PEM are for the same public key."""
-    from cryptography import x509
-
-    try:
-        first, second = (x509.load_pem_x509_certificate(pem) for pem in (certificate, other))
-    except ValueError:
-        return False
-    return first.public_key() == second.public_key()
 
 
 def validity_of(certificate: bytes) -> tuple[float, float]:

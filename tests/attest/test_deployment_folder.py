@@ -55,7 +55,10 @@ def test_every_process_can_start_from_what_was_written(made: Path) -> None:
         settings = read_settings(made / "nodes" / f"{entry.node}.toml")
         signature = settings.signer().sign("test/1", b"x")
         assert verify(bytes.fromhex(entry.verify_key), "test/1", b"x", signature)
-        assert settings.credentials.server_context().minimum_version == ssl.TLSVersion.TLSv1_3
+        assert (
+            settings.credentials.anonymous_server_context().minimum_version
+            == ssl.TLSVersion.TLSv1_3
+        )
         assert len(settings.journal_key().reveal_to("test")) == 32
         others = {peer.node for peer in settings.peers()}
         dials_only = entry.role == "site"
@@ -201,7 +204,7 @@ def test_sealed_keys_open_with_their_root_only(tmp_path: Path) -> None:
     settings = read_settings(folder / "nodes" / "party-1.toml")
     seed = settings.signer().seed.reveal_to("test")
     journal_key = settings.journal_key().reveal_to("test")
-    settings.credentials.client_context()
+    settings.credentials.anonymous_server_context()
     for path in folder.rglob("*"):
         if path.is_file():
             assert seed not in path.read_bytes()
@@ -212,7 +215,7 @@ def test_sealed_keys_open_with_their_root_only(tmp_path: Path) -> None:
     with pytest.raises(SetupError, match="cannot be unsealed"):
         settings.signer()
     with pytest.raises(SetupError, match="make a new pair"):
-        settings.credentials.client_context()
+        settings.credentials.anonymous_server_context()
     root.unlink()
     with pytest.raises(SetupError, match="cannot be read"):
         settings.journal_key()

@@ -17,7 +17,7 @@ from veilgrid.deploy import scaffold
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, VeilgridError
-from veilgrid.pki import Credentials
+from veilgrid.pki import Credentials, anonymous_client_context
 
 COUNTS = {"operator": 1, "site": 1, "party": 3}
 NONCE = "0123456789abcdef" * 2
@@ -56,7 +56,7 @@ def credentials(folder: Path, node: str) -> Credentials:
 def contexts(folder: Path, node: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the TLS contexts of a process that loads its files at this moment."""
     mine = credentials(folder, node)
-    return mine.server_context(), mine.client_context()
+    return mine.anonymous_server_context(), anonymous_client_context(mine.authority.read_text())
 
 
 def is_trusted(server: ssl.SSLContext, client: ssl.SSLContext) -> bool:
@@ -185,7 +185,7 @@ def test_a_sealed_deployment_stays_sealed_when_keys_are_rotated(tmp_path: Path) 
     for node in ("party-1", "party-9"):
         settings = read_settings(folder / "nodes" / f"{node}.toml")
         settings.signer()
-        settings.credentials.server_context()
+        settings.credentials.anonymous_server_context()
         assert b"ENCRYPTED" in settings.credentials.key.read_bytes()
     assert all(item["is_sealed"] for item in answer("key", "show", folder)["keys"])
     root.unlink()

@@ -18,10 +18,10 @@ def test_a_reader_waits_for_the_certificate_of_a_new_key(
     replacement.key.replace(credentials.key)
     monkeypatch.setattr(pki, "time", SimpleNamespace(sleep=lambda _: None))
     with pytest.raises(SetupError, match="cannot be used"):
-        credentials.server_context()
+        credentials.anonymous_server_context()
     finish = SimpleNamespace(
         sleep=lambda _: replacement.certificate.replace(credentials.certificate)
     )
     monkeypatch.setattr(pki, "time", finish)
-    credentials.server_context()
+    credentials.anonymous_server_context()
     assert not replacement.certificate.exists()

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import tarfile
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,15 +19,17 @@ from veilgrid.committee.server.node import current_queries
 from veilgrid.deploy.daily.operator import DailyInputsService
 from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.maintenance import background_maintenance, prune
+from veilgrid.deploy.maintenance import Maintenance, background_maintenance, renew_certificate
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.main import _lacks_journals
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import read_settings
+from veilgrid.deploy.state import JOURNALS, MemoryDisk
 from veilgrid.errors import InputError
-from veilgrid.pki import Authority
+from veilgrid.machine import START, TimerFired
+from veilgrid.pki import Authority, validity_of
 
 ROOT = Path(__file__).parents[2]
 SITES = ("site-1", "anna-site", "ben-site")
@@ -43,7 +46,10 @@ def test_old_journals_are_pruned_and_plans_stay_for_settlement(tmp_path: Path) -
     for name, days in (ages | {"audit.jsonl": 999}).items():
         (settings.state_folder / name).touch()
         os.utime(settings.state_folder / name, (0, (1000 - days) * DAY_S))
-    assert [path.name for path in prune(settings, 1000 * DAY_S)] == ["old.journal", "b.json"]
+    Maintenance(settings, lambda: 1000 * DAY_S).handle(TimerFired(START))
+    deleted = [name for name in ages if not (settings.state_folder / name).exists()]
+    assert deleted == ["old.journal", "plans/b.json"]
+    assert settings.audit_path.exists()
     board, registry = StatusRegistry("site-1", "site"), CollectorRegistry()
     registry.register(board)
     with background_maintenance(
@@ -51,6 +57,49 @@ def test_old_journals_are_pruned_and_plans_stay_for_settlement(tmp_path: Path) -
     ):
         expiry_s = registry.get_sample_value("veilgrid_certificate_expiry_timestamp_seconds")
     assert round((expiry_s - time.time()) / DAY_S) == 30
+
+
+def test_maintenance_prunes_again_after_a_failure_and_a_clock_jump(tmp_path: Path) -> None:
+    veilgrid("init", tmp_path / "grid", "--scenario", "six-bus", "--closes", "12:00")
+    now_s, renewals = [1000 * DAY_S], []
+    disk = MemoryDisk(lambda: now_s[0] - 20 * DAY_S)
+    settings = replace(read_settings(tmp_path / "grid" / "nodes" / "site-1.toml"), disk=disk)
+    machine, event = Maintenance(settings, lambda: now_s[0], renewals.append), TimerFired(START)
+    for step_s, is_unreadable, is_pruned in [
+        (0, True, False),
+        (3600, False, True),
+        (3600, False, False),
+        (-500 * DAY_S, False, True),
+        (DAY_S, False, True),
+    ]:
+        now_s[0] += step_s
+        settings.state.save(JOURNALS, b"", "old")
+        disk.is_unreadable = is_unreadable
+        (timer,) = machine.handle(event)
+        assert (not disk.files, renewals[-1]) == (is_pruned, now_s[0])
+        event = TimerFired(timer.name)
+
+
+def test_a_process_makes_and_renews_its_certificate_without_the_authority(tmp_path: Path) -> None:
+    folder, now_s = tmp_path / "grid", time.time()
+    veilgrid("init", folder, "--scenario", "six-bus", "--scheme", "sealed")
+    shutil.rmtree(folder / "authority")
+    settings = read_settings(folder / "nodes" / "party-1.toml")
+    credentials = settings.credentials
+    assert not renew_certificate(settings, now_s + 19 * DAY_S)
+    credentials.self_sign("party-1", "party", bytes.fromhex(settings.me.verify_key), -0.5)
+    assert check_files(settings, now_s) == ["certificate has expired; veilgrid key rotate"]
+    for lost in ((), (credentials.certificate, credentials.key, credentials.authority)):
+        for path in lost:
+            path.unlink()
+        assert renew_certificate(settings, now_s)
+        assert check_files(settings, now_s) == []
+        assert validity_of(credentials.certificate.read_bytes())[1] == pytest.approx(30)
+        credentials.anonymous_server_context()
+    before = credentials.key.read_bytes()
+    veilgrid("key", "rotate", folder, "party-1")
+    assert credentials.key.read_bytes() != before
+    assert check_files(settings, now_s) == []
 
 
 def test_a_backup_made_as_the_manual_says_restores_a_community(tmp_path: Path) -> None:

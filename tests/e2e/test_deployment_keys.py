@@ -39,14 +39,13 @@ class Process:
         self.numbers: list[int] = []
         self.endpoint = Endpoint(
             self.settings.node,
-            self.settings.credentials,
+            self.settings.signer(),
             Codec(MESSAGES),
             self._receive,
             limits=FAST,
-            signer=self.settings.signer(),
         )
         self.endpoint.after_reading = self.endpoint.flush
-        self.endpoint.listen()
+        self.endpoint.listen(self.settings.credentials)
 
     def _receive(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
         self.numbers.append(message.round)
@@ -66,7 +65,7 @@ async def _replace_authority(folder: Path) -> tuple[list[int], list[int], int]:
         if step is not None:
             KeyFolder.open(folder).replace_authority(step)
         for process in (first, other):  # The critical moment lies between the two.
-            process.endpoint.rotate(process.settings.credentials)
+            process.endpoint.reconnect()
             for sender, name in ((first, NAMES[1]), (other, NAMES[0])):
                 sender.endpoint.send(name, Vote(number, 0))
                 sender.endpoint.flush()

@@ -11,7 +11,7 @@ from tests.support.node_machines import SHARING, Sharing
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.pki import Authority
-from veilgrid.runtime.audit_log import AuditLog
+from veilgrid.runtime.audit_log import AuditLog, fresh_signer
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.runtime.supervisor.deployment import Deployment
@@ -47,6 +47,7 @@ class RecordingCodec(Codec):
 async def add_up(folder: Path, codec: Codec, *, is_leaky: bool) -> tuple[list[Any], str]:
     """Run the parties over TLS in this process; return outcomes and all metrics as text."""
     authority, outcomes = Authority.create(), []
+    signers = {node: fresh_signer() for node in NODES}
     machines = {
         node: Sharing(node, NODES, Secret(reading), SystemRandomness(), is_leaky)
         for node, reading in zip(NODES, READINGS, strict=True)
@@ -70,15 +71,16 @@ async def add_up(folder: Path, codec: Codec, *, is_leaky: bool) -> tuple[list[An
     for node in NODES:
         endpoints[node] = Endpoint(
             node,
-            authority.issue(folder, node, "party"),
+            signers[node],
             codec,
             lambda peer, message, _, node=node: step(node, Received(peer, message)),
             audit=audit.write,
         )
-        endpoints[node].listen()
+        endpoints[node].listen(authority.issue(folder, node, "party"))
     for node in NODES:
         endpoints[node].update_peers(
-            Peer(node=other, role="party", port=endpoints[other].port) for other in NODES
+            Peer(node=other, role="party", port=endpoints[other].port, verify_key=signer.verify_key)
+            for other, signer in signers.items()
         )
     for node in NODES:
         await endpoints[node].wait_connected(10)

@@ -7,170 +7,37 @@ import re
 import select
 import socket
 import ssl
-import struct
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from tests.support.node_machines import MESSAGES, Ping, Vote
-from veilgrid.errors import FrameTooLarge, HandshakeFailed, RunMismatch, SetupError, Unreachable
-from veilgrid.machine import NodeId
-from veilgrid.pki import Authority, Credentials
+from tests.support.endpoints import (
+    AUTHORITY,
+    CODEC,
+    FAST,
+    A,
+    B,
+    C,
+    Node,
+    Proxy,
+    nodes,
+    pair,
+    peer,
+    real,
+    refusal,
+    signer_of,
+    until,
+)
+from tests.support.node_machines import Ping, Vote
+from veilgrid.errors import FrameTooLarge, RunMismatch, SetupError, Unreachable
+from veilgrid.pki import anonymous_client_context
 from veilgrid.runtime import codec
-from veilgrid.runtime.audit_log import fresh_signer
-from veilgrid.runtime.codec import Codec, pack_header
+from veilgrid.runtime.codec import pack_header
+from veilgrid.runtime.handshake import authenticate_server, open_socket
 from veilgrid.runtime.link import LinkLimits, RunIdentity
-from veilgrid.runtime.transport import Endpoint, Peer
-
-A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
-AUTHORITY = Authority.create()
-CODEC = Codec(MESSAGES)
-FAST = {"backoff_min_s": 0.002, "backoff_max_s": 0.02}
-
-
-class Proxy:
-    """A network between two processes that can be cut, stalled or slow."""
-
-    def __init__(self, target_port: int) -> None:
-        self._target = target_port
-        self._writers: set[asyncio.StreamWriter] = set()
-        self._open = asyncio.Event()
-        self._open.set()
-        self.connections = 0
-        self.port = 0
-
-    async def __aenter__(self) -> "Proxy":
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self._server.close()
-        self._open.set()
-        self.cut()
-        await asyncio.sleep(0.05)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.connections += 1
-        self._writers.add(writer)
-        with contextlib.suppress(OSError):
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target)
-            self._writers.add(far_writer)
-            await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))
-        for first in (writer, far_writer):
-            self._writers.discard(first)
-            first.close()
-
-    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            while octets := await reader.read(65536):
-                await self._open.wait()
-                writer.write(octets)
-                await writer.drain()
-        with contextlib.suppress(OSError):
-            writer.close()
-
-    def cut(self) -> None:
-        """Reset every connection, as a pulled cable behind a router would."""
-        for writer in self._writers:
-            sock = writer.get_extra_info("socket")
-            if sock is not None and sock.fileno() != -1:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            writer.transport.abort()
-
-    def stall(self) -> None:
-        self._open.clear()
-
-    def go_on(self) -> None:
-        self._open.set()
-
-
-class Node:
-    """One endpoint and what it was given."""
-
-    def __init__(self, name: NodeId, folder: Path, **settings: Any) -> None:
-        self.received: list[tuple[NodeId, Any]] = []
-        self.is_acknowledging = True
-        role = settings.pop("role", "party")
-        authority = settings.pop("authority", AUTHORITY)
-        verify_key = settings.pop("verify_key", b"")
-        self.credentials = authority.issue(folder, name, role, verify_key=verify_key)
-        self.endpoint = Endpoint(name, self.credentials, CODEC, self._take, **settings)
-        self.endpoint.after_reading = self.endpoint.flush
-
-    def _take(self, peer: NodeId, message: Any, receipt: tuple[bytes, int]) -> None:
-        self.received.append((peer, message))
-        if self.is_acknowledging:
-            self.endpoint.acknowledge(peer, receipt)
-
-    @property
-    def numbers(self) -> list[int]:
-        return [message.round for _, message in self.received]
-
-    def say(self, to: NodeId, number: int) -> None:
-        self.endpoint.send(to, Vote(number, 0))
-        self.endpoint.flush()
-
-
-@contextlib.asynccontextmanager
-async def nodes(*made: Node) -> AsyncIterator[None]:
-    try:
-        yield
-    finally:
-        for node in made:
-            await node.endpoint.close()
-        await asyncio.sleep(0)
-
-
-def peer(name: NodeId, port: int | None = None, **more: Any) -> Peer:
-    return Peer(node=name, role="party", port=port, **more)
-
-
-async def pair(
-    folder: Path, limits: LinkLimits | None = None, proxied: Proxy | None = None
-) -> tuple[Node, Node]:
-    """Return two connected nodes; ``a`` dials."""
-    first, other = Node(A, folder, limits=limits), Node(B, folder, limits=limits)
-    port = other.endpoint.listen()
-    first.endpoint.listen()
-    other.endpoint.update_peers([peer(A, first.endpoint.port)])
-    if proxied is not None:
-        proxied._target, port = port, proxied.port
-    first.endpoint.update_peers([peer(B, port)])
-    await first.endpoint.wait_connected(5)
-    await other.endpoint.wait_connected(5)
-    return first, other
-
-
-async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.002)
-
-
-async def refusal(node: Node) -> HandshakeFailed:
-    """Return why ``node`` is refused by its peers."""
-    async with asyncio.timeout(10):
-        while True:
-            try:
-                await node.endpoint.wait_connected(0.02)
-            except HandshakeFailed as error:
-                return error
-            except Unreachable:
-                continue
-            pytest.fail(f"{node.endpoint.me} was accepted")
-
-
-def real(main: Coroutine[Any, Any, None]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(30):
-            await main
-
-    asyncio.run(bounded())
 
 
 def test_messages_arrive_in_order_both_ways_and_are_acknowledged(tmp_path: Path) -> None:
@@ -230,13 +97,16 @@ def test_keys_are_rotated_while_messages_flow(tmp_path: Path) -> None:
                 other.say(A, number)
                 if number % 100 == 50:
                     for node, name in ((first, A), (other, B)):
-                        node.endpoint.rotate(AUTHORITY.issue(tmp_path, name, "party"))
+                        AUTHORITY.issue(tmp_path, name, "party")
+                        node.endpoint.reconnect()
                 if number % 100 == 99:
                     await first.endpoint.wait_connected(5)
                 await asyncio.sleep(0)
             await until(lambda: len(first.received) >= 400 and len(other.received) >= 400)
             assert first.numbers == other.numbers == list(range(400))
             assert first.endpoint.metrics.connections >= 5
+            used = first.endpoint._links[B].connection._socket.getpeercert(binary_form=True)
+            assert used == other.credentials.certificate_der()
 
     real(main())
 
@@ -260,74 +130,13 @@ def test_a_frame_is_kept_until_its_step_is_done_and_given_to_the_next_life(
             again = Node(
                 B, tmp_path, limits=LinkLimits(**FAST), peers=[peer(A, first.endpoint.port)]
             )
-            again.endpoint.listen(port=port)
+            again.listen(port=port)
             async with nodes(again):
                 await until(lambda: len(again.received) == 2)
                 assert again.numbers == [1, 2]
                 first.say(B, 3)
                 again.say(A, 9)
                 await until(lambda: again.numbers == [1, 2, 3] and first.numbers == [9])
-
-    real(main())
-
-
-def test_a_peer_that_cannot_prove_its_identity_is_rejected_on_both_sides(tmp_path: Path) -> None:
-    async def main() -> None:
-        foreign = Authority.create()
-        good = Node(B, tmp_path, peers=[peer(A, 1), peer(C, 1)])
-        port = good.endpoint.listen()
-        cases = [
-            Node(A, tmp_path / "1", authority=foreign, peers=[peer(B, port)]),  # other authority
-            Node(A, tmp_path / "2", role="site", peers=[peer(B, port)]),  # other role
-            Node(NodeId("0"), tmp_path / "3", peers=[peer(B, port)]),  # not in the directory
-            Node(A, tmp_path / "4", peers=[peer(NodeId("bb"), port)]),  # expects somebody else
-            Node(A, tmp_path / "5", peers=[peer(B), peer(NodeId("bb"), port)]),  # exchanged
-        ]
-        async with nodes(good, *cases):
-            for node in cases:
-                await refusal(node)
-            assert good.received == []
-            assert good.endpoint.missing() == [A, C]
-            assert good.endpoint.metrics.handshakes_failed >= 3
-            assert "b answers where bb was expected" in str(await refusal(cases[-1]))
-
-    real(main())
-
-
-def test_a_peer_with_another_signature_key_than_announced_is_refused(tmp_path: Path) -> None:
-    async def main() -> None:
-        first = Node(A, tmp_path)
-        other = Node(B, tmp_path, peers=[peer(A, 1)])
-        port = other.endpoint.listen()
-        first.endpoint.update_peers([peer(B, port, verify_key=bytes(32))])
-        async with nodes(first, other):
-            assert "another signature key" in str(await refusal(first))
-
-    real(main())
-
-
-@pytest.mark.parametrize("proof", ["none", "own key", "replayed"])
-def test_the_certificate_authority_cannot_take_over_a_link(tmp_path: Path, proof: str) -> None:
-    """The attacker issues itself a certificate with the name and the signing key of a party."""
-
-    async def main() -> None:
-        signer = fresh_signer()
-        receiver = Node(B, tmp_path, peers=[peer(A, verify_key=signer.verify_key)])
-        directory = [peer(B, receiver.endpoint.listen())]
-        claim = {"verify_key": signer.verify_key, "peers": directory}
-        honest = Node(A, tmp_path, signer=signer, **claim)
-        await receiver.endpoint.wait_connected(20)
-        own_signer = fresh_signer() if proof == "own key" else None
-        attacker = Node(A, tmp_path / "attacker", signer=own_signer, **claim)
-        if proof == "replayed":
-            attacker.endpoint._key_proof = honest.endpoint._key_proof
-        async with nodes(receiver, honest, attacker):
-            attacker.say(B, 666)
-            await until(lambda: receiver.endpoint.metrics.handshakes_failed >= 2)
-            receiver.say(A, 1)
-            await until(lambda: honest.numbers == [1])
-            assert (attacker.numbers, receiver.numbers) == ([], [])
-            assert honest.endpoint.metrics.connections == 1, "the real link was never displaced"
 
     real(main())
 
@@ -348,7 +157,7 @@ def test_a_peer_in_another_run_is_refused_and_named_on_both_sides(
         first = Node(A, tmp_path, run=RunIdentity("day", b"f"))
         other = Node(B, tmp_path, run=theirs, peers=[peer(A)])
         other.endpoint.clock = lambda: time.time() - 3600
-        port = other.endpoint.listen()
+        port = other.listen()
         first.endpoint.update_peers([peer(B, port)])
         async with nodes(first, other):
             message = str(await refusal(first))
@@ -366,7 +175,7 @@ def test_whose_clock_differs_is_known(tmp_path: Path) -> None:
     async def main() -> None:
         first, other = Node(A, tmp_path), Node(B, tmp_path, peers=[peer(A)])
         other.endpoint.clock = lambda: time.time() + 3600
-        port = other.endpoint.listen()
+        port = other.listen()
         first.endpoint.update_peers([peer(B, port)])
         async with nodes(first, other):
             await first.endpoint.wait_connected(10)
@@ -393,17 +202,17 @@ def test_a_port_that_is_taken_is_an_error_of_the_set_up(tmp_path: Path) -> None:
     async def main() -> None:
         first, other = Node(A, tmp_path), Node(B, tmp_path)
         async with nodes(first, other):
-            port = first.endpoint.listen()
+            port = first.listen()
             with pytest.raises(SetupError, match="choose a free port"):
-                other.endpoint.listen(port=port)
+                other.listen(port=port)
 
     real(main())
 
 
-async def raw(credentials: Credentials, port: int) -> tuple[Any, Any]:
+async def raw(port: int) -> ssl.SSLSocket:
     """Connect like a process that has keys but its own idea of the protocol."""
-    context = credentials.client_context()
-    return await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname="")
+    sock, key = await open_socket(B, "127.0.0.1", port, 5), signer_of(B).verify_key
+    return await authenticate_server(sock, A, signer_of(A), "", peer=B, verify_key=key, timeout_s=5)
 
 
 def hello(incarnation: bytes, peer_incarnation: bytes = bytes(16), delivered: int = 0) -> bytes:
@@ -435,18 +244,13 @@ def test_a_peer_that_breaks_the_rules_is_cut_and_the_machine_hears_nothing(
 ) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
-        port = node.endpoint.listen()
-        impostor = AUTHORITY.issue(tmp_path, A, "party")
+        port = node.listen()
         async with nodes(node):
-            reader, writer = await raw(impostor, port)
-            writer.write(octets)
-            with contextlib.suppress(ConnectionError):
-                while await reader.read(1000):
-                    pass
-            writer.close()
-            with contextlib.suppress(ConnectionError, ssl.SSLError):
-                await writer.wait_closed()
-            await until(lambda: node.endpoint.metrics.malformed + node.endpoint.metrics.too_large)
+            with await raw(port) as impostor:
+                impostor.sendall(octets)
+                metrics = node.endpoint.metrics
+                await until(lambda: metrics.malformed + metrics.too_large)
+                assert not node.endpoint.connected
             assert all(message == Vote(1, 1) for _, message in node.received), what
             assert len(node.received) <= 1
 
@@ -456,18 +260,14 @@ def test_a_peer_that_breaks_the_rules_is_cut_and_the_machine_hears_nothing(
 def test_a_frame_that_is_sent_twice_is_delivered_once(tmp_path: Path) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
-        port = node.endpoint.listen()
+        port = node.listen()
         async with nodes(node):
-            reader, writer = await raw(AUTHORITY.issue(tmp_path, A, "party"), port)
             replay = data(1, Vote(1, 1)) + data(2, Vote(2, 2))
-            writer.write(hello(b"i" * 16) + replay + replay + data(3, Vote(3, 3)))
-            await until(lambda: len(node.received) >= 3)
+            with await raw(port) as sender:
+                sender.sendall(hello(b"i" * 16) + replay + replay + data(3, Vote(3, 3)))
+                await until(lambda: len(node.received) >= 3)
             assert node.numbers == [1, 2, 3]
             assert node.endpoint.metrics.repeats_dropped == 2
-            writer.close()
-            with contextlib.suppress(ConnectionError, ssl.SSLError):
-                await writer.wait_closed()
-            del reader
 
     real(main())
 
@@ -476,7 +276,7 @@ def test_a_frame_above_the_limit_is_neither_sent_nor_accepted(tmp_path: Path) ->
     async def main() -> None:
         first = Node(A, tmp_path)
         other = Node(B, tmp_path, limits=LinkLimits(frame_length_max=1000), peers=[peer(A)])
-        first.endpoint.update_peers([peer(B, other.endpoint.listen())])
+        first.endpoint.update_peers([peer(B, other.listen())])
         async with nodes(first, other):
             await first.endpoint.wait_connected(5)
             with pytest.raises(FrameTooLarge, match="split it"):
@@ -489,11 +289,11 @@ def test_a_frame_above_the_limit_is_neither_sent_nor_accepted(tmp_path: Path) ->
     real(main())
 
 
-def test_plain_tcp_old_tls_and_no_certificate_get_nowhere(tmp_path: Path) -> None:
+def test_plain_tcp_old_tls_and_no_signature_get_nowhere(tmp_path: Path) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
-        port = node.endpoint.listen()
-        old = AUTHORITY.issue(tmp_path, A, "party").client_context()
+        port = node.listen()
+        old = anonymous_client_context(None)
         old.minimum_version = ssl.TLSVersion.TLSv1_2
         nameless = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         nameless.check_hostname, nameless.verify_mode = False, ssl.CERT_NONE
@@ -562,7 +362,7 @@ def test_a_fast_peer_is_slowed_down_and_loses_nothing(tmp_path: Path) -> None:
     async def main() -> None:
         first = Node(A, tmp_path)
         other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=2000.0), peers=[peer(A)])
-        first.endpoint.update_peers([peer(B, other.endpoint.listen())])
+        first.endpoint.update_peers([peer(B, other.listen())])
         async with nodes(first, other):
             await first.endpoint.wait_connected(5)
             began = other.endpoint.now()
@@ -583,7 +383,7 @@ def test_a_flood_of_connections_is_closed_before_the_handshake_and_then_forgiven
     async def main() -> None:
         limits = LinkLimits(accept_per_s=20.0, accept_burst=5)
         node = Node(B, tmp_path, limits=limits, peers=[peer(A)])
-        port = node.endpoint.listen()
+        port = node.listen()
         late = Node(A, tmp_path)
         async with nodes(node, late):
             sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
@@ -592,32 +392,6 @@ def test_a_flood_of_connections_is_closed_before_the_handshake_and_then_forgiven
             await late.endpoint.wait_connected(10)
             for first in sockets:
                 first.close()
-
-    real(main())
-
-
-def test_guests_are_admitted_by_role_up_to_a_number(tmp_path: Path) -> None:
-    """Sites come and go; parties do not list them one by one."""
-
-    async def main() -> None:
-        party = Node(B, tmp_path, guest_roles=frozenset({"site"}), limits=LinkLimits(guests_max=2))
-        port = party.endpoint.listen()
-        sites = [Node(NodeId(f"s{i}"), tmp_path, role="site") for i in range(3)]
-        async with nodes(party, *sites):
-            for site in sites[:2]:
-                site.endpoint.update_peers([peer(B, port)])
-                await site.endpoint.wait_connected(5)
-                site.say(B, 1)
-            await until(lambda: len(party.received) == 2)
-            party.say(NodeId("s0"), 5)
-            await until(lambda: sites[0].numbers == [5])
-            sites[2].endpoint.update_peers([peer(B, port)])
-            await refusal(sites[2])
-            await sites[0].endpoint.close()
-            await sites[2].endpoint.wait_connected(5)
-            intruder = Node(C, tmp_path, peers=[peer(B, port)])
-            async with nodes(intruder):
-                await refusal(intruder)
 
     real(main())
 
@@ -639,9 +413,9 @@ def test_a_peer_whose_signing_key_is_replaced_is_cut_off(tmp_path: Path) -> None
     async def main() -> None:
         first, other = await pair(tmp_path, LinkLimits(**FAST))
         async with nodes(first, other):
-            first.endpoint.update_peers([peer(B, other.endpoint.port, verify_key=bytes(32))])
+            first.endpoint.update_peers([peer(B, other.endpoint.port, signer_of(C).verify_key)])
             first.say(B, 1)
-            assert "another signature key" in str(await refusal(first))
+            assert "did not prove" in str(await refusal(first))
             assert (first.endpoint.missing(), other.received) == ([B], [])
 
     real(main())
@@ -650,10 +424,11 @@ def test_a_peer_whose_signing_key_is_replaced_is_cut_off(tmp_path: Path) -> None
 def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path: Path) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
-        with socket.create_connection(("127.0.0.1", node.endpoint.listen()), timeout=5) as caller:
-            select.select([node.endpoint._listener], [], [], 5)
-            node.endpoint._accept()
-            (accepted,) = node.endpoint._handshakes.values()
+        with socket.create_connection(("127.0.0.1", node.listen()), timeout=5) as caller:
+            listener = node.endpoint._listener
+            select.select([listener._socket], [], [], 5)
+            listener._accept()
+            (accepted,) = listener._handshakes.values()
             await node.endpoint.close()  # The handshake's task has not had a turn yet.
             assert accepted.fileno() == -1
             assert caller.recv(1) == b""

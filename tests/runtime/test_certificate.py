@@ -7,7 +7,7 @@ import pytest
 
 from veilgrid.errors import HandshakeFailed, SetupError
 from veilgrid.machine import NodeId
-from veilgrid.pki import Authority, Credentials, Identity, identity_of
+from veilgrid.pki import Authority, Credentials, Identity, anonymous_client_context, identity_of
 from veilgrid.secret import Secret
 
 
@@ -16,12 +16,12 @@ def authority() -> Authority:
     return Authority.create()
 
 
-def shaken(server: Credentials, client: Credentials) -> tuple[dict, dict]:
-    """Return what each side sees of the other after a handshake in memory."""
+def shaken(server: Credentials, client: Credentials) -> dict:
+    """Return the certificate that a committee's source accepts in a handshake in memory."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
-        server.server_context().wrap_bio(to_server, to_client, server_side=True),
-        client.client_context().wrap_bio(to_client, to_server),
+        server.anonymous_server_context().wrap_bio(to_server, to_client, server_side=True),
+        anonymous_client_context(client.authority.read_text()).wrap_bio(to_client, to_server),
     ]
     for _ in range(10):
         for side in sides:
@@ -30,17 +30,18 @@ def shaken(server: Credentials, client: Credentials) -> tuple[dict, dict]:
             except ssl.SSLWantReadError:
                 continue
     assert {side.version() for side in sides} == {"TLSv1.3"}
-    return tuple(side.getpeercert() for side in sides)
+    return sides[1].getpeercert()
 
 
-def test_both_sides_learn_the_node_the_role_and_the_signature_key(
+def test_a_client_learns_the_node_the_role_and_the_signature_key(
     authority: Authority, tmp_path: Path
 ) -> None:
     credentials = authority.issue(tmp_path, "p1", "party", verify_key=bytes(range(32)))
     other = authority.issue(tmp_path, "site.12", "site")
-    seen_by_server, seen_by_client = shaken(credentials, other)
-    assert identity_of(seen_by_server) == Identity(NodeId("site.12"), "site", b"")
-    assert identity_of(seen_by_client) == Identity(NodeId("p1"), "party", bytes(range(32)))
+    assert identity_of(shaken(other, credentials)) == Identity(NodeId("site.12"), "site", b"")
+    assert identity_of(shaken(credentials, other)) == Identity(
+        NodeId("p1"), "party", bytes(range(32))
+    )
 
 
 def test_certificates_of_another_authority_or_out_of_date_are_refused(
@@ -50,8 +51,6 @@ def test_certificates_of_another_authority_or_out_of_date_are_refused(
     foreign = Authority.create().issue(tmp_path / "foreign", "p2", "party")
     expired = authority.issue(tmp_path / "old", "p3", "party", valid_days=-0.001)
     for wrong in (foreign, expired):
-        with pytest.raises(ssl.SSLError):
-            shaken(mine, wrong)
         with pytest.raises(ssl.SSLError):
             shaken(wrong, mine)
 
@@ -89,7 +88,7 @@ def test_a_key_file_can_be_encrypted_and_opens_with_its_password_only(
     for password in (Secret(b"wrong"), None):
         wrong = Credentials(locked.certificate, locked.key, locked.authority, password)
         with pytest.raises(SetupError, match="make a new pair"):
-            wrong.server_context()
+            wrong.anonymous_server_context()
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "a b", "é", "x" * 65, "-a", "a\n"])

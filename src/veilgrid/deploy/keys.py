@@ -51,6 +51,8 @@ class KeyState:
         The SHA-256 hash of its certificate, in hexadecimal.
     problems
         The reasons why the files cannot be used or trusted.
+    warnings
+        Those of the problems that do not prevent the process from starting.
     """
 
     node: str
@@ -61,6 +63,7 @@ class KeyState:
     fingerprint: str
     is_sealed: bool
     problems: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 class KeyFolder:
@@ -96,7 +99,7 @@ class KeyFolder:
 
     def generate_keys(self, node: str, role: str, valid_days: float = VALID_DAYS) -> str:
         """Generate all keys of a process, and return its public signing key in hexadecimal."""
-        authority = Authority.load(self.folder / _CURRENT_CA)
+        authority = self._issuer([role])
         signer = fresh_signer()
         self.keys.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._write_secret(self.keys / f"{node}.seed", signer.seed)
@@ -140,7 +143,7 @@ class KeyFolder:
         Parameters
         ----------
         nodes
-            The names of the processes; empty for all.
+            The names of the processes; empty for all, or without the authority for this host's.
         valid_days
             The lifetime of the new certificates.
 
@@ -149,8 +152,13 @@ class KeyFolder:
         list of str
             The processes that must reload their files (SIGHUP).
         """
-        authority = Authority.load(self.folder / _CURRENT_CA)
         selected = self._select(nodes)
+        if not nodes and not self._has_authority():
+            selected = [entry for entry in selected if self._is_local(entry.node)]
+        authority = self._issuer(
+            [entry.role for entry in selected],
+            is_local=all(self._is_local(entry.node) for entry in selected),
+        )
         for entry in selected:
             self._issue(authority, entry, valid_days)
         return [entry.node for entry in selected]
@@ -263,6 +271,18 @@ class KeyFolder:
             raise InputError(findings)
         return [entries[node] for node in names]
 
+    def _has_authority(self) -> bool:
+        return (self.folder / _CURRENT_CA / "ca.key").exists()
+
+    def _is_local(self, node: str) -> bool:
+        return (self.keys / f"{node}.seed").exists()
+
+    def _issuer(self, roles: Sequence[str], *, is_local: bool = True) -> Authority:
+        """Return the folder's authority, or a temporary one where the issuer does not matter."""
+        if self._has_authority() or "coordinator" in roles or not roles or not is_local:
+            return Authority.load(self.folder / _CURRENT_CA)
+        return Authority.create()
+
     def _issue(self, authority: Authority, entry: ProcessEntry, valid_days: float) -> None:
         request = self.remote_processes().get(entry.node)
         if request is not None:  # Its key is on another host, so that key is certified again.
@@ -315,7 +335,7 @@ class KeyFolder:
     def _state(self, entry: ProcessEntry, now_s: float, *, is_skipped: bool) -> KeyState:
         from veilgrid.attest.software import is_sealed
 
-        problems, days_left, fingerprint = [], None, ""
+        problems, warnings, days_left, fingerprint = [], [], None, ""
         certificate = _read_certificate(self.keys / f"{entry.node}.pem")
         is_remote = is_skipped or entry.node in self.remote_processes()
         if (is_skipped and certificate is None) or (
@@ -327,14 +347,19 @@ class KeyFolder:
         else:
             days_left = (certificate.not_valid_after_utc.timestamp() - now_s) / _DAY_S
             fingerprint = _fingerprint(certificate)
-            problems += _certificate_problems(certificate, entry, days_left)
+            problems += _certificate_problems(certificate, entry)
+            if days_left <= 0:  # Only the sources of a committee verify a certificate's dates.
+                expired = "certificate has expired; veilgrid key rotate"
+                (problems if entry.role == "coordinator" else warnings).append(expired)
+            elif days_left < RENEW_DAYS:
+                warnings.append(f"certificate ends in {days_left:.1f} days; veilgrid key rotate")
         kinds = () if is_remote else ("key", "seed", "journal-key")
         for suffix in kinds:
             path = self.keys / f"{entry.node}.{suffix}"
             if not path.is_file():
                 problems.append(f"{path.name} is missing")
             elif path.stat().st_mode & 0o077:
-                problems.append(f"{path.name} can be read by others; chmod 600")
+                warnings.append(f"{path.name} can be read by others; chmod 600")
         seed = self.keys / f"{entry.node}.seed"
         sealed = is_sealed(seed)
         if seed.is_file() and not sealed and not _is_seed_of(seed, entry.verify_key):
@@ -348,7 +373,8 @@ class KeyFolder:
             days_left=days_left,
             fingerprint=fingerprint,
             is_sealed=sealed,
-            problems=tuple(problems),
+            problems=(*warnings, *problems),
+            warnings=tuple(warnings),
         )
 
 
@@ -367,16 +393,10 @@ def _fingerprint(certificate: "x509.Certificate") -> str:
     return certificate.fingerprint(hashes.SHA256()).hex()
 
 
-def _certificate_problems(
-    certificate: "x509.Certificate", entry: ProcessEntry, days_left: float
-) -> list[str]:
+def _certificate_problems(certificate: "x509.Certificate", entry: ProcessEntry) -> list[str]:
     from cryptography import x509
 
     problems = []
-    if days_left <= 0:
-        problems.append("certificate has expired; veilgrid key rotate")
-    elif days_left < RENEW_DAYS:
-        problems.append(f"certificate ends in {days_left:.1f} days; veilgrid key rotate")
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
         uris = names.value.get_values_for_type(x509.UniformResourceIdentifier)

@@ -7,7 +7,6 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError
 
 _ADVICE = "`veilgrid join` installs a host's bundle; docs/deploy.md says which files it needs"
-_WARNING_TEXTS = ("can be read by others", "certificate ends in")
 
 
 def check_files(settings: Settings, now_s: float) -> list[str]:
@@ -16,11 +15,11 @@ def check_files(settings: Settings, now_s: float) -> list[str]:
     Raises
     ------
     SetupError
-        Lists every file that is missing, damaged, expired or meant for another process.
+        Lists every file that is missing, damaged or meant for another process.
     """
     folder = KeyFolder(settings.deployment_path.parent, keys=settings.keys_folder)
     (state,) = folder.states(now_s, [settings.me.node])
-    warnings = [text for text in state.problems if any(part in text for part in _WARNING_TEXTS)]
+    warnings = list(state.warnings)
     problems = [text for text in state.problems if text not in warnings]
     problems += _missing_files(settings, now_s)
     if problems:
@@ -32,7 +31,7 @@ def check_files(settings: Settings, now_s: float) -> list[str]:
 
 
 def _missing_files(settings: Settings, now_s: float) -> Iterator[str]:
-    if not (settings.keys_folder / f"{settings.me.node}.ca.pem").is_file():
+    if settings.me.role == "coordinator" and not settings.credentials.authority.is_file():
         yield f"{settings.me.node}.ca.pem is missing"
     deployment = settings.deployment
     if deployment.public_parameters_file:

@@ -14,7 +14,7 @@ import msgspec
 
 from veilgrid.errors import invariant
 from veilgrid.machine import Decide, Effect, Event, NodeId, Received, Send, TimerFired
-from veilgrid.pki import Authority, Credentials
+from veilgrid.pki import Authority, Credentials, anonymous_client_context
 
 ANSWERER: Final = NodeId("answerer")
 
@@ -163,7 +163,7 @@ class TransferCost(NamedTuple):
 def asyncio_cost(length: int, chunk: int) -> TransferCost:
     """Measure the cost of transferring ``length`` bytes with asyncio's TLS streams."""
     with tempfile.TemporaryDirectory() as folder:
-        credentials = Authority.create().issue(Path(folder), ANSWERER, "peer")
+        Authority.create().issue(Path(folder), ANSWERER, "peer")
         command = [
             sys.executable,
             "-c",
@@ -174,7 +174,7 @@ def asyncio_cost(length: int, chunk: int) -> TransferCost:
             invariant(sink.stdout is not None, "the sink's output is a pipe")
             port = int(sink.stdout.readline())  # type: ignore[union-attr]
             sender_cost = asyncio.run(
-                _send_stream(credentials.client_context(), port, length, chunk)
+                _send_stream(anonymous_client_context(None), port, length, chunk)
             )
             sink_seconds = float(sink.stdout.readline())  # type: ignore[union-attr]
     return TransferCost(sender_cost.seconds, sender_cost.processor_seconds + sink_seconds)
@@ -204,7 +204,7 @@ def asyncio_sink() -> None:
     credentials = Credentials(
         folder / f"{ANSWERER}.pem", folder / f"{ANSWERER}.key", folder / f"{ANSWERER}.ca.pem"
     )
-    asyncio.run(_sink(credentials.server_context()))
+    asyncio.run(_sink(credentials.anonymous_server_context()))
 
 
 async def _sink(context: ssl.SSLContext) -> None:

@@ -1,37 +1,101 @@
-"""Connection setup on non-blocking sockets: accept limit, TCP and TLS handshakes [runtime 4.1]."""
+"""Open a connection and authenticate both ends by their signing keys [runtime 3].
+
+After a TLS 1.3 handshake in which no certificate is verified, the server sends a `Challenge`, the
+client an `Introduction` and the server a `Verdict`. Both sign the digest of the certificate that
+the server has used (the channel binding of RFC 5929, section 4), both names, the channel and both
+nonces. An attacker in the middle has to use another certificate, so neither signature is valid.
+"""
 
 import asyncio
+import contextlib
+import hashlib
+import secrets
 import socket
 import ssl
-from collections.abc import Callable
-from typing import Final
+import struct
+from collections.abc import AsyncIterator, Callable
+from functools import cache, partial
+from typing import Annotated, Final, Literal, TypeVar
+
+import msgspec
 
 from veilgrid.errors import HandshakeFailed, Unreachable
-from veilgrid.runtime.link import TokenBucket
+from veilgrid.machine import NodeId
+from veilgrid.pki import anonymous_client_context
+from veilgrid.runtime.version import VERSION, is_compatible
+from veilgrid.signature import SupportsSigning, verify
 
-_ADDRESSES_MAX: Final = 4096
+CLIENT_DOMAIN: Final = "runtime/2/client"
+SERVER_DOMAIN: Final = "runtime/2/server"
+FIRST_VERSION: Final = "0.1.0"
+"""The release that used client certificates and did not state its version."""
+_HEADER: Final = struct.Struct(">IB")
+"""The length and the format, at the same offsets as in a frame."""
+_FORMAT: Final = 2
+_LENGTH_MAX: Final = 512
+_NONCE_LENGTH: Final = 32
+
+_Name = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9._+!-]{0,64}\Z")]
+"""Names reach the log before their sender is authenticated, so their characters are limited."""
+T = TypeVar("T")
 
 
-class AcceptLimiter:
-    """A limit on the rate of new connections from each address, in bounded memory."""
+class VersionMismatch(HandshakeFailed):
+    """A peer runs a release of veilgrid that cannot talk to this one."""
 
-    def __init__(self, per_s: float, burst: float) -> None:
-        self._per_s, self._burst = per_s, burst
-        self._buckets: dict[str, TokenBucket] = {}
 
-    def admits(self, address: str, now: float) -> bool:
-        """Return whether ``address`` may open another connection now."""
-        if address not in self._buckets:
-            if len(self._buckets) >= _ADDRESSES_MAX:
-                self._buckets = {
-                    host: bucket
-                    for host, bucket in self._buckets.items()
-                    if not bucket.is_full(now)
-                }
-            if len(self._buckets) >= _ADDRESSES_MAX:
-                return False
-            self._buckets[address] = TokenBucket(self._per_s, self._burst, now)
-        return self._buckets[address].admits(now)
+class Greeting(msgspec.Struct, frozen=True):
+    """The fields that every release from 0.2.0 on sends first, whatever else it changes."""
+
+    version: _Name
+    node: _Name
+
+
+class Challenge(Greeting, frozen=True):
+    """The server's first message."""
+
+    nonce: bytes
+
+
+class Introduction(Greeting, frozen=True):
+    """The client's choice of a channel, and its signature on the `transcript`."""
+
+    channel: _Name
+    nonce: bytes
+    proof: bytes
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The server's signature on the `transcript`, or the reason why it refuses the client."""
+
+    proof: bytes = b""
+    refusal: Literal["", "closed", "unknown"] = ""
+
+
+def transcript(
+    certificate: bytes, challenge: Challenge, client: str, channel: str, nonce: bytes
+) -> bytes:
+    """Return what both ends sign; ``certificate`` is the server's, in DER."""
+    digest = hashlib.sha256(certificate).digest()
+    return msgspec.msgpack.encode((digest, challenge.node, challenge.nonce, client, channel, nonce))
+
+
+def new_nonce() -> bytes:
+    """Return a random value that makes a transcript unique."""
+    return secrets.token_bytes(_NONCE_LENGTH)
+
+
+def version_mismatch(peer: str, version: str) -> VersionMismatch:
+    """Return the error for a peer whose release cannot talk to this one."""
+    return VersionMismatch(
+        f"{peer} runs veilgrid {version}, and this process runs {VERSION}; "
+        "install the same release on all hosts"
+    )
+
+
+@cache
+def _client_context() -> ssl.SSLContext:
+    return anonymous_client_context(None)
 
 
 async def open_socket(node: str, host: str, port: int | None, timeout_s: float) -> socket.socket:
@@ -50,51 +114,131 @@ async def open_socket(node: str, host: str, port: int | None, timeout_s: float) 
     return sock
 
 
-async def tls_handshake(
-    sock: socket.socket, context: ssl.SSLContext, timeout_s: float, *, is_server: bool
+async def authenticate_server(
+    sock: socket.socket,
+    me: NodeId,
+    signer: SupportsSigning,
+    channel: str,
+    *,
+    peer: NodeId,
+    verify_key: bytes,
+    timeout_s: float,
 ) -> ssl.SSLSocket:
-    """Secure a connected socket with TLS. On failure the socket is closed.
+    """Run the client's side of the handshake. On failure the socket is closed.
 
     Raises
     ------
     HandshakeFailed
-        A certificate was rejected.
+        The server is not that peer, runs another release, or refuses this process.
     Unreachable
-        The connection was lost, or the handshake timed out.
+        The connection was lost or too slow, or the channel is not open.
     """
+    async with secured(sock, _client_context(), timeout_s, peer) as tls:
+        body = await receive(tls, peer)
+        greeting = decode(body, Greeting, peer)
+        if not is_compatible(greeting.version):
+            await send(tls, Introduction(VERSION, me, channel, b"", b""))
+            raise version_mismatch(peer, greeting.version)
+        challenge, nonce = decode(body, Challenge, peer), new_nonce()
+        if challenge.node != peer:
+            raise HandshakeFailed(f"{challenge.node} answers where {peer} was expected")
+        signed = transcript(tls.getpeercert(binary_form=True) or b"", challenge, me, channel, nonce)
+        proof = signer.sign(CLIENT_DOMAIN, signed)
+        await send(tls, Introduction(VERSION, me, channel, nonce, proof))
+        verdict = decode(await receive(tls, peer), Verdict, peer)
+        if verdict.refusal == "closed":
+            raise Unreachable(f"{peer} is running, but is not ready for {channel or 'links'}")
+        if verdict.refusal:
+            raise HandshakeFailed(
+                f"{peer} refused this process; check that it lists {me} with this signing key"
+            )
+        if not verify(verify_key, SERVER_DOMAIN, signed, verdict.proof):
+            raise HandshakeFailed(f"{peer} did not prove that it holds its listed signing key")
+        return tls
+
+
+@contextlib.asynccontextmanager
+async def secured(
+    sock: socket.socket, context: ssl.SSLContext, timeout_s: float, peer: str
+) -> AsyncIterator[ssl.SSLSocket]:
+    """Start TLS, limit the time of the block, and close the socket if the block fails."""
+    is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
+    with contextlib.ExitStack() as on_failure:
+        on_failure.enter_context(sock)
+        try:
+            sock.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            tls = context.wrap_socket(sock, server_side=is_server, do_handshake_on_connect=False)
+            on_failure.enter_context(tls)
+            async with asyncio.timeout(timeout_s):
+                await _retry(tls, tls.do_handshake)
+                yield tls
+        except OSError as error:
+            raise _explain(error, peer) from None
+        on_failure.pop_all()
+
+
+def _explain(error: OSError, peer: str) -> HandshakeFailed | Unreachable:
+    if not isinstance(error, ssl.SSLError) or isinstance(
+        error, ssl.SSLEOFError | ssl.SSLZeroReturnError
+    ):
+        return Unreachable(f"the handshake with {peer} ended early ({type(error).__name__})")
+    # The first release demands a client certificate, and a server's one from its authority.
+    if error.reason in ("TLSV13_ALERT_CERTIFICATE_REQUIRED", "TLSV1_ALERT_UNKNOWN_CA"):
+        return version_mismatch(peer, f"{FIRST_VERSION}, judging by its TLS handshake")
+    return HandshakeFailed(f"the TLS handshake with {peer} failed ({error.reason})")
+
+
+def pack(message: msgspec.Struct) -> bytes:
+    """Return a message of the handshake as it is sent."""
+    body = msgspec.msgpack.encode(message)
+    return _HEADER.pack(len(body) + 1, _FORMAT) + body
+
+
+async def send(tls: ssl.SSLSocket, message: msgspec.Struct) -> None:
+    """Send one message of the handshake, which always fits into one TLS record."""
+    data = pack(message)
+    await _retry(tls, lambda: tls.send(data))
+
+
+async def receive(tls: ssl.SSLSocket, peer: str) -> bytes:
+    """Return the body of the next message of the handshake, and read nothing beyond it."""
+    length, message_format = _HEADER.unpack(await _read(tls, _HEADER.size))
+    if not 1 < length <= _LENGTH_MAX or message_format not in (1, _FORMAT):
+        raise HandshakeFailed(f"{peer} is not a veilgrid process")
+    body = await _read(tls, length - 1)
+    if message_format != _FORMAT:
+        raise version_mismatch(peer, FIRST_VERSION)
+    return body
+
+
+def decode(body: bytes, kind: type[T], peer: str) -> T:
+    """Decode a message of the handshake, or raise :class:`HandshakeFailed`."""
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        raise HandshakeFailed(f"{peer} sent a malformed handshake") from None
+
+
+async def _read(tls: ssl.SSLSocket, count: int) -> bytes:
+    data = bytearray()
+    while len(data) < count:
+        if not (chunk := await _retry(tls, partial(tls.recv, count - len(data)))):
+            raise ConnectionError
+        data += chunk
+    return bytes(data)
+
+
+async def _retry(tls: ssl.SSLSocket, operation: Callable[[], T]) -> T:
+    """Repeat an operation on a non-blocking socket until it no longer has to wait."""
     loop = asyncio.get_running_loop()
-    sock.setblocking(False)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    try:
-        secured = context.wrap_socket(sock, server_side=is_server, do_handshake_on_connect=False)
-    except OSError as error:
-        sock.close()
-        raise Unreachable(f"connection lost before TLS ({type(error).__name__})") from None
-    descriptor = secured.fileno()
-    try:
-        async with asyncio.timeout(timeout_s):
-            while True:
-                try:
-                    secured.do_handshake()
-                    return secured
-                except ssl.SSLWantReadError:
-                    await _wait_until_ready(descriptor, loop.add_reader, loop.remove_reader)
-                except ssl.SSLWantWriteError:
-                    await _wait_until_ready(descriptor, loop.add_writer, loop.remove_writer)
-    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError, TimeoutError) as error:
-        secured.close()
-        raise Unreachable(f"TLS handshake ended early ({type(error).__name__})") from None
-    except OSError as error:
-        secured.close()
-        reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
-        reason = reason or type(error).__name__
-        raise HandshakeFailed(
-            f"TLS handshake failed ({reason}); check that both certificates are valid "
-            "and from this deployment's authority, and that both clocks are right"
-        ) from None
-    except asyncio.CancelledError:
-        secured.close()
-        raise
+    while True:
+        try:
+            return operation()
+        except ssl.SSLWantReadError:
+            await _wait_until_ready(tls.fileno(), loop.add_reader, loop.remove_reader)
+        except ssl.SSLWantWriteError:
+            await _wait_until_ready(tls.fileno(), loop.add_writer, loop.remove_writer)
 
 
 async def _wait_until_ready(

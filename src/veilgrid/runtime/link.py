@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import ssl
 from collections import deque
 from collections.abc import Callable
@@ -20,9 +21,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from veilgrid.errors import FrameTooLarge, HandshakeFailed, TransportError
+from veilgrid.errors import FrameTooLarge, TransportError
 from veilgrid.machine import NodeId
-from veilgrid.pki import Identity
 from veilgrid.runtime import codec as wire
 
 _TLS_RECORD_LENGTH: Final = 16384
@@ -64,8 +64,6 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         The sender's run.
     clock_s : seconds since 1970
         The sender's clock, or 0 if it is not given.
-    key_proof
-        The sender's Ed25519 signature on its own TLS public key, or empty if it has no signing key.
     """
 
     instance_id: bytes
@@ -73,7 +71,6 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     delivered: int
     run: RunIdentity = RunIdentity()
     clock_s: float = 0.0
-    key_proof: bytes = b""
 
 
 _hello_decoder = msgspec.msgpack.Decoder(Hello)
@@ -200,14 +197,14 @@ class LinkLimits:
         handshake.
     handshakes_max
         The maximum number of concurrent handshakes.
-    guests_max
-        The maximum number of guests: peers that are admitted by role without being in the list of
-        expected peers.
     heartbeat_s, silence_max_s
         The interval between heartbeats, and the time without any data after which a connection is
         closed.
     backoff_min_s, backoff_max_s
         The range of the exponential backoff between attempts to reconnect.
+    dial_back_s
+        The time after which a process dials a missing peer that should have dialled it. This
+        reconnects a process whose new address the others do not know yet.
     """
 
     frame_length_max: int = wire.FRAME_LENGTH_MAX
@@ -218,12 +215,12 @@ class LinkLimits:
     accept_per_s: float = 50.0
     accept_burst: int = 200
     handshakes_max: int = 64
-    guests_max: int = 1024
     handshake_timeout_s: float = 10.0
     heartbeat_s: float = 2.0
     silence_max_s: float = 30.0
     backoff_min_s: float = 0.02
     backoff_max_s: float = 2.0
+    dial_back_s: float = math.inf
 
 
 @dataclass(slots=True)
@@ -290,8 +287,8 @@ class ConnectionOwner(Protocol):
 class Connection:
     """An authenticated TLS connection that reads frames and writes its link's queue."""
 
-    def __init__(self, endpoint: ConnectionOwner, sock: ssl.SSLSocket, identity: Identity) -> None:
-        self.identity = identity
+    def __init__(self, endpoint: ConnectionOwner, sock: ssl.SSLSocket, node: NodeId) -> None:
+        self.node = node
         self.link: Link | None = None
         self.last_received_s = endpoint.now()
         self._endpoint = endpoint
@@ -316,11 +313,6 @@ class Connection:
         self._loop.add_reader(self._descriptor, self.read)
         self._loop.call_soon(self.read)  # The TLS layer may already have buffered frames.
 
-    @property
-    def peer_certificate(self) -> bytes:
-        """The certificate, in DER, whose private key the peer used in the TLS handshake."""
-        return self._socket.getpeercert(binary_form=True) or b""
-
     def read(self) -> None:
         """Read available data and deliver complete frames."""
         if self.is_closed or self._pauses:
@@ -339,8 +331,7 @@ class Connection:
             self._endpoint.metrics.malformed += 1
             self.close(str(error), error)
         except OSError as error:
-            failure = self._rejection_error() if isinstance(error, ssl.SSLError) else None
-            self.close(f"reading failed ({type(error).__name__})", failure)
+            self.close(f"reading failed ({type(error).__name__})")
         if self._bytes_read > before:
             self.last_received_s = self._endpoint.now()
             self._endpoint.metrics.octets_received += self._bytes_read - before
@@ -351,7 +342,7 @@ class Connection:
         while self._bytes_read < bytes_read_max:
             count = self._socket.recv_into(self._reader.buffer())
             if count == 0:
-                self.close("the peer closed the connection", self._rejection_error())
+                self.close("the peer closed the connection")
                 return
             self._bytes_read += count
             for frame in self._reader.advance(count):
@@ -362,19 +353,6 @@ class Connection:
             if count < _TLS_RECORD_LENGTH and not self._socket.pending():
                 return
         self._loop.call_soon(self.read)  # A selector does not see data buffered by TLS.
-
-    def _rejection_error(self) -> HandshakeFailed | None:
-        """Explain a closed connection. Closing before the hello means a rejection.
-
-        With TLS 1.3 the dialling side learns only here that its certificate was not accepted.
-        """
-        if self.is_attached:
-            return None
-        return HandshakeFailed(
-            f"{self.identity.node} refused this process; check that its deployment.toml "
-            "lists this node, and that this node's certificate is valid and from the "
-            "same authority"
-        )
 
     def _handle_frame(self, frame: wire.Frame) -> None:
         endpoint, link = self._endpoint, self.link
@@ -396,7 +374,7 @@ class Connection:
                 message = endpoint.codec.decode(frame.body)
                 link.delivered += 1
                 receipt = (link.peer_instance_id, link.delivered)
-                endpoint.deliver(self.identity.node, message, receipt)
+                endpoint.deliver(self.node, message, receipt)
             elif frame.sequence <= link.delivered:
                 endpoint.metrics.repeats_dropped += 1
             else:

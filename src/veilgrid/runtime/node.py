@@ -1,6 +1,6 @@
 """One process of a deployment: its links, state machine, journal and audit log [runtime 7].
 
-    node = NodeProcess(me, codec=..., credentials=..., build=..., on_decide=print, journal=journal)
+    node = NodeProcess(me, codec=..., credentials=..., signer=..., build=..., on_decide=print)
     node.listen(host, port)
     node.update_peers(peers)
     await node.wait_connected(60)
@@ -17,7 +17,7 @@ import logging
 import math
 import signal
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence, Set
 from typing import Any, Final
 
 from veilgrid.errors import InvariantError, TransportError, invariant
@@ -28,6 +28,7 @@ from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import Driver
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import LinkLimits, Metrics, RunIdentity
+from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.transport import Endpoint, Peer
 from veilgrid.signature import SupportsSigning
 
@@ -48,12 +49,12 @@ class NodeProcess:
 
     Parameters
     ----------
-    me
-        Its name, as in its certificate.
+    me, signer
+        Its name and its signing key, as its peers list them.
     codec
         Encodes and decodes the messages of its protocol.
     credentials
-        Its key and certificate.
+        Its TLS key and certificate, which it needs only to listen.
     build
         Creates the state machine. It is called once the peers are connected.
     on_decide
@@ -62,9 +63,9 @@ class NodeProcess:
         The open journal (write-ahead log), which :meth:`close` closes.
     audit
         Its audit log; closed by :meth:`close`. If a line cannot be written the process ends.
-    limits, guest_roles, run, signer
-        The resource limits, the roles that may connect without being listed as peers, the identity
-        of the protocol run, and the signing key; see :class:`~veilgrid.runtime.transport.Endpoint`.
+    limits, channel, run
+        The resource limits, the name of its channel and the identity of the protocol run; see
+        :class:`~veilgrid.runtime.transport.Endpoint`.
     compute_threads
         See :class:`~veilgrid.runtime.driver.Driver`.
     """
@@ -75,15 +76,15 @@ class NodeProcess:
         *,
         codec: Codec,
         credentials: Credentials,
+        signer: SupportsSigning,
         build: MachineFactory,
         on_decide: Callable[[Any], None],
         journal: Journal | None = None,
         audit: AuditLog | None = None,
         limits: LinkLimits | None = None,
-        guest_roles: frozenset[str] = frozenset(),
+        channel: str = "",
         compute_threads: int = 1,
         run: RunIdentity | None = None,
-        signer: SupportsSigning | None = None,
     ) -> None:
         self.me = me
         self._build = build
@@ -99,21 +100,24 @@ class NodeProcess:
         self._early: list[tuple[NodeId, Any, tuple[bytes, int]]] = []
         self._endpoint = Endpoint(
             me,
-            credentials,
+            signer,
             codec,
             self._deliver,
             limits=limits,
-            guest_roles=guest_roles,
+            channel=channel,
             audit=self._write_audit,
             run=run,
-            signer=signer,
         )
 
     # -- before the start ------------------------------------------------------------------------
 
     def listen(self, host: str = "127.0.0.1", port: int = 0) -> int:
         """Accept connections and return the port."""
-        return self._endpoint.listen(host, port)
+        return self._endpoint.listen(self._credentials, host, port)
+
+    def share(self, listener: Listener) -> int:
+        """Accept connections on a port that other channels use too, and return the port."""
+        return self._endpoint.share(listener)
 
     def update_peers(self, peers: Iterable[Peer]) -> None:
         """Apply a new list of peers."""
@@ -127,6 +131,11 @@ class NodeProcess:
     def missing(self) -> list[NodeId]:
         """Peers that are not connected now."""
         return self._endpoint.missing()
+
+    @property
+    def connected(self) -> Set[NodeId]:
+        """A live view of the peers that are connected."""
+        return self._endpoint.connected
 
     @property
     def failures(self) -> dict[NodeId, TransportError | None]:
@@ -209,8 +218,8 @@ class NodeProcess:
         self._require_driver().stop()
 
     def rotate(self) -> None:
-        """Reload keys and certificates from their files."""
-        self._endpoint.rotate(self._credentials)
+        """Reconnect, so that all links use the present TLS key and certificate."""
+        self._endpoint.reconnect()
 
     async def close(self) -> None:
         """Close links, journal and audit log."""

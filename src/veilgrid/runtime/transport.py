@@ -1,12 +1,10 @@
-"""Mutual TLS 1.3 over TCP between the processes of a deployment [runtime 4].
+"""Authenticated TLS 1.3 links between the processes of a deployment [runtime 4].
 
 An :class:`Endpoint` holds one :class:`Link` for each peer. A link outlives its connections: frames
 are numbered, kept until the peer has acknowledged them and sent again after a reconnect, so that
 within one session (until either process restarts) each frame is delivered exactly once and in
 order. The process with the smaller NodeId dials, unless the other one has no address. The
-*directory* is the list of expected peers, and *guests* are peers that are admitted by the role in
-their certificate alone. The *hello* is the first frame on a connection. It names the sender's
-*run*, that is one execution of a protocol, such as the planning of one day.
+*directory* is the list of expected peers with their signing keys, and nobody else is admitted.
 
 Sockets are driven directly from the event loop's readiness callbacks: asyncio's own TLS transport
 takes 50% more processor time per byte [runtime 9].
@@ -15,12 +13,12 @@ takes 50% more processor time per byte [runtime 9].
 import asyncio
 import contextlib
 import logging
+import math
 import random
 import secrets
-import socket
 import ssl
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
@@ -30,15 +28,14 @@ from veilgrid.errors import (
     FrameTooLarge,
     HandshakeFailed,
     RunMismatch,
-    SetupError,
     TransportError,
     Unreachable,
     invariant,
 )
 from veilgrid.machine import NodeId
-from veilgrid.pki import Credentials, Identity, identity_of, public_key_of
+from veilgrid.pki import Credentials
 from veilgrid.runtime import codec as wire
-from veilgrid.runtime.handshake import AcceptLimiter, open_socket, tls_handshake
+from veilgrid.runtime.handshake import authenticate_server, open_socket
 from veilgrid.runtime.link import (
     Connection,
     Deliver,
@@ -49,11 +46,11 @@ from veilgrid.runtime.link import (
     Receipt,
     RunIdentity,
 )
-from veilgrid.signature import SupportsSigning, verify
+from veilgrid.runtime.listener import Listener
+from veilgrid.signature import SupportsSigning
 
 _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
-_KEY_PROOF_DOMAIN: Final = "runtime/1/tls-key"
 CLOCK_DIFFERENCE_S: Final = 10.0
 """The smallest offset of a peer's clock that is reported as a problem."""
 
@@ -64,20 +61,17 @@ class Peer:
 
     Attributes
     ----------
-    role
-        The role that its certificate must state.
     port
         None for a process that only dials.
-    verify_key : 32 bytes, or empty
-        If given, its certificate must name this Ed25519 key, and the peer must have signed its TLS
-        key with it. The certificate authority alone therefore cannot impersonate the peer.
+    verify_key : 32 bytes
+        The public Ed25519 key with which it must sign the handshake.
     """
 
     node: NodeId
     role: str
     host: str = "127.0.0.1"
     port: int | None = None
-    verify_key: bytes = b""
+    verify_key: bytes
 
 
 @dataclass(slots=True)
@@ -101,43 +95,39 @@ def _no_audit(_kind: str, /, **_fields: str | int | float | bool) -> None:
 
 
 class Endpoint:
-    """All links of one process.
+    """The links of one process on one channel.
 
     Parameters
     ----------
-    me
-        Must equal the NodeId in this process's certificate.
+    me, signer
+        The name and the signing key under which the peers list this process.
     codec
         The protocol's messages. Any other message closes the connection.
     deliver
         Called as ``deliver(peer, message, receipt)`` for each message, in order. The frame is
         acknowledged only after :meth:`acknowledge` of the receipt, so a message that was not fully
         processed is sent again.
-    guest_roles
-        Roles admitted without being in the directory; they must dial.
+    channel
+        The name by which callers select this endpoint on a shared port.
     audit
         Called for each connection, rejection and disconnection;
         for example :meth:`veilgrid.runtime.audit_log.AuditLog.write`.
     run
         The run that this process takes part in. Peers in another run are rejected.
-    signer
-        This process's signing key. It is required if the peers' directories list a key for this
-        process.
     """
 
     def __init__(
         self,
         me: NodeId,
-        credentials: Credentials,
+        signer: SupportsSigning,
         codec: wire.Codec,
         deliver: Deliver,
         *,
         peers: Iterable[Peer] = (),
         limits: LinkLimits | None = None,
-        guest_roles: frozenset[str] = frozenset(),
+        channel: str = "",
         audit: AuditWriter | None = None,
         run: RunIdentity | None = None,
-        signer: SupportsSigning | None = None,
     ) -> None:
         self.me = me
         self._signer = signer
@@ -154,98 +144,72 @@ class Endpoint:
         self._last_heartbeat_s = self.now()
         self.port: int | None = None
         self._instance_id = secrets.token_bytes(16)
-        self._guest_roles = guest_roles
-        self._guests: list[NodeId] = []
+        self._channel = channel
+        self._connected: set[NodeId] = set()
         self._peers: dict[NodeId, Peer] = {}
         self._links: dict[NodeId, Link] = {}
         self._diallers: dict[NodeId, _Dialler] = {}
         self._connections: set[Connection] = set()
-        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
-        self._accept_limiter = AcceptLimiter(self.limits.accept_per_s, self.limits.accept_burst)
-        self._listener: socket.socket | None = None
+        self._listener: Listener | None = None
+        self._owns_listener = False
         self._dirty: set[Link] = set()
         self._changed = asyncio.Event()
         self._is_closing = False
-        self._server_context = credentials.server_context()
-        self._client_context = credentials.client_context()
-        self._key_proof = self._prove_key(credentials)
         self._heartbeat_timer = self.loop.call_later(self.limits.heartbeat_s, self._heartbeat)
         self.update_peers(peers)
 
     # -- set up ----------------------------------------------------------------------------------
 
-    def listen(self, host: str = "127.0.0.1", port: int = 0) -> int:
-        """Accept connections; port 0 lets the operating system choose. Return the port."""
-        invariant(self._listener is None, "an endpoint listens once")
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        listener = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((host, port))
-            listener.listen(128)
-        except OSError as error:
-            listener.close()
-            raise SetupError(
-                f"cannot listen on {host} port {port} ({error.strerror}); choose a free port"
-            ) from None
-        listener.setblocking(False)
-        self._listener = listener
-        self.port = int(listener.getsockname()[1])
-        for node in [node for node in self._diallers if not self._dials(self._peers[node])]:
-            self._diallers.pop(node).task.cancel()  # If both dialled, they would displace links.
-        self._start_accepting()
-        return self.port
+    def listen(self, credentials: Credentials, host: str = "127.0.0.1", port: int = 0) -> int:
+        """Accept connections on a port of its own; 0 lets the system choose. Return the port."""
+        listener = Listener(self.me, credentials, self._signer, host, port, self.limits)
+        self._owns_listener = True
+        return self.share(listener)
 
-    def _start_accepting(self) -> None:
-        """Start accepting once peers are expected. Until then, they wait in the backlog."""
-        if self._listener is not None and (self._peers or self._guest_roles):
-            self.loop.add_reader(self._listener.fileno(), self._accept)
+    def share(self, listener: Listener) -> int:
+        """Accept this channel's connections from a listener, and return its port."""
+        invariant(self._listener is None, "an endpoint listens once")
+        self._listener, self.port = listener, listener.port
+        self.update_peers(list(self._peers.values()))
+        return listener.port
 
     def update_peers(self, peers: Iterable[Peer]) -> None:
         """Apply a new directory: connect to new and moved peers, and drop removed ones.
 
-        A peer whose signing key or role has changed counts as removed and added again.
+        A peer whose signing key has changed counts as removed and added again.
         """
         directory = {peer.node: peer for peer in peers if peer.node != self.me}
-        for node, old in self._peers.items():
+        previous, self._peers = self._peers, directory
+        for node, old in previous.items():
             new = directory.get(node)
-            if new is not None and (new.verify_key, new.role) == (old.verify_key, old.role):
-                continue
-            if (dialler := self._diallers.pop(node, None)) is not None:
-                dialler.task.cancel()
-            link = self._links.pop(node)
-            if link.connection is not None:
-                link.connection.close("no longer in the membership directory")
+            is_removed = new is None or new.verify_key != old.verify_key
+            if node in self._diallers and (new is None or is_removed or not self._dials(new)):
+                self._diallers.pop(node).task.cancel()
+            if is_removed:
+                self._links.pop(node)
+                self._connected.discard(node)
+                for connection in [each for each in self._connections if each.node == node]:
+                    connection.close("no longer in the membership directory")
         for node, peer in directory.items():
-            self._peers[node] = peer
             self._links.setdefault(node, Link())
-            if not self._dials(peer):
-                continue
             if node in self._diallers:
                 self._diallers[node].wake.set()
-            else:
+            elif self._dials(peer):
                 self._diallers[node] = _Dialler(self.loop.create_task(self._dial(node)))
-        self._peers = directory
-        self._start_accepting()
+        if self._listener is not None and directory:
+            self._listener.open_channel(self._channel, self)
 
     def _dials(self, peer: Peer) -> bool:
-        if peer.port is None:
-            return False
-        return self._listener is None or self.me < peer.node
+        return peer.port is not None and math.isfinite(self._dial_delay_s(peer.node))
 
-    def rotate(self, credentials: Credentials) -> None:
-        """Use new keys from now on; every link reconnects, and loses and repeats nothing."""
-        server, client = credentials.server_context(), credentials.client_context()
-        self._key_proof = self._prove_key(credentials)
-        self._server_context, self._client_context = server, client
+    def _dial_delay_s(self, node: NodeId) -> float:
+        """Return how long to wait for a peer's call; two calls at once displace each other."""
+        return 0.0 if self._listener is None or self.me < node else self.limits.dial_back_s
+
+    def reconnect(self) -> None:
+        """Replace every connection, as after a change of keys; nothing is lost or repeated."""
         for connection in list(self._connections):
             connection.close("keys are rotated")
-
-    def _prove_key(self, credentials: Credentials) -> bytes:
-        """Sign this process's TLS public key, which binds its connections to its signing key."""
-        if self._signer is None:
-            return b""
-        return self._signer.sign(_KEY_PROOF_DOMAIN, credentials.public_key())
 
     async def wait_connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
         """Wait until all peers of the directory are connected, or only those in ``among``.
@@ -277,6 +241,11 @@ class Endpoint:
     def missing(self) -> list[NodeId]:
         """Return the peers of the directory that are not connected now."""
         return [node for node in self._peers if self._links[node].connection is None]
+
+    @property
+    def connected(self) -> Set[NodeId]:
+        """A live view of the peers that are connected."""
+        return self._connected
 
     @property
     def peer_count(self) -> int:
@@ -382,10 +351,11 @@ class Endpoint:
         self._is_closing = True
         self._heartbeat_timer.cancel()
         if self._listener is not None:
-            self.loop.remove_reader(self._listener.fileno())
-            self._listener.close()
-            self._listener = None
-        tasks = [dialler.task for dialler in self._diallers.values()] + list(self._handshakes)
+            self._listener.close_channel(self._channel, self)
+            if self._owns_listener:
+                await self._listener.close()
+            await asyncio.sleep(0)  # Sockets that were already passed on are closed by adopt.
+        tasks = [dialler.task for dialler in self._diallers.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -396,90 +366,48 @@ class Endpoint:
 
     # -- connections -----------------------------------------------------------------------------
 
-    def _accept(self) -> None:
-        invariant(self._listener is not None, "only a listener accepts")
-        for _ in range(64):
-            try:
-                sock, address = self._listener.accept()  # type: ignore[union-attr]
-            except OSError:
-                return
-            if (
-                not self._accept_limiter.admits(address[0], self.now())
-                or len(self._handshakes) >= self.limits.handshakes_max
-            ):
-                self.metrics.refused += 1
-                sock.close()
-                continue
-            task = self.loop.create_task(self._admit_incoming(sock))
-            self._handshakes[task] = sock
-            task.add_done_callback(self._end_handshake)
+    def verify_key_of(self, node: NodeId) -> bytes:
+        """Return a peer's public signing key, or nothing for a stranger; any thread may ask."""
+        peer = self._peers.get(node)
+        return b"" if peer is None else peer.verify_key
 
-    def _end_handshake(self, task: "asyncio.Task[None]") -> None:
-        """Close the plain socket, which is still open only if the task was cancelled early."""
-        self._handshakes.pop(task).close()
+    def adopt(self, sock: ssl.SSLSocket, node: NodeId, verify_key: bytes) -> None:
+        """Take over a connection whose peer has proved that it holds ``verify_key``."""
+        if self._is_closing or verify_key != self.verify_key_of(node):
+            sock.close()
+        else:
+            self._connect(sock, node)
 
-    async def _admit_incoming(self, sock: socket.socket) -> None:
-        try:
-            timeout_s = self.limits.handshake_timeout_s
-            key_proof = self._key_proof
-            secured = await tls_handshake(sock, self._server_context, timeout_s, is_server=True)
-            try:
-                identity = identity_of(secured.getpeercert())
-                self._admit(identity)
-            except HandshakeFailed:
-                secured.close()
-                raise
-        except HandshakeFailed as error:
-            self.metrics.handshakes_failed += 1
-            self._audit("refused", reason=str(error))
-            _log.warning("connection refused: %s", error)
+    def on_refused(self, node: NodeId, error: HandshakeFailed) -> None:
+        """Record that a caller was refused; ``node`` is the name that it claimed, if any."""
+        if self._is_closing:
             return
-        except Unreachable as error:
-            _log.info("an incoming connection was closed: %s", error)
-            return
-        self._connect(secured, identity, key_proof)
-
-    def _admit(self, identity: Identity) -> None:
-        """Raise :class:`HandshakeFailed` unless the certificate's holder may connect."""
-        node, peer = identity.node, self._peers.get(identity.node)
-        if peer is None:
-            if identity.role not in self._guest_roles or node == self.me:
-                raise HandshakeFailed(f"{node} is not in the directory")
-            if node not in self._links:
-                self._make_room_for(node)
-                self._guests.append(node)
-                self._links[node] = Link()
-            return
-        if identity.role != peer.role:
-            raise HandshakeFailed(f"{node} has role {identity.role}, expected {peer.role}")
-        if peer.verify_key and identity.verify_key != peer.verify_key:
-            raise HandshakeFailed(f"{node} has another signature key than the directory lists")
-
-    def _make_room_for(self, node: NodeId) -> None:
-        if len(self._guests) < self.limits.guests_max:
-            return
-        for guest in self._guests:
-            if self._links[guest].connection is None:
-                self._guests.remove(guest)
-                del self._links[guest]
-                return
-        raise HandshakeFailed(
-            f"no room for {node}: {len(self._guests)} guests are already connected"
-        )
+        self.metrics.handshakes_failed += 1
+        self._audit("refused", reason=str(error))
+        link = self._links.get(node)
+        if link and link.connection is None and not isinstance(link.failure, RunMismatch):
+            link.failure = error
 
     async def _dial(self, node: NodeId) -> None:
         """Keep the link to ``node`` connected, with exponential backoff after failures."""
         pause = self.limits.backoff_min_s
         while not self._is_closing:
-            dialler, link, peer = self._diallers[node], self._links[node], self._peers[node]
+            dialler, link = self._diallers[node], self._links[node]
             dialler.wake.clear()
+            if link.connection is not None:  # The peer has called.
+                await dialler.wake.wait()
+                continue
+            if delay_s := self._dial_delay_s(node):
+                await asyncio.sleep(delay_s * _jitter.uniform(1.0, 1.5))
+                if node in self._connected:
+                    continue
             connection = None
             try:
-                connection = await self._connect_to(peer)
+                connection = await self._connect_to(self._peers[node])
             except TransportError as error:
                 if isinstance(error, HandshakeFailed):
                     self.metrics.handshakes_failed += 1
-                if not isinstance(link.failure, RunMismatch):
+                if not isinstance(link.failure, RunMismatch) and node not in self._connected:
                     link.failure = error  # A run mismatch remains the reported reason.
                 _log.info("cannot reach %s: %s", node, error)
             if connection is not None:
@@ -495,51 +423,33 @@ class Endpoint:
     async def _connect_to(self, peer: Peer) -> Connection:
         timeout_s = self.limits.handshake_timeout_s
         sock = await open_socket(peer.node, peer.host, peer.port, timeout_s)
-        key_proof = self._key_proof
-        secured = await tls_handshake(sock, self._client_context, timeout_s, is_server=False)
-        try:
-            identity = identity_of(secured.getpeercert())
-            if identity.node != peer.node:
-                raise HandshakeFailed(f"{identity.node} answers where {peer.node} was expected")
-            self._admit(identity)
-        except HandshakeFailed:
-            secured.close()
-            raise
-        return self._connect(secured, identity, key_proof)
+        secured = await authenticate_server(
+            sock,
+            self.me,
+            self._signer,
+            self._channel,
+            peer=peer.node,
+            verify_key=peer.verify_key,
+            timeout_s=timeout_s,
+        )
+        return self._connect(secured, peer.node)
 
-    def _connect(self, sock: ssl.SSLSocket, identity: Identity, key_proof: bytes) -> Connection:
-        """Send the hello; ``key_proof`` is of the handshake's key, which may have been rotated."""
+    def _connect(self, sock: ssl.SSLSocket, node: NodeId) -> Connection:
+        """Send the hello on an authenticated connection."""
         self.metrics.connections += 1
-        connection = Connection(self, sock, identity)
+        connection = Connection(self, sock, node)
         self._connections.add(connection)
-        link = self._links[identity.node]
+        link = self._links[node]
         hello = Hello(
-            self._instance_id,
-            link.peer_instance_id,
-            link.delivered,
-            self._run,
-            self.clock(),
-            key_proof,
+            self._instance_id, link.peer_instance_id, link.delivered, self._run, self.clock()
         )
         connection.post(wire.HELLO, msgspec.msgpack.encode(hello))
         return connection
 
     def attach(self, connection: Connection, hello: Hello) -> None:
         """Attach a connection to the link of its peer, whose hello has arrived."""
-        node = connection.identity.node
-        link = self._links.get(node)
-        if link is None:
-            connection.close("no longer in the membership directory")
-            return
-        if not self._has_proved_key(connection, hello):
-            reason = (
-                f"a process with a certificate for {node} did not prove that it holds the "
-                "signing key of that node; it is an impostor, or it runs an older version"
-            )
-            self._audit("refused", reason=reason)
-            _log.warning("connection refused: %s", reason)
-            connection.close(reason, HandshakeFailed(reason))
-            return
+        node = connection.node
+        link = self._links[node]
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
         if (problem := self._describe_run_mismatch(node, hello.run)) is not None:
             if abs(ahead_s) >= CLOCK_DIFFERENCE_S:  # This may be why it is in another run.
@@ -553,6 +463,7 @@ class Endpoint:
         link.clock_ahead_s = ahead_s
         previous = link.connection
         link.connection = None
+        self._connected.discard(node)
         if previous is not None:
             previous.link = None
             previous.close("replaced by a newer connection")
@@ -560,17 +471,10 @@ class Endpoint:
         link.failure = None
         link.connection, connection.link = connection, link
         connection.is_attached = True
-        self._audit("connected", peer=node, role=connection.identity.role)
+        self._connected.add(node)
+        self._audit("connected", peer=node, role=self._peers[node].role)
         self._changed.set()
         connection.write()
-
-    def _has_proved_key(self, connection: Connection, hello: Hello) -> bool:
-        """Check that the signing key in the directory has signed this connection's TLS key."""
-        peer = self._peers.get(connection.identity.node)
-        if peer is None or not peer.verify_key:
-            return True
-        tls_key = public_key_of(connection.peer_certificate)
-        return verify(peer.verify_key, _KEY_PROOF_DOMAIN, tls_key, hello.key_proof)
 
     def _describe_run_mismatch(self, node: NodeId, peer_run: RunIdentity) -> str | None:
         """Return how a peer's run differs from that of this process; None if it does not."""
@@ -585,7 +489,7 @@ class Endpoint:
         self, connection: Connection, reason: str, failure: TransportError | None
     ) -> None:
         """Handle a closed connection."""
-        node = connection.identity.node
+        node = connection.node
         self._audit("disconnected", peer=node, reason=reason)
         _log.info("connection to %s closed: %s", node, reason)
         self._connections.discard(connection)
@@ -598,6 +502,7 @@ class Endpoint:
                     self.metrics.handshakes_failed += 1
             if link.connection is connection:
                 link.connection = None
+                self._connected.discard(node)
         if (dialler := self._diallers.get(node)) is not None:
             dialler.wake.set()
 

@@ -75,7 +75,7 @@ def node(
     if health:
         return _health(settings.file.status, as_json)
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
-    try_renewal(settings)
+    try_renewal(settings, time.time())
     if settings.deployment.scheme == COMMITTEE:
         return _run_committee(settings, wait_s, out, should_exit=once or as_json or rehearse > 0)
     if rehearse and not settings.deployment.gate_closure_time:

@@ -24,10 +24,12 @@ from veilgrid.runtime.audit_log import AuditLog
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import RunIdentity
+from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import NodeProcess, freeze_garbage_collector, log_audit_failure
 from veilgrid.runtime.transport import CLOCK_DIFFERENCE_S
 from veilgrid.sealed.attestation import AdmissionGate
 
+_CHANNEL: Final = "planning"
 _POLL_S: Final = 0.1
 _MONITOR_INTERVAL_S: Final = 0.5
 _SAME_DAY_CHECK_S: Final = 3.0
@@ -116,7 +118,9 @@ class ServeOptions:
     status_registry
         The status that monitoring reads.
     is_stopped
-        Returns whether a stop signal has arrived while the run was being prepared.
+        Returns whether the run must stop. It is polled, because only the main thread gets signals.
+    listener
+        The port that the process has open already; with None the run opens it.
     """
 
     wait_s: float
@@ -129,6 +133,7 @@ class ServeOptions:
     grace_s: float = math.inf
     excluded: frozenset[str] = frozenset()
     is_stopped: Callable[[], bool] = bool
+    listener: Listener | None = None
 
 
 @dataclass(slots=True)
@@ -193,6 +198,7 @@ async def serve(
         on_decide=on_outcome,
         journal=journal,
         audit=AuditLog(settings.audit_path, log_audit_failure),
+        channel=_CHANNEL,
         run=_run_identity(settings, protocol.day),
     )
     options.status_registry.metrics = node_process.metrics
@@ -343,7 +349,9 @@ async def _connect(
     peers = tuple(
         peer for peer in settings.peers(protocol.peer_roles) if peer.node not in options.excluded
     )
-    if settings.me.port is not None:
+    if options.listener is not None:
+        node_process.share(options.listener)
+    elif settings.me.port is not None:
         port = node_process.listen(settings.listen_host, settings.me.port)
         options.log(f"{settings.node} listens on {settings.listen_host} port {port}", False)
     node_process.update_peers(peers)
@@ -438,7 +446,6 @@ class PeerMonitor:
         self._warn_at_s: dict[str, float] = {}
         self._reported_clocks: set[str] = set()
         self._rejected: set[str] = set()
-        self._expires_s = options.status_registry.status.certificate_expires_s
 
     async def run(self) -> None:
         """Check the peers twice a second until cancelled."""
@@ -447,6 +454,8 @@ class PeerMonitor:
         while True:
             before = loop.time()
             await asyncio.sleep(_MONITOR_INTERVAL_S)
+            if self._options.is_stopped():
+                self._progress.stopped.set()
             if loop.time() - before > 2 * _MONITOR_INTERVAL_S + 1:
                 continue  # This process was busy itself, so it could not receive heartbeats.
             self._check()
@@ -460,9 +469,6 @@ class PeerMonitor:
                 self._reported_clocks.add(node)
                 where = "ahead of" if ahead > 0 else "behind"
                 log(f"the clock of {node} is {abs(ahead):.0f} s {where} this host's", True)
-        if status_registry.status.certificate_expires_s != self._expires_s:
-            self._expires_s = status_registry.status.certificate_expires_s
-            self._node_process.rotate()
         self._check_evidence()
         if self._progress.is_ended:
             status_registry.update(missing={})

@@ -108,7 +108,7 @@ def _check_all_files(files: Sequence[Path]) -> None:
     for path in files:
         try:
             settings = read_settings(path)
-            try_renewal(settings)
+            try_renewal(settings, time.time())
             check_files(settings, time.time())
         except SetupError as error:
             problems.append(str(error))
