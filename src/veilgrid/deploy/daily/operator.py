@@ -37,7 +37,6 @@ from veilgrid.deploy.daily.store import (
     save_record,
 )
 from veilgrid.deploy.gate_closure import RUN_ID, PlanningRun, preceding_day_ahead_run
-from veilgrid.deploy.maintenance import reissue_certificate
 from veilgrid.deploy.members.invitations import SENDER_PREFIX, load_issued
 from veilgrid.deploy.members.membership import admit_invited, former_member_keys, remove_member
 from veilgrid.deploy.next_day import PUBLIC_SCENARIO_FOLDER
@@ -93,8 +92,6 @@ class DailyInputsService:
         return sign_message(response, settings.me.node, settings.signer())
 
     def _handle(self, settings: Settings, sender: ProcessEntry, request: Request) -> Response:
-        if request.kind == "renew":
-            return Response(certificate=reissue_certificate(settings, sender, request.certificate))
         if request.kind == "leave":
             remove_member(settings.deployment_path.parent, sender.node)
             _log.info("%s leaves the community with the next planning run", sender.node)

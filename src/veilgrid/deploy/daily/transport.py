@@ -12,7 +12,6 @@ import socketserver
 import threading
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.daily.messages import Request, Response, sign_message, verify_message
@@ -20,7 +19,7 @@ from veilgrid.deploy.http_client import connection_problem
 from veilgrid.deploy.members.invitations import SENDER_PREFIX, MemberInvitation
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, Unreachable, VeilgridError
-from veilgrid.pki import anonymous_client_context, identity_of
+from veilgrid.pki import anonymous_client_context
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
@@ -43,7 +42,7 @@ def call_operator(settings: Settings, request: Request) -> Response:
     message = sign_message(request, settings.me.node, settings.signer())
     address = operator.host, settings.deployment.daily_inputs_port
     keys = {operator.node: operator.verify_key}
-    return _exchange(address, settings.credentials.authority, keys, message)
+    return _exchange(address, keys, message)
 
 
 def call_with_invitation(invitation: MemberInvitation, request: Request) -> Response:
@@ -55,21 +54,17 @@ def call_with_invitation(invitation: MemberInvitation, request: Request) -> Resp
     sender, signer = SENDER_PREFIX + invitation.name, Signer(Secret(invitation.seed))
     address = invitation.host, invitation.port
     keys = {invitation.operator: invitation.operator_key.hex()}
-    return _exchange(address, None, keys, sign_message(request, sender, signer))
+    return _exchange(address, keys, sign_message(request, sender, signer))
 
 
-def _exchange(
-    address: tuple[str, int], ca_path: Path | None, operator_key: dict[str, str], message: bytes
-) -> Response:
+def _exchange(address: tuple[str, int], operator_key: dict[str, str], message: bytes) -> Response:
     where = f"the operator at {address[0]}:{address[1]}"
     try:
-        context = anonymous_client_context(ca_path.read_text(encoding="ascii") if ca_path else None)
+        context = anonymous_client_context(None)
         with (
             socket.create_connection(address, _TIMEOUT_S) as tcp_socket,
             context.wrap_socket(tcp_socket) as connection,
         ):
-            if ca_path and identity_of(connection.getpeercert()).node not in operator_key:
-                raise Unreachable(f"{where} has the certificate of another process")
             _send(connection, message)
             data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_TIMEOUT_S)
         return verify_message(data, Response, operator_key)[1]
