@@ -64,6 +64,41 @@ class RowsOutsideHorizon(Finding):
     __slots__ = ()
 
 
+class ClockChange(Finding):
+    """A warning that a day keeps its number of intervals although the clocks change."""
+
+    __slots__ = ()
+
+
+class CarriedEnergy(Finding):
+    """A warning that devices begin with other stored energy than their table states."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SupersededTable(Finding):
+    """A warning that a file is not read, because the file ``table`` holds the same table."""
+
+    table: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class IgnoredColumn(Finding):
+    """A warning that the values in a column of a table are not used."""
+
+    column: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MissingValue(Finding):
+    """An error that a device lacks a value; ``line`` is None if the whole column is absent."""
+
+    column: str = ""
+    kind: str = ""
+    line: int | None = None
+
+
 class VeilgridError(Exception):
     """The base class of all errors that a caller of veilgrid may want to catch."""
 

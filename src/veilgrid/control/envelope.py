@@ -16,6 +16,7 @@ narrowed by a Student-t quantile of their root mean square. The *risk* is the ac
 intervals with a violated limit.
 """
 
+import math
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
@@ -171,7 +172,9 @@ def absence_margins(limits: Limits, power: Floats) -> Margins:
     """Return the margins, (bus, 1), for an unknown import or export of ``power`` at each bus."""
     rating = np.zeros(len(power))
     rating[limits.rated] = (limits.tree.subtree @ power)[limits.rated]
-    margins = Margins((limits.shared_resistance @ power)[:, np.newaxis], rating[:, np.newaxis])
+    # Every process derives these margins, and a BLAS product would depend on its processor.
+    voltage = np.array([math.fsum(row) for row in limits.shared_resistance * power])
+    margins = Margins(voltage[:, np.newaxis], rating[:, np.newaxis])
     return _cap(limits, margins, ABSENCE_FRACTION_MAX)
 
 

@@ -198,7 +198,9 @@ class Penalties:
         largest_range = float(ranges.max(initial=0.0)) or 1.0
         power_ranges = np.maximum(ranges, 0.05 * largest_range)
         median_range = float(np.median(power_ranges)) if len(power_ranges) else 1.0
-        active = penalty * price / (power_ranges ** (1.0 - uniformity) * median_range**uniformity)
+        # NumPy computes an array's power of 0.5 as a square root, equally on every processor.
+        common_range = np.full_like(power_ranges, median_range) ** uniformity
+        active = penalty * price / (power_ranges ** (1.0 - uniformity) * common_range)
         return cls(active=active, reactive=np.zeros_like(active) if limits.are_absent else active)
 
     def without_site(self, index: int) -> "Penalties":

@@ -44,9 +44,10 @@ from veilgrid.deploy.report_tables import (
     read_states,
 )
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import DATA_SNAPSHOTS, PLANS
 from veilgrid.deploy.telemetry import apply_reports
-from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, atomic_folder, write_file
+from veilgrid.errors import CarriedEnergy, Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import with_initial_energy
@@ -61,7 +62,7 @@ _PLANS_FOLDER, _SNAPSHOTS_FOLDER, _MEASURED_FILE = "plans", "data", "measured.js
 NO_PLAN_FILE: Final = ".no-joint-plan"
 """Marks the snapshot of a run in which no joint plan met all limits."""
 _INPUTS_DIGEST_FILE: Final = ".inputs"
-_FORECAST_ERRORS_FILE: Final = ".forecast-errors"
+FORECAST_ERRORS_FILE: Final = ".forecast-errors"
 _WARNINGS_FILE: Final = ".warnings"
 _DAY_MINUTES: Final = 1440
 _STATE_AGE_MAX_S: Final = 3600.0
@@ -114,7 +115,7 @@ def snapshot_at_gate_closure(
                 (staging_folder / _MEASURED_FILE).write_text(json.dumps(measured), encoding="utf-8")
                 if errors:
                     samples = {bus: values.tolist() for bus, values in errors.items()}
-                    (staging_folder / _FORECAST_ERRORS_FILE).write_text(
+                    (staging_folder / FORECAST_ERRORS_FILE).write_text(
                         json.dumps(samples), encoding="utf-8"
                     )
                 if warnings and has_private_data:
@@ -182,7 +183,7 @@ def read_day(
 def _unused_state_warnings(scenario: Scenario, states: dict[str, DeviceState]) -> list[Finding]:
     """Return the reasons for which rows of ``energy.csv`` do not apply to the scenario."""
     applied = apply_reports(replace(scenario, remarks=()), Reports(states=states))
-    return [warning for warning in applied.remarks if warning.where != "stored energy"]
+    return [warning for warning in applied.remarks if not isinstance(warning, CarriedEnergy)]
 
 
 def _files_in(folder: Path) -> dict[str, bytes]:
@@ -191,14 +192,8 @@ def _files_in(folder: Path) -> dict[str, bytes]:
 
 def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
     """Store the plan of a run, because the next day starts from its final stored energy."""
-    if settings.planning_run is None or settings.me.role != "site":
-        return
-
-    folder = settings.state_folder / _PLANS_FOLDER
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_file(
-        folder / f"{settings.planning_run.run_id}.json", json.dumps(sites), mode=PRIVATE_FILE
-    )
+    if settings.planning_run is not None and settings.me.role == "site":
+        settings.state.save(PLANS, sites, settings.planning_run.run_id)
 
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
@@ -210,8 +205,9 @@ def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
 
 def mark_infeasible(settings: Settings) -> None:
     """Record that a run has found no joint plan, so that live control does not wait for one."""
-    if settings.snapshot_folder is not None and settings.me.role == "site":
-        write_file(settings.snapshot_folder / NO_PLAN_FILE, b"", mode=PRIVATE_FILE)
+    planning_run = settings.planning_run
+    if planning_run and settings.snapshot_folder is not None and settings.me.role == "site":
+        settings.state.save(DATA_SNAPSHOTS, b"", f"{planning_run.run_id}/{NO_PLAN_FILE}")
 
 
 def controlled_days(settings: Settings) -> dict[str, tuple[Path, Path]]:
@@ -223,16 +219,13 @@ def controlled_days(settings: Settings) -> dict[str, tuple[Path, Path]]:
 
 def last_plan(settings: Settings, day: str, before: PlanningRun) -> list[dict[str, Any]]:
     """Return a day's latest plan that was made before a run; empty if there is none."""
-    paths = sorted(
-        (
-            path
-            for path in (settings.state_folder / _PLANS_FOLDER).glob(f"{day}*.json")
-            if path.stem < before.run_id or day < before.day
-        ),
-        key=lambda path: path.stem,
-    )
-    sites: list[dict[str, Any]] = json.loads(paths[-1].read_bytes()) if paths else []
-    return sites
+    run_ids = [
+        run_id
+        for run_id in settings.state.keys(PLANS)
+        if run_id.startswith(day) and (run_id < before.run_id or day < before.day)
+    ]
+    sites = settings.state.load(PLANS, list[dict[str, Any]], run_ids[-1]) if run_ids else None
+    return sites or []
 
 
 def _carried_energy(settings: Settings, planning_run: PlanningRun) -> dict[str, float]:
@@ -387,7 +380,7 @@ def reports_folder(settings: Settings) -> Path:
 
 def read_forecast_errors(folder: Path) -> dict[str, Floats]:
     """Return the error samples of the buses that were planned with a forecast, from a snapshot."""
-    path = folder / _FORECAST_ERRORS_FILE
+    path = folder / FORECAST_ERRORS_FILE
     samples = json.loads(path.read_bytes()) if path.exists() else {}
     return {bus: np.array(values) for bus, values in samples.items()}
 

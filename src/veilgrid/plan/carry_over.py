@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, chain
 from typing import TYPE_CHECKING
 
-from veilgrid.errors import Finding
+from veilgrid.errors import CarriedEnergy, Finding
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site import Site
 from veilgrid.scenario.scenario import Scenario
@@ -200,5 +200,5 @@ def with_initial_energy(
         subject = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
         problem = f"{subject} with the {carried_kwh:,.4g} kWh that {source}, not with the "
         problem += f"{file_kwh:,.4g} kWh of the files"
-        warnings.append(Finding("stored energy", problem, advice))
+        warnings.append(CarriedEnergy("stored energy", problem, advice))
     return replace(scenario, devices=tuple(devices), remarks=(*scenario.remarks, *warnings))

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from veilgrid.errors import SupersededTable
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import Sheet
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
@@ -111,11 +112,9 @@ def match_files(
             if file not in tables:
                 tables[file] = candidate
             elif tables[file].name == file:
-                diagnostics.add_warning(
-                    candidate.name,
-                    f"is not read, because {file} is used",
-                    f"to use it, delete {file}",
-                )
+                problem = f"is not read, because {file} is used"
+                advice = f"to use it, delete {file}"
+                diagnostics.warnings.append(SupersededTable(candidate.name, problem, advice, file))
             else:
                 problem = f"holds the same table as {tables[file].name}"
                 diagnostics.add_error(candidate.name, problem, "keep one of the two")

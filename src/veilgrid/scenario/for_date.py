@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import date, datetime
 from typing import Final
 
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import ClockChange, InputError
 from veilgrid.scenario.discovery import match_files, refers_to_table
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
@@ -46,7 +46,7 @@ def move_to_date(typical: Scenario, day: str, zone: str, files: Mapping[str, byt
     if end.utcoffset() == start.utcoffset():
         return moved
     problem = f"clocks change, and the plan keeps its {horizon.interval_count} intervals"
-    warning = Finding(day, f"{problem}: it ends at {end:%H:%M}")
+    warning = ClockChange(day, f"{problem}: it ends at {end:%H:%M}")
     return replace(moved, remarks=(*moved.remarks, warning))
 
 

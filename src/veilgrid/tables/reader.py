@@ -18,6 +18,7 @@ from itertools import chain
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.errors import IgnoredColumn
 from veilgrid.tables._columns import Column, HeaderMatcher, TableSchema
 from veilgrid.tables._normalise import InvalidCell, NumericColumn, normalise_numbers
 from veilgrid.tables._numerals import parse_numeral
@@ -440,7 +441,8 @@ def check_unknown_columns(table: Table, known: Sequence[str], diagnostics: Diagn
         elif suggestion:
             diagnostics.add_error(location, "is unknown", suggestion)
         else:
-            diagnostics.add_warning(location, "is ignored: the format has no such column")
+            problem = "is ignored: the format has no such column"
+            diagnostics.warnings.append(IgnoredColumn(location, problem, column=name))
 
 
 def parse_number(text: str) -> tuple[float, str]:

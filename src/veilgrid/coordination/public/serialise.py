@@ -6,6 +6,7 @@ the smallest denominator of relative optimality gaps.
 """
 
 import io
+import zipfile
 from collections.abc import Mapping
 from dataclasses import asdict, fields
 from typing import Any
@@ -57,8 +58,15 @@ _SITE_FORECAST_ARRAYS = ("load_p", "load_q", "uncontrolled")
 
 
 def _pack_arrays(arrays: Mapping[str, Any]) -> bytes:
+    """Return an ``.npz`` archive; unlike that of ``np.savez``, it is the same on every platform."""
     out = io.BytesIO()
-    np.savez(out, **arrays)
+    with zipfile.ZipFile(out, "w") as archive:
+        for name, values in arrays.items():
+            entry, content = zipfile.ZipInfo(f"{name}.npy"), io.BytesIO()
+            entry.create_system = 3
+            array = np.asarray(values, order="C")
+            np.save(content, array.astype("<i8") if array.dtype.kind == "i" else array)
+            archive.writestr(entry, content.getvalue())
     return out.getvalue()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.errors import InputError
+from veilgrid.errors import ClockChange, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Integers
 from veilgrid.scenario.for_date import move_to_date, table_names_in
@@ -107,9 +107,7 @@ def scenario_on(
             return move_to_horizon(with_tables(move_to_horizon(typical, standard_day)), horizon)
         except InputError:
             raise error from None
-    warnings = tuple(
-        warning for warning in dated.remarks if "clocks change, and" not in str(warning)
-    )
+    warnings = tuple(warning for warning in dated.remarks if not isinstance(warning, ClockChange))
     return replace(dated, remarks=warnings)
 
 

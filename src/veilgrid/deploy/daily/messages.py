@@ -52,6 +52,30 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...]
 
 
+class Reading(msgspec.Struct, frozen=True, kw_only=True):
+    """The values that a source gives for one day.
+
+    Attributes
+    ----------
+    values : (interval,), currency/MWh or MW
+        None marks a gap, and inf an interval without a limit. It is empty if the source failed.
+    problem, notes
+        The reason for the gaps, and other warnings. Every member sees them.
+    wait_s
+        The pause for which the source has asked.
+    """
+
+    values: tuple[float | None, ...] = ()
+    problem: str = ""
+    notes: tuple[str, ...] = ()
+    wait_s: float = 0.0
+
+    @property
+    def is_complete(self) -> bool:
+        """True if every interval has a value."""
+        return bool(self.values) and None not in self.values
+
+
 class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True):
     """The public structure of one site's problem.
 
@@ -78,17 +102,23 @@ class Declaration(msgspec.Struct, frozen=True):
 class DailyInputs(msgspec.Struct, frozen=True, kw_only=True):
     """The inputs and public parameters of a run, and the reason for each excluded site process.
 
-    ``is_reused`` is true if this process could not reach the operator and has moved the inputs of
-    an earlier day to this one. Each process sets it for itself, whatever the operator sends.
+    Attributes
+    ----------
+    is_reused
+        The parties did not close the gate in time, so this process has made the inputs for itself
+        from the last prices and members that it knew.
+    no_joint_plan
+        The reason why each site plans alone; empty if the sites plan together.
     """
 
     inputs: OperatorInputs
     encoded_parameters: bytes = msgspec.field(name="register")
     excluded: dict[str, str] = msgspec.field(name="left_out")
     is_reused: bool = False
+    no_joint_plan: str = ""
 
     def digest(self) -> str:
-        """Return the hash of what the operator has published, in hexadecimal."""
+        """Return the hash of what all processes of a run must share, in hexadecimal."""
         published = {
             "inputs": self.inputs,
             "register": self.encoded_parameters,

@@ -1,6 +1,7 @@
 """The file ``inputs.toml``, which names the sources of each day's prices and network limit."""
 
 import json
+import math
 import re
 import ssl
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ import numpy as np
 
 from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
+from veilgrid.deploy.daily.messages import Reading
 from veilgrid.deploy.daily.openadr import Ven, event_rates
 from veilgrid.deploy.daily.price_feeds import (
     Feed,
@@ -31,6 +33,9 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
 Quantity = Literal["buy", "sell", "limit"]
+QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
+OPERATOR_SOURCE: Final = "operator"
+"""Stands in the charter for a source that only the operator can read."""
 _URL_SCHEMES: Final = ("http://", "https://")
 _TABLE_SUFFIXES: Final = (".csv", ".xlsx")
 _OPENADR_PAYLOAD_TYPES: Final = {
@@ -38,6 +43,10 @@ _OPENADR_PAYLOAD_TYPES: Final = {
     "sell": ("EXPORT_PRICE",),
     "limit": ("IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"),
 }
+_PUBLIC_HOSTS: Final = (
+    *("api.awattar.at", "api.awattar.de", "api.energy-charts.info"),
+    *("api.octopus.energy", "api.energidataservice.dk"),
+)
 _NORD_POOL_ACTION: Final = "/api/services/nordpool/get_prices_for_date?return_response"
 _NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0(\d+)")
 """The custom Nord Pool integration ends a sensor's name with its VAT, such as 025 for 0.25."""
@@ -75,6 +84,9 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         ``source`` is then the base URL of Home Assistant.
     auction
         The sequence number of ENTSO-E's day-ahead auction.
+    public
+        Whether every party can read the source, and every member may see its URL. By default this
+        holds only for well-known services that need no login, since a URL may contain a secret.
     """
 
     source: str = ""
@@ -94,6 +106,16 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     nordpool_entry: str = ""
     area: str = ""
     auction: int = 1
+    public: bool | None = None
+
+    @property
+    def is_public(self) -> bool:
+        """True if the parties read the source themselves; otherwise only the operator does."""
+        needs_files = self.token_file or self.authority or self.client_secret_file
+        if needs_files or not self.source.startswith(_URL_SCHEMES):
+            return False
+        host = self.source.split("/")[2]
+        return host in _PUBLIC_HOSTS if self.public is None else self.public
 
 
 class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,6 +159,16 @@ def read_inputs_file(path: Path) -> InputsFile:
         raise ConfigError([Finding(str(path), f"cannot be read ({error})")]) from None
 
 
+def without_secrets(config: InputsFile) -> InputsFile:
+    """Return the sources as the charter lists them: those of the operator without any address."""
+    private = {
+        name: Source(source=OPERATOR_SOURCE, factor=source.factor, public=False)
+        for name in QUANTITIES
+        if (source := getattr(config, name)).source and not source.is_public
+    }
+    return msgspec.structs.replace(config, **private)
+
+
 def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
     """Return a warning if the factor of the purchase price equals the VAT that bills add."""
     if vat_percent <= 0.0 or abs(config.buy.factor - 1.0 - vat_percent / 100.0) > 1e-6:
@@ -165,6 +197,23 @@ def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list
                 f"is removed; confirm this with factor = {net.factor:.6f} in inputs.toml"
             )
     return config, warnings
+
+
+def take_reading(
+    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+) -> Reading:
+    """Read a source as :func:`read_source` does, and return a failure as a part of the result."""
+    notes: list[str] = []
+    try:
+        values = np.round(read_source(source, quantity, folder, typical, horizon, notes.append), 9)
+    except ValueError as error:
+        wait_s = error.wait_s if isinstance(error, SourceBusy) else 0.0
+        return Reading(problem=str(error), wait_s=wait_s)
+    return Reading(
+        values=tuple(None if math.isnan(value) else value for value in values.tolist()),
+        problem="the source does not cover them" if np.isnan(values).any() else "",
+        notes=tuple(notes),
+    )
 
 
 def read_source(

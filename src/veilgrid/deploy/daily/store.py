@@ -45,6 +45,7 @@ class _StoredDailyInputs(msgspec.Struct, frozen=True):
     register: bytes
     left_out: dict[str, str]
     is_reused: bool | None = None
+    no_joint_plan: str = ""
 
     def migrate(self) -> DailyInputs:
         is_reused = self.is_reused
@@ -56,6 +57,7 @@ class _StoredDailyInputs(msgspec.Struct, frozen=True):
             encoded_parameters=self.register,
             excluded=self.left_out,
             is_reused=is_reused,
+            no_joint_plan=self.no_joint_plan,
         )
 
 

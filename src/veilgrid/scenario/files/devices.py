@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.errors import Finding
+from veilgrid.errors import Finding, MissingValue
 from veilgrid.grid.devices import DEVICE_KINDS, Battery, Device, ElectricVehicleCharger, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
@@ -169,10 +169,9 @@ def read_device_rows(draft: PartialScenario) -> None:
             draft.devices.append((row, values))
         first_line.setdefault(name, row.line)
     for column, kind in missing_columns.items():
-        diagnostics.add_error(
-            f"{table.file} row {table.header_line}, column {column}",
-            f"is missing, a {kind} needs it",
-        )
+        location = f"{table.file} row {table.header_line}, column {column}"
+        problem = f"is missing, a {kind} needs it"
+        diagnostics.errors.append(MissingValue(location, problem, column=column, kind=kind))
 
 
 def _parse_cell(
@@ -212,7 +211,10 @@ def _device_values(
         text, location = row.cells[column], table.cell_location(row.line, column)
         if not text:
             if not has_default:
-                diagnostics.add_error(location, f"is empty, a {kind} needs it")
+                problem = f"is empty, a {kind} needs it"
+                diagnostics.errors.append(
+                    MissingValue(location, problem, column=column, kind=kind, line=row.line)
+                )
             continue
         if field.type is str:
             original = row.cells.original(column)
