@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.member_data import needing_attention
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, IgnoredColumn, InputError, MissingValue, SupersededTable
 from veilgrid.files import write_file
 from veilgrid.scenario.files.devices import KNOWN_COLUMNS
 from veilgrid.scenario.scenario import Scenario
@@ -44,13 +44,11 @@ def add_device(folder: Path, cells: Mapping[str, str]) -> tuple[Finding, ...]:
         ).remarks
     except InputError as error:
         raise InputError([_as_argument(item, len(lines)) for item in error.findings]) from None
-    if others := [w.where for w in warnings if w.problem.endswith(f"because {_TABLE} is used")]:
+    superseded = [w for w in warnings if isinstance(w, SupersededTable)]
+    if others := [w.where for w in superseded if w.table == _TABLE]:
         advice = f"add the row there by hand, or keep only {_TABLE}"
         raise InputError([Finding(others[0], "also lists devices", advice)])
-    given_columns = tuple(f"column {key}" for key in cells)
-    if ignored := [
-        w for w in warnings if w.where.endswith(given_columns) and "ignored" in w.problem
-    ]:
+    if ignored := [w for w in warnings if isinstance(w, IgnoredColumn) and w.column in cells]:
         raise InputError(ignored)
     write_file(folder / _TABLE, content, mode=(folder / _TABLE).stat().st_mode & 0o777)
     return tuple(needing_attention(warnings))
@@ -69,12 +67,10 @@ def _missing_units(cells: Mapping[str, str]) -> Iterator[Finding]:
 
 def _as_argument(error: Finding, line: int) -> Finding:
     """Turn an error about a value that the new row lacks into one about the command's arguments."""
-    cell = re.fullmatch(rf"{_TABLE} row (\d+), column (\w+)", error.where)
-    problem = re.fullmatch(r"is (empty|missing)(, a \w+ needs it)", error.problem)
-    if not cell or not problem or (problem[1] == "empty" and int(cell[1]) != line):
+    if not isinstance(error, MissingValue) or error.line not in (None, line):
         return error
-    key = _in_kilo(cell[2])
-    return Finding(key, f"is missing{problem[2]}", f"add {key}=VALUE to the command")
+    key = _in_kilo(error.column)
+    return Finding(key, f"is missing, a {error.kind} needs it", f"add {key}=VALUE to the command")
 
 
 def _in_kilo(column: str) -> str:
