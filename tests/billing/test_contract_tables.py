@@ -272,6 +272,16 @@ def test_a_correction_without_a_members_feed_in_needs_confirmation(run):
     assert run(june(), "--confirm-missing")["revision"] == 1
 
 
+def test_a_correction_without_a_members_import_needs_confirmation(run):
+    both = june()
+    both.iloc[40:44, 0] = -0.1
+    run(both)
+    feed_in_only = both.assign(anna=both["anna"].clip(upper=0))
+    with pytest.raises(InputError, match="anna has no import, but has some in the bill in force"):
+        run(feed_in_only)
+    assert run(feed_in_only, "--confirm-missing")["revision"] == 1
+
+
 def test_a_producer_is_recognised_by_the_lack_of_feed_in_or_by_an_earlier_period(run):
     assert column(bill_of(june().assign(school=np.nan)))["school"] == 0
     run(june(), "--to", "2026-06-02")

@@ -172,6 +172,17 @@ def test_a_correction_names_its_original_and_the_change_of_vat(office):
     )
 
 
+def test_a_correction_is_not_settled_with_the_next_tenant(office, without_pdfs):
+    office.close()
+    office.issue()
+    office.close(anna=0)
+    before = office.snapshot()
+    with pytest.raises(InputError, match="names Nora Neu for anna, but the correction of 2025-0"):
+        office.issue(table=TABLE.replace("Anna Müller-Dvořák", "Nora Neu"))
+    assert office.snapshot() == before
+    assert office.issue(table=TABLE).is_new
+
+
 def test_vat_on_credits_is_not_netted_with_vat_on_charges(office):
     plain = bill_of()
     *others, school = plain.terms.members

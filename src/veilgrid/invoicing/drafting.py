@@ -9,7 +9,7 @@ import msgspec
 from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.statements import Address, Bill, Statement
 from veilgrid.billing.terms import BillingTerms
-from veilgrid.errors import Finding, invariant
+from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.invoicing.contacts import Contact
 from veilgrid.invoicing.documents import Invoice, Previous, has_mean_prices, sections
 from veilgrid.invoicing.register import Batch
@@ -45,6 +45,11 @@ def draft_batch(
         All earlier batches of the register, of any period.
     contacts, dates
         The rows of the table of addresses, and the dates of the new documents.
+
+    Raises
+    ------
+    InputError
+        A correction would claim money from, or pay it to, somebody other than its recipient.
     """
     terms = bill.terms
     own = [batch for batch in batches if batch.period == terms.period()]
@@ -66,6 +71,7 @@ def draft_batch(
         number = f"{dates.issued.year}-{count + len(invoices) + 1:05}"
         invoice = _invoice(statement, terms, number, dates, complete, previous)
         if _is_needed(invoice, last):
+            _check_recipient(invoice, last)
             invoices.append(invoice)
     ordered = {payment.invoice for batch in own for payment in batch.payments if payment.file}
     left_out = [
@@ -150,6 +156,18 @@ def _is_needed(invoice: Invoice, last: Invoice | None) -> bool:
     if any(invoice.vat_due()):
         return True
     return last is not None and _legal_details(invoice) != _legal_details(last)
+
+
+def _check_recipient(invoice: Invoice, last: Invoice | None) -> None:
+    """Reject another name on a correction that moves money: it may be that of the next tenant."""
+    name = invoice.recipient.address.name
+    if last and invoice.due_cents and last.recipient.address.name not in (name, last.member):
+        problem = (
+            f"names {name} for {invoice.member}, but the correction of {last.number} concerns "
+            f"{last.recipient.address.name}"
+        )
+        advice = "give a table with that recipient's name, address and bank account"
+        raise InputError([Finding("the table of addresses", problem, advice)])
 
 
 def _legal_details(invoice: Invoice) -> list[object]:

@@ -218,11 +218,13 @@ def warn_of_lost_readings(
 ) -> None:
     """Report members whose readings in the bill in force a correction would estimate or lack."""
     estimated = dict.fromkeys((member.name for member in terms.members), 0)
-    feeding_in = set[str]()
+    feeding_in, drawing = set[str](), set[str]()
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
         own = series.get(connection.name)
         if own is not None and _has_feed_in({connection.name: own}):
             feeding_in.add(terms.members[connection.member].name)
+        if own is None or (own.net_kwh > 0).any() or own.two_way_kwh is not None:
+            drawing.add(terms.members[connection.member].name)
         count = int(is_billed.sum()) if own is None else own.estimated_intervals
         estimated[terms.members[connection.member].name] += count
     for statement in closed.statements:
@@ -234,13 +236,19 @@ def warn_of_lost_readings(
             )
             advice = "give all meter files of the earlier run too, or confirm the estimates"
             diagnostics.add_warning(MISSING_OPTION, problem, advice)
-        elif statement.totals.fed_in and statement.member in estimated.keys() - feeding_in:
-            problem = (
-                f"is not given, and {statement.member} has no feed-in, but has some in the bill in "
-                "force"
-            )
-            advice = "give all meter files of the earlier run too, or confirm that it has none"
-            diagnostics.add_warning(MISSING_OPTION, problem, advice)
+            continue
+        directions = {
+            "feed-in": (statement.totals.fed_in, feeding_in),
+            "import": (statement.totals.drawn and not statement.missing, drawing),
+        }
+        for direction, (was_billed, members) in directions.items():
+            if was_billed and statement.member in estimated.keys() - members:
+                problem = (
+                    f"is not given, and {statement.member} has no {direction}, but has some in the "
+                    "bill in force"
+                )
+                advice = "give all meter files of the earlier run too, or confirm that it has none"
+                diagnostics.add_warning(MISSING_OPTION, problem, advice)
 
 
 def _has_feed_in(series: Mapping[str, MeterSeries]) -> bool:
