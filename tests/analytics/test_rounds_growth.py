@@ -3,7 +3,9 @@
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
-from veilgrid.bench.aggregate import _stage_rows
+import pytest
+
+from veilgrid.bench import aggregate
 from veilgrid.bench.scaling_rounds import (
     BEGIN_MARKER,
     CHART_FILE,
@@ -38,10 +40,13 @@ def test_the_sizes_reach_the_goals() -> None:
     assert largest["capacity"] == largest["refresh"] == 10_000
 
 
-def test_shares_of_a_round_add_up_to_all_of_it() -> None:
-    rows = _stage_rows(100)
-    assert len(rows) == 3
-    assert all(row["ours"] >= 0 for row in rows)
-    whole = rows[-1]["peer"]
-    assert rows[0]["ours"] <= whole * 10
+def test_shares_of_a_round_add_up_to_all_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each stage runs on processes and agrees with cleartext; only its duration is replaced."""
+    seconds, timed = {"keys": 1.0, "check": 3.0, "figure": 7.0}, aggregate.time_aggregate_round
+    monkeypatch.setattr(
+        aggregate, "time_aggregate_round", lambda work: timed(work) | {"ours": seconds[work.until]}
+    )
+    rows = aggregate._stage_rows(100)
+    assert [row["ours"] for row in rows] == [1.0, 2.0, 4.0]
+    assert sum(row["ours"] for row in rows) == rows[-1]["peer"]
     assert {row["unit"] for row in rows} == {"s"}

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from mpyc import finfields, thresha
 
 from veilgrid.errors import InputError
 from veilgrid.mpc.field import binary, jit, prime
@@ -271,8 +270,13 @@ def test_too_large_a_number_is_an_error_and_never_wraps() -> None:
 
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
-def test_mpyc_opens_our_shares_and_we_open_its(n: int, degree: int) -> None:
+def test_mpyc_opens_our_shares_and_we_open_its(
+    n: int, degree: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An independent implementation agrees on what a Shamir share is."""
+    monkeypatch.setattr("sys.argv", ["mpyc", "--no-log"])  # MPyC parses them when it is imported.
+    from mpyc import finfields, thresha
+
     rng = random.Random(n * 10 + degree)
     field = finfields.GF(PRIME)
     secrets = [rng.randrange(-(2**90), 2**90) for _ in range(5)]

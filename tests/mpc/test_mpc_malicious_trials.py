@@ -6,13 +6,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support import mpc_malice
 from tests.support.mpc_malice import (
     SIZES,
     Deviation,
     campaign,
     compare,
     product,
-    right_answer,
     trial,
 )
 from veilgrid.mpc.engine import Engine
@@ -31,20 +31,17 @@ def test_no_wrong_output_is_accepted() -> None:
 
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
-def test_honest_trials_end_right(n: int, degree: int) -> None:
+def test_honest_trials_end_right(n: int, degree: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The trials would prove nothing if every run aborted."""
 
     class Honest(Deviation):
-        def said(self, sender: int, receiver: int, number: int, outgoing: Round) -> Any:
-            self.round = -1
-            return super().said(sender, receiver, number, outgoing)
+        def __init__(self, rng: random.Random, n: int, degree: int, round_max: int) -> None:
+            super().__init__(rng, n, degree, round_max)
+            self.corrupt = set()
 
-    rng = random.Random(1)
-    honest = Honest(rng, n, degree, 5)
-    assert honest.corrupt
-    outcomes = {trial(seed, n, degree, product, 10_000) for seed in range(4)}
-    assert "WRONG" not in outcomes
-    assert right_answer(compare, [-1, 2]) == [1, 0]
+    monkeypatch.setattr(mpc_malice, "Deviation", Honest)
+    for function in (product, compare):
+        assert {trial(seed, n, degree, function, 5) for seed in range(4)} == {"right"}
 
 
 def view(secret: int, leak: str, run: int) -> UInt64Array:
