@@ -1,4 +1,4 @@
-# The two commands of the README, and what developers need besides; `make help` lists them.
+# `make demo` and `make test` are the README's two commands. `make help` lists all targets.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -23,7 +23,7 @@ $(INSTALLED): pyproject.toml
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing veilgrid into $(VENV) (about a minute the first time)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -e .
-	@$(BIN)/python -m compileall -q src  # Where Python may write no bytecode, each start took a second more.
+	@$(BIN)/python -m compileall -q src  # Saves a second per start where Python cannot write bytecode.
 	@touch $@
 
 $(READY): $(INSTALLED)
@@ -53,7 +53,7 @@ check: $(READY)  ## check formatting, lint, types and import rules
 fast: $(READY)  ## run all tests except those that take more than ten seconds
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile -m "not slow"
 
-sim: $(READY)  ## long simulations with Byzantine participants; SEEDS=850 for the ledger, TRIALS=10000 for MPC
+sim: $(READY)  ## run long simulations with Byzantine participants; SEEDS=850 for the ledger, TRIALS=10000 for MPC
 	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS)
 	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS)
 	$(BIN)/python -m tests.support.mpc_naming --trials $(TRIALS)
@@ -64,10 +64,10 @@ sim: $(READY)  ## long simulations with Byzantine participants; SEEDS=850 for th
 
 SEALED_DAYS ?= 200
 FIRST ?= 0
-fuzz-sealed: $(READY)  ## SEALED_DAYS=200 sealed days from seed FIRST=0 on: any weather, losses, a corrupt party, a lying site
+fuzz-sealed: $(READY)  ## plan SEALED_DAYS=200 sealed days from seed FIRST=0, with network faults, a corrupt party and a lying site
 	$(BIN)/python -m tests.support.sealed_fuzz --seeds $(SEALED_DAYS) --first $(FIRST) $(if $(MODE),--mode $(MODE))
 
-every-day: $(READY)  ## all bundled days, or FOLDERS, sealed on different processors, also with tight limits
+every-day: $(READY)  ## plan all bundled days, or FOLDERS, under MPC with several BLAS kernels and with tight limits
 	$(BIN)/python -m tests.support.sealed_every_day $(FOLDERS)
 
 misreport: $(READY)  ## measure what a site gains by its best bid; TIGHT=FOLDER:BUS adds a day with tripled impedances
@@ -80,7 +80,7 @@ outage: $(READY)  ## plan OUTAGE_DAY under masked as processes, and kill a valid
 	VEILGRID_DAY=$(OUTAGE_DAY) $(BIN)/python -m pytest -q -s tests/e2e/test_up.py -k paper
 
 ROW ?= 3
-days: $(READY)  ## ROW days in a row by three organisations, with outages, a wrong clock and a full disk (root)
+days: $(READY)  ## plan ROW=3 days on three hosts, with outages, a wrong clock and a full disk (needs root)
 	VEILGRID_DAYS=$(ROW) $(BIN)/python -m pytest -q -s tests/e2e/test_three_organisations.py -k days
 
 service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 days on an accelerated clock (needs mosquitto)
@@ -89,10 +89,10 @@ service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 
 home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the connector on it (root, uv, Python 3.14)
 	$(BIN)/python -m tests.support.real_home_assistant out/home-assistant $(if $(HA_PYTHON),--python $(HA_PYTHON))
 
-committee: $(READY)  ## five organisations and 2,000 sources for ten minutes, a party killed (root); or as LOAD says
+committee: $(READY)  ## load-test a committee of five with 2,000 sources and kill a party; LOAD sets other options (needs root)
 	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)
 
-cluster: $(READY)  ## 200 feeders of 7 days, alone and on two Dask workers of which one is killed
+cluster: $(READY)  ## plan 7 days of 200 feeders locally and on two Dask workers, and kill one worker
 	$(BIN)/python -m tests.support.feeders_on_cluster
 
 client: $(INSTALLED)  ## pack `veilgrid send` for gateways into out/veilgrid-send.pyz
@@ -100,7 +100,7 @@ client: $(INSTALLED)  ## pack `veilgrid send` for gateways into out/veilgrid-sen
 
 LATENCY_DAY ?= simbench-rural-2016-01-18
 DELAY_BY ?= namespaces
-latency: $(READY)  ## LATENCY_DAY sealed with its processes 0.5 and 20 ms apart, in five minutes (root, or DELAY_BY=relays)
+latency: $(READY)  ## time LATENCY_DAY under MPC with round trips of 0.5 and 20 ms (needs root, or DELAY_BY=relays)
 	$(BIN)/veilgrid bench sealed --scenario $(LATENCY_DAY) --peers central --delay-ms 0.5,20 --delay-by $(DELAY_BY)
 
 nightly: check  ## run every test with new random examples, then simulations with new seeds
@@ -109,7 +109,7 @@ nightly: check  ## run every test with new random examples, then simulations wit
 	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS) --first-seed $$(date +%Y%m%d)0000
 	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS) --first-seed $$(date +%Y%m%d)0000
 
-bench: $(READY)  ## timings beside a central solver and MPyC, and of the ledger
+bench: $(READY)  ## compare run times with a central solver and MPyC, and time the ledger
 	$(BIN)/veilgrid bench dispatch
 	$(BIN)/veilgrid bench mpc
 	$(BIN)/veilgrid bench ledger
@@ -117,20 +117,24 @@ bench: $(READY)  ## timings beside a central solver and MPyC, and of the ledger
 docs: $(READY)  ## documentation, examples and house rules only
 	$(BIN)/python -m pytest -q tests/test_docs.py tests/test_house.py tests/test_examples.py
 
-cometbft: $(READY)  ## get CometBFT through the Go proxy into .venv, for `bench ledger` and its tests (needs Go)
+cometbft: $(READY)  ## build CometBFT into .venv, for `bench ledger` and its tests (needs Go)
 	GOBIN=$(CURDIR)/$(BIN) CGO_ENABLED=0 go install github.com/cometbft/cometbft/cmd/cometbft@$(COMETBFT)
 
-broker:  ## get the MQTT broker mosquitto from Debian, for the tests of devices (needs root)
+programs:  ## install all Debian packages that tests use (needs root)
+	apt-get update
+	apt-get install --yes --no-install-recommends mosquitto chromium chromium-driver spin iproute2 systemd docker-compose
+
+broker:  ## install the MQTT broker mosquitto from Debian, for the tests of devices (needs root)
 	apt-get install --yes --no-install-recommends mosquitto
 
-spin:  ## get the model checker spin from Debian, for `make model` (needs root)
+spin:  ## install the model checker spin from Debian, for `make model` (needs root)
 	apt-get install --yes --no-install-recommends spin
 
 model: $(READY)  ## check the model of attempts and agreement among four parties, and its broken variants
 	@command -v spin > /dev/null || { echo "spin is not installed; run make spin"; exit 1; }
 	$(BIN)/python -m pytest -q -s tests/sealed/test_sealed_model.py
 
-browser:  ## get the browser Chromium from Debian, for the test of the dashboard (needs root)
+browser:  ## install Chromium from Debian, for the test of the dashboard (needs root)
 	apt-get install --yes --no-install-recommends chromium chromium-driver
 
 scenarios: $(READY)  ## regenerate the bundled SimBench scenarios

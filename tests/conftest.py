@@ -2,11 +2,16 @@
 
 import gc
 import os
+import re
+from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from veilgrid.runtime.gc_tuning import tune
+
+_NEEDS_DATA = re.compile(r"beside the checkout|no licence to ship|/shared\b")
 
 tune()
 # Several files are tested at a time: threads that wait by spinning would starve the others.
@@ -25,6 +30,36 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "same"))
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with the files that take longest, so that none of them is left for the end."""
     items.sort(key=lambda item: item.path.parent.name != "e2e")
+
+
+def _fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
+    """Under ``VEILGRID_STRICT_SKIPS``, fail a test that lacks a program or library.
+
+    A test may still be skipped if it runs only on request, which its reason shows by naming a
+    variable, or if it needs the data that is kept outside the repository and that is absent.
+    """
+    if not (report.skipped and os.environ.get("VEILGRID_STRICT_SKIPS")):
+        return
+    if hasattr(report, "wasxfail"):
+        return
+    reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
+    lacks_data = not (Path(__file__).parents[2] / "shared").is_dir()
+    if not re.search(r"VEILGRID_[A-Z]", reason) and not (lacks_data and _NEEDS_DATA.search(reason)):
+        report.outcome, report.longrepr = "failed", f"unexpected skip. {reason}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    _fail_if_skipped(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _fail_if_skipped(report)
+    return report
 
 
 def pytest_collection_finish() -> None:

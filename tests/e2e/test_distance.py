@@ -66,9 +66,10 @@ def test_a_link_holds_each_message_for_half_a_round_trip(by: str, holds: list[fl
         results = run_processes(specs, import_paths=[MACHINES], wiring=wiring)
     assert results[1].outcomes == [20]
     if "netem" in wiring.description:
-        pytest.skip("the kernel holds the packets here, so the delays cannot be observed")
-    assert len(holds) >= 40
-    assert max(holds) == pytest.approx(0.015, abs=0.005 + 1e-9), "between 10 and 20 ms"
+        assert not holds, "the kernel delays the packets, so no relay may delay them again"
+    else:
+        assert len(holds) >= 40
+        assert max(holds) == pytest.approx(0.015, abs=0.005 + 1e-9), "between 10 and 20 ms"
 
 
 @pytest.mark.parametrize("by", WAYS)
