@@ -213,8 +213,8 @@ class LinkLimits:
     receive_bytes_per_s: float = float(4 << 30)
     receive_frames_per_s: float = 500_000.0
     accept_per_s: float = 50.0
-    accept_burst: int = 200
-    handshakes_max: int = 64
+    accept_burst: int = 1000
+    handshakes_max: int = 512
     handshake_timeout_s: float = 10.0
     heartbeat_s: float = 2.0
     silence_max_s: float = 30.0

@@ -217,6 +217,10 @@ class NodeProcess:
         await self._endpoint.wait_drained(_DRAIN_S)
         self._require_driver().stop()
 
+    def slow_heartbeats(self) -> None:
+        """Send only a few heartbeats within the peers' timeout, because the links are idle."""
+        self._endpoint.heartbeat_s = self._endpoint.limits.silence_max_s / 3
+
     def rotate(self) -> None:
         """Reconnect, so that all links use the present TLS key and certificate."""
         self._endpoint.reconnect()

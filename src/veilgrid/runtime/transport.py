@@ -142,6 +142,7 @@ class Endpoint:
         self.after_reading: Callable[[], None] = lambda: None
         self._audit = audit or _no_audit
         self._last_heartbeat_s = self.now()
+        self.heartbeat_s = self.limits.heartbeat_s
         self.port: int | None = None
         self._instance_id = secrets.token_bytes(16)
         self._channel = channel
@@ -512,11 +513,11 @@ class Endpoint:
         If this process was too busy to read for a while, no peer counts as silent.
         """
         now, limits = self.now(), self.limits
-        was_busy = now - self._last_heartbeat_s > 2 * limits.heartbeat_s
+        was_busy = now - self._last_heartbeat_s > 2 * self.heartbeat_s
         self._last_heartbeat_s = now
         for connection in list(self._connections):
             if now - connection.last_received_s > limits.silence_max_s and not was_busy:
                 connection.close("silent for too long")
             else:
                 connection.send_heartbeat()
-        self._heartbeat_timer = self.loop.call_later(limits.heartbeat_s, self._heartbeat)
+        self._heartbeat_timer = self.loop.call_later(self.heartbeat_s, self._heartbeat)

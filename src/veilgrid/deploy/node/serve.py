@@ -38,6 +38,8 @@ _SILENT_S: Final = 8.0
 """A peer that is silent for this time, four heartbeats, is reported as missing."""
 WAIT_WARNING_S: Final = 30.0
 """Processes reach a run at different moments, so only a longer wait is logged as a warning."""
+_IDLE_AFTER_S: Final = 300.0
+"""This long after a run has ended, no peer is watching for silence any more."""
 _DAY_LENGTH_MAX: Final = 100
 _COMPACTION_INTERVAL_S: Final = 3600.0
 
@@ -446,6 +448,7 @@ class PeerMonitor:
         self._warn_at_s: dict[str, float] = {}
         self._reported_clocks: set[str] = set()
         self._rejected: set[str] = set()
+        self._idle_at_s = math.inf
 
     async def run(self) -> None:
         """Check the peers twice a second until cancelled."""
@@ -472,6 +475,9 @@ class PeerMonitor:
         self._check_evidence()
         if self._progress.is_ended:
             status_registry.update(missing={})
+            self._idle_at_s = min(self._idle_at_s, time.monotonic() + _IDLE_AFTER_S)
+            if time.monotonic() >= self._idle_at_s:
+                self._node_process.slow_heartbeats()
             return
         if time.time() >= self._options.until_s:
             raise RunAborted(

@@ -60,14 +60,16 @@ class Relays(Loopback):
     ----------
     delay_s : >= 0
         The one-way delay.
+    is_large
+        Allows more than about 500 connections, but adds up to a millisecond to each delay.
     """
 
     description = "relays on loopback"
 
-    def __init__(self, delay_s: float) -> None:
+    def __init__(self, delay_s: float, *, is_large: bool = False) -> None:
         self._delay_s = delay_s
         # Other selectors round waits up to a whole millisecond.
-        self._loop = asyncio.SelectorEventLoop(selectors.SelectSelector())
+        self._loop = asyncio.SelectorEventLoop(None if is_large else selectors.SelectSelector())
         self._thread = threading.Thread(target=self._loop.run_forever, name="relays")
         self._ports: dict[int, int] = {}
         self._servers: list[asyncio.Server] = []
@@ -104,7 +106,7 @@ class Relays(Loopback):
                 directions.create_task(self._forward(reader, upstream[1]))
                 directions.create_task(self._forward(upstream[0], writer))
 
-        server = await asyncio.start_server(relay, LOOPBACK_HOST, 0, limit=_CHUNK)
+        server = await asyncio.start_server(relay, LOOPBACK_HOST, 0, limit=_CHUNK, backlog=1024)
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
 
