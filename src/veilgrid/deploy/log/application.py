@@ -1,0 +1,219 @@
+"""The rules of the community's log, as a pure function of state and operation [community-log 2]."""
+
+import hashlib
+from typing import Final
+
+from msgspec.structs import replace
+
+from veilgrid.deploy.log.changes import enact, end_membership, is_day
+from veilgrid.deploy.log.records import (
+    TOPIC_RULES,
+    Approve,
+    Change,
+    ChangeCharter,
+    Close,
+    Entry,
+    Found,
+    Leave,
+    Operation,
+    Propose,
+    Rejection,
+    Report,
+    Submit,
+    Topic,
+    Withdraw,
+    corrupt_max,
+    digest,
+    quorum,
+)
+from veilgrid.deploy.log.view import Decision, LogState, Proposal, TopicState, add_days
+
+PROPOSAL_DAYS: Final = 60
+"""A change that has not been approved within this time is dropped."""
+_PROPOSALS_MAX: Final = 256
+_CHARTER_PROPOSALS_MAX: Final = 4
+_SLOT_LENGTH_MAX: Final = 80
+_TIME_MAX_S: Final = 2**36
+
+
+def apply(state: LogState, sender: str, entry: Entry) -> tuple[LogState, Rejection | None]:
+    """Return the state after an operation of the authenticated process ``sender``.
+
+    Repeating an accepted operation changes nothing, so a sender may submit it again after a crash.
+    """
+    if (process := state.processes().get(sender)) is None:
+        return state, Rejection.NOT_ALLOWED
+    if process.role == "party" and 0 <= entry.time_s < _TIME_MAX_S:
+        state = _advance_time(state, sender, entry.time_s)
+    advanced = replace(state, position=state.position + 1)
+    result = _execute(advanced, sender, process.role, entry.operation)
+    return (state, result) if isinstance(result, Rejection) else (result, None)
+
+
+def _advance_time(state: LogState, party: str, time_s: int) -> LogState:
+    parties = state.parties()
+    clocks = {node: state.clocks.get(node, 0) for node in parties} | {party: time_s}
+    agreed_s = sorted(clocks.values(), reverse=True)[quorum(len(parties)) - 1]
+    advanced = replace(state, clocks=clocks, time_s=max(state.time_s, agreed_s))
+    return _prune(advanced) if state.is_founded and advanced.today != state.today else advanced
+
+
+def _prune(state: LogState) -> LogState:
+    first = {kind: add_days(state.today, -rules.days_back) for kind, rules in TOPIC_RULES.items()}
+    topics = {key: t for key, t in state.topics.items() if t.topic.day >= first[t.topic.kind]}
+    permanent = tuple(f"{kind}/" for kind, rules in TOPIC_RULES.items() if rules.is_permanent)
+    oldest = add_days(state.today, -PROPOSAL_DAYS)
+    return replace(
+        state,
+        topics=topics,
+        decisions={
+            k: d for k, d in state.decisions.items() if k in topics or k.startswith(permanent)
+        },
+        proposals={key: item for key, item in state.proposals.items() if item.day >= oldest},
+    )
+
+
+def _execute(state: LogState, sender: str, role: str, operation: Operation) -> LogState | Rejection:
+    match operation:
+        case Propose() | Approve() | Withdraw() if role not in ("operator", "party"):
+            return Rejection.NOT_ALLOWED
+        case Propose(change):
+            return _propose(state, sender, change)
+        case Approve(key):
+            return _approve(state, sender, key)
+        case Withdraw(key):
+            return _withdraw(state, sender, key)
+        case Leave():
+            return end_membership(state, sender)
+        case Submit() | Close() | Report():
+            return _contribute(state, sender, role, operation)
+    return state if role == "party" else Rejection.NOT_ALLOWED
+
+
+def _propose(state: LogState, sender: str, change: Change) -> LogState | Rejection:
+    if (key := digest(change)) not in state.proposals:
+        if isinstance(result := enact(state, change, ()), Rejection):
+            return result
+        proposals = dict(state.proposals)
+        own = [name for name, item in proposals.items() if item.proposer == sender]
+        if isinstance(change, Found):  # A corrected founding record replaces the sender's last one.
+            proposals = {name: item for name, item in proposals.items() if name not in own}
+        charter_count = sum(isinstance(state.proposals[name].change, ChangeCharter) for name in own)
+        is_charter = isinstance(change, ChangeCharter)
+        if len(own) >= _PROPOSALS_MAX or (is_charter and charter_count >= _CHARTER_PROPOSALS_MAX):
+            return Rejection.TOO_MANY
+        state = replace(
+            state, proposals=proposals | {key: Proposal(change, sender, state.today, ())}
+        )
+    return _approve(state, sender, key)
+
+
+def _approve(state: LogState, sender: str, key: bytes) -> LogState | Rejection:
+    if (proposal := state.proposals.get(key)) is None:
+        return Rejection.UNKNOWN_PROPOSAL
+    proposal = replace(proposal, approvers=tuple(sorted({*proposal.approvers, sender})))
+    count, needed = state.approvals(proposal)
+    if count < needed:
+        return replace(state, proposals=state.proposals | {key: proposal})
+    if isinstance(result := enact(state, proposal.change, proposal.approvers), Rejection):
+        return result
+    # Other charters are now outdated, and a new operator must not inherit its name's approvals.
+    charters = Found | ChangeCharter
+    is_charter = isinstance(proposal.change, charters)
+    operator = state.charters[-1].charter.operator if state.is_founded else None
+    is_new_operator = operator and operator != result.charters[-1].charter.operator
+    pending = {
+        name: item
+        for name, item in state.proposals.items()
+        if name != key
+        and not (is_charter and isinstance(item.change, charters))
+        and not (operator and is_new_operator and operator.node in item.approvers)
+    }
+    return replace(result, proposals=pending)
+
+
+def _withdraw(state: LogState, sender: str, key: bytes) -> LogState | Rejection:
+    if (proposal := state.proposals.get(key)) is None:
+        return Rejection.UNKNOWN_PROPOSAL
+    approvers = tuple(node for node in proposal.approvers if node != sender)
+    proposals = state.proposals | {key: replace(proposal, approvers=approvers)}
+    return replace(state, proposals={k: item for k, item in proposals.items() if item.approvers})
+
+
+def _contribute(
+    state: LogState, sender: str, role: str, operation: Submit | Close | Report
+) -> LogState | Rejection:
+    topic, rules = operation.topic, TOPIC_RULES[operation.topic.kind]
+    if role not in (rules.submitters if isinstance(operation, Submit) else ("party",)):
+        return Rejection.NOT_ALLOWED
+    if rejection := _check_topic(state, sender, topic):
+        return rejection
+    current = state.topic(topic)
+    match operation:
+        case Submit(_, data) | Report(_, data) if len(data) > rules.bytes_max:
+            return Rejection.MALFORMED
+        case Submit(_, payload):
+            return _submit(state, current, sender, payload)
+        case Report(_, value):
+            return _report(state, current, sender, value)
+    return _close(state, current, sender)
+
+
+def _check_topic(state: LogState, sender: str, topic: Topic) -> Rejection | None:
+    if not state.is_founded:
+        return Rejection.NOT_FOUNDED
+    if not is_day(topic.day) or len(topic.slot) > _SLOT_LENGTH_MAX:
+        return Rejection.MALFORMED
+    rules, today = TOPIC_RULES[topic.kind], state.today
+    if not add_days(today, -rules.days_back) <= topic.day <= add_days(today, rules.days_ahead):
+        return Rejection.OUT_OF_RANGE
+    if topic.kind == "run":
+        if topic.slot not in ("", *state.charter_on(topic.day).deployment.replans):
+            return Rejection.OUT_OF_RANGE
+        if sender in state.members and not state.members[sender].includes(topic.day):
+            return Rejection.NOT_ALLOWED
+    prefix = Topic(topic.kind, topic.day).key
+    others = [t for key, t in state.topics.items() if key.startswith(prefix) and key != topic.key]
+    count = sum(
+        sender in t.submissions or sender in t.closers or sender in t.reports for t in others
+    )
+    return Rejection.TOO_MANY if count >= rules.slots_max else None
+
+
+def _submit(
+    state: LogState, topic: TopicState, sender: str, payload: bytes
+) -> LogState | Rejection:
+    if sender in topic.submissions:
+        return state if topic.submissions[sender] == payload else Rejection.REPEATED
+    if topic.is_closed:
+        return Rejection.CLOSED
+    submissions = topic.submissions | {sender: payload}
+    positions = topic.submitted_at | {sender: state.position}
+    return _with_topic(state, replace(topic, submissions=submissions, submitted_at=positions))
+
+
+def _close(state: LogState, topic: TopicState, party: str) -> LogState:
+    if topic.is_closed:
+        return state
+    parties = state.parties()
+    topic = replace(topic, closers=tuple(p for p in parties if p == party or p in topic.closers))
+    if len(topic.closers) >= quorum(len(parties)):
+        topic = replace(topic, closed_at=state.position)
+        if topic.topic.kind == "run":
+            state = replace(state, planned_day=max(state.planned_day, topic.topic.day))
+    return _with_topic(state, topic)
+
+
+def _report(state: LogState, topic: TopicState, party: str, value: bytes) -> LogState:
+    if (key := topic.topic.key) in state.decisions:
+        return state
+    parties, vote = state.parties(), hashlib.sha256(value).digest()
+    reports = topic.reports | {party: vote}
+    if sum(reports.get(node) == vote for node in parties) > corrupt_max(len(parties)):
+        decisions = state.decisions | {key: Decision(value, state.position)}
+        state, reports = replace(state, decisions=decisions), {}
+    return _with_topic(state, replace(topic, reports=reports))
+
+
+def _with_topic(state: LogState, topic: TopicState) -> LogState:
+    return replace(state, topics=state.topics | {topic.topic.key: topic})

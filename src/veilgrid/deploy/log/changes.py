@@ -1,0 +1,229 @@
+"""The validity and the effect of changes to the charter and the members [community-log 2]."""
+
+import math
+import re
+from datetime import date
+from pathlib import PurePosixPath
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.deploy.deployment_file import POWER_LIMIT_KW, ProcessEntry, validate_deployment
+from veilgrid.deploy.log.records import (
+    Change,
+    ChangeCharter,
+    Charter,
+    Found,
+    Join,
+    Move,
+    Rejection,
+    Remove,
+    ReplaceKey,
+    digest,
+    is_run_by_operator,
+)
+from veilgrid.deploy.log.view import Enacted, LogState, Membership, add_days
+from veilgrid.errors import ConfigError
+
+_NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_KEY: Final = re.compile(r"[0-9a-f]{64}")
+_HOST: Final = re.compile(r"[A-Za-z0-9._:-]{1,253}")
+_TEXT_MAX: Final = 200
+_START_DAYS_MAX: Final = 400
+
+
+def enact(state: LogState, change: Change, approvers: tuple[str, ...]) -> LogState | Rejection:
+    """Return the state after a change, or the reason why the change is invalid now."""
+    if isinstance(change, Found):
+        return Rejection.FOUNDED if state.is_founded else _found(state, change, approvers)
+    if not state.is_founded:
+        return Rejection.NOT_FOUNDED
+    match change:
+        case ChangeCharter():
+            return _change_charter(state, change, approvers)
+        case Move():
+            return _move(state, change)
+        case Join():
+            return _join(state, change, approvers, state.next_open_day)
+        case ReplaceKey():
+            return _replace_key(state, change)
+        case Remove(node):
+            return end_membership(state, node)
+
+
+def end_membership(state: LogState, node: str) -> LogState | Rejection:
+    """End a membership with the last day that has been planned."""
+    if (member := state.members.get(node)) is None:
+        return Rejection.UNKNOWN_NODE
+    ended = replace(member, end_day=member.end_day or state.next_open_day)
+    return replace(state, members=state.members | {node: ended})
+
+
+def is_day(text: str) -> bool:
+    """Return whether a text is a date such as 2026-06-01."""
+    try:
+        return date.fromisoformat(text).isoformat() == text
+    except ValueError:
+        return False
+
+
+def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogState | Rejection:
+    charter = change.charter
+    if not _is_well_formed(charter):
+        return Rejection.INVALID_CHARTER
+    named = [(p.node, p.role, p.verify_key) for p in (charter.operator, *charter.parties)]
+    if sorted(named) != sorted(state.founders):
+        return Rejection.PARTY_CHANGE
+    result = replace(state, charters=(Enacted(charter, "", state.position, approvers),))
+    for join in change.members:
+        if isinstance(joined := _join(result, join, approvers, ""), Rejection):
+            return joined
+        result = joined
+    return _checked(replace(result, founded_day=result.today), "")
+
+
+def _change_charter(
+    state: LogState, change: ChangeCharter, approvers: tuple[str, ...]
+) -> LogState | Rejection:
+    latest, charter = state.charters[-1], change.charter
+    if change.base != digest(latest.charter):
+        return Rejection.OUTDATED
+    is_dated = is_day(change.start_day) or not change.start_day
+    if not (_is_well_formed(charter) and is_dated):
+        return Rejection.INVALID_CHARTER
+    if change.start_day > add_days(state.today, _START_DAYS_MAX):
+        return Rejection.INVALID_CHARTER
+    old, new = latest.charter.deployment, charter.deployment
+    if (old.scheme, old.zone) != (new.scheme, new.zone):
+        return Rejection.FIXED_SETTING
+    notice_days = state.charter_on(state.today).deployment.notice_days
+    earliest = max(add_days(state.today, notice_days), state.next_open_day, latest.start_day)
+    start_day = max(change.start_day, earliest)
+    if rejection := _check_successors(state, charter, start_day):
+        return rejection
+    # An address in the new charter replaces an earlier move only if this change has altered it.
+    addresses = {entry.node: (entry.host, entry.port) for entry in old.process}
+    moved = {node for _, move in state.moves if (node := move.node) in addresses}
+    moves = [
+        (state.position, Move(entry.node, entry.host, entry.port))
+        for entry in new.process
+        if entry.node in moved and entry.port and addresses[entry.node] != (entry.host, entry.port)
+    ]
+    enacted = Enacted(charter, start_day, state.position, approvers)
+    changed = replace(state, charters=(*state.charters, enacted), moves=(*state.moves, *moves))
+    return _checked(changed, start_day)
+
+
+def _check_successors(state: LogState, charter: Charter, start_day: str) -> Rejection | None:
+    """Check a charter's processes against those that it succeeds."""
+    latest = state.charters[-1].charter
+    known = {(entry.node, entry.role, entry.verify_key) for entry in latest.deployment.process}
+    names, keys = _names_and_keys(state)
+    for entry in charter.deployment.process:
+        if (entry.node, entry.role, entry.verify_key) in known:
+            continue
+        # The operator's processes may keep their names with new keys. A party may not, because the
+        # old and the new one can both be needed to hand the log over.
+        is_successor = entry.role != "party" and any(
+            (entry.node, entry.role) == (node, role) for node, role, _ in known
+        )
+        if entry.verify_key in keys or (entry.node in names and not is_successor):
+            return Rejection.PARTY_CHANGE if entry.role == "party" else Rejection.NAME_TAKEN
+    before = {entry.node for entry in state.charter_on(add_days(start_day, -1)).parties}
+    after = {entry.node for entry in charter.parties}
+    return Rejection.PARTY_CHANGE if max(len(after - before), len(before - after)) > 1 else None
+
+
+def _move(state: LogState, move: Move) -> LogState | Rejection:
+    charters = [state.charter_on(state.today), state.charters[-1].charter]
+    if move.node not in {entry.node for c in charters for entry in (c.operator, *c.parties)}:
+        return Rejection.UNKNOWN_NODE
+    if not _HOST.fullmatch(move.host):
+        return Rejection.MALFORMED
+    return _checked(replace(state, moves=(*state.moves, (state.position, move))), state.today)
+
+
+def _join(
+    state: LogState, join: Join, approvers: tuple[str, ...], first_day: str
+) -> LogState | Rejection:
+    if not (
+        _NODE.fullmatch(join.node)
+        and not is_run_by_operator(join.node)
+        and _KEY.fullmatch(join.verify_key)
+        and max(len(join.name), len(join.metering_point)) <= _TEXT_MAX
+        and math.isfinite(join.power_kw)
+        and 0 <= join.power_kw <= POWER_LIMIT_KW
+        and 0 < len(join.buses) == len(set(join.buses))
+    ):
+        return Rejection.MALFORMED
+    names, keys = _names_and_keys(state)
+    if join.node in names or join.verify_key in keys:
+        return Rejection.NAME_TAKEN
+    staying = [m.join for m in state.members.values() if not m.end_day or m.end_day > first_day]
+    if join.metering_point and any(join.metering_point == m.metering_point for m in staying):
+        return Rejection.METER_TAKEN
+    taken = {bus for member in staying for bus in member.buses}
+    # A bus that an approved charter adds can be joined from the start of that charter.
+    days = [first_day, *(item.start_day for item in state.upcoming_charters(first_day))]
+    days = [day for day in days if set(join.buses) <= set(state.charter_on(day).buses) - taken]
+    if not days:
+        return Rejection.BUS_TAKEN
+    joined = replace(
+        state, members=state.members | {join.node: Membership(join, days[0], approvers)}
+    )
+    return _checked(joined, first_day) if first_day else joined
+
+
+def _replace_key(state: LogState, change: ReplaceKey) -> LogState | Rejection:
+    if (member := state.members.get(change.node)) is None:
+        return Rejection.UNKNOWN_NODE
+    if not _KEY.fullmatch(change.verify_key):
+        return Rejection.MALFORMED
+    if change.verify_key in _names_and_keys(state)[1]:
+        return Rejection.NAME_TAKEN
+    restored = replace(member, new_keys=(*member.new_keys, (state.position, change.verify_key)))
+    return replace(state, members=state.members | {change.node: restored})
+
+
+def _names_and_keys(state: LogState) -> tuple[set[str], set[str]]:
+    """Return the names and the keys that any process has ever had."""
+    entries: list[ProcessEntry | Join] = [member.join for member in state.members.values()]
+    entries += [entry for item in state.charters for entry in item.charter.deployment.process]
+    keys = {key for member in state.members.values() for _, key in member.new_keys}
+    return {entry.node for entry in entries}, keys | {entry.verify_key for entry in entries}
+
+
+def _is_well_formed(charter: Charter) -> bool:
+    try:
+        deployment = charter.deployment
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return False
+    entries, paths = deployment.process, [PurePosixPath(name) for name in charter.files]
+    organisations = {entry.organisation or entry.node for entry in charter.parties}
+    return (
+        deployment.scheme == "sealed"
+        and bool(deployment.daily_inputs_port)
+        and sum(entry.role == "operator" for entry in entries) == 1
+        and 1 <= deployment.join_approvals <= len(organisations)
+        and all((entry.role == "site") == is_run_by_operator(entry.node) for entry in entries)
+        and len({entry.verify_key for entry in entries}) == len(entries)
+        and len(set(charter.buses)) == len(charter.buses)
+        and all(path.parts and not path.is_absolute() and ".." not in path.parts for path in paths)
+    )
+
+
+def _checked(state: LogState, first_day: str) -> LogState | Rejection:
+    """Return a state if it gives a valid membership file for every day from ``first_day`` on."""
+    starts = [item.start_day for item in state.charters]
+    starts += [member.first_day for member in state.members.values()]
+    for day in sorted({first_day, *(start for start in starts if start > first_day)}):
+        try:
+            deployment = validate_deployment(state.deployment_on(day), "the charter")
+        except ConfigError:
+            return Rejection.INVALID_CHARTER
+        buses = set(state.charter_on(day).buses)
+        sites = [entry for entry in deployment.process if entry.role == "site"]
+        if not all(entry.buses and buses.issuperset(entry.buses) for entry in sites):
+            return Rejection.BUS_TAKEN
+    return state

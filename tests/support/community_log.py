@@ -1,0 +1,84 @@
+"""The community's log without consensus, for tests of the services that read and write it."""
+
+from collections.abc import Callable
+
+from veilgrid.deploy.deployment_file import DeploymentFile
+from veilgrid.deploy.log.application import apply
+from veilgrid.deploy.log.records import (
+    Charter,
+    Entry,
+    Found,
+    Join,
+    Operation,
+    Propose,
+    Rejection,
+    Tick,
+    digest,
+    is_run_by_operator,
+)
+from veilgrid.deploy.log.view import LogState
+
+
+class LocalLog:
+    """The real rules of the log, applied at once. It is founded with a membership file."""
+
+    def __init__(
+        self,
+        deployment: DeploymentFile,
+        clock: Callable[[], float],
+        files: dict[str, bytes] | None = None,
+    ) -> None:
+        self.clock, entries = clock, deployment.process
+        founders = [
+            (p.node, p.role, p.verify_key) for p in entries if p.role in ("operator", "party")
+        ]
+        self.state = LogState(tuple(founders))
+        sites = [entry for entry in entries if entry.role == "site"]
+        charter = Charter.of(deployment, tuple(bus for p in sites for bus in p.buses), files or {})
+        members = [
+            Join(p.node, p.verify_key, p.buses) for p in sites if not is_run_by_operator(p.node)
+        ]
+        self.approve(Found(charter, tuple(members)))
+
+    def execute(self, sender: str, operation: Operation) -> Rejection | None:
+        """Execute an operation, after the parties' clocks if a new day has begun."""
+        now_s = int(self.clock())
+        if self.state.day_at(now_s) > self.state.today:
+            for party in self.state.parties():
+                self.state, _ = apply(self.state, party, Entry(now_s, Tick()))
+        self.state, rejection = apply(self.state, sender, Entry(now_s, operation))
+        return rejection
+
+    def approve(self, change) -> None:
+        """Have as many parties approve a change as it needs."""
+        for party in self.state.parties():
+            rejection = self.execute(party, Propose(change))
+            assert rejection is None, rejection
+            if digest(change) not in self.state.proposals:
+                return
+
+    def port(self, node: str) -> "LocalPort":
+        """Return one process's `Log`."""
+        return LocalPort(self, node)
+
+
+class LocalPort:
+    """A `Log` on a `LocalLog`."""
+
+    def __init__(self, log: LocalLog, node: str) -> None:
+        self._log, self._node, self._results = log, node, {}
+
+    @property
+    def state(self) -> LogState:
+        return self._log.state
+
+    def submit(self, operation: Operation) -> None:
+        key = digest(operation), self._log.clock() // 60
+        if key[1] != self._results.get(key[0], (None, None))[0]:
+            self._results[key[0]] = key[1], self._log.execute(self._node, operation)
+
+    def rejection(self, operation: Operation) -> Rejection | None:
+        return self._results.get(digest(operation), (None, None))[1]
+
+    def sync(self) -> None:
+        """The state is always the latest."""
