@@ -74,6 +74,8 @@ class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
         For a site process: the sites that it runs.
     source_port
         For a committee's coordinator: the port to which meters connect to submit readings.
+    organisation
+        For the operator and the parties: who runs it. Approvals of members count once for each.
     """
 
     node: str
@@ -83,6 +85,7 @@ class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
     port: int | None = None
     buses: tuple[str, ...] = ()
     source_port: int | None = None
+    organisation: str = ""
 
 
 class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,6 +164,10 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     partial_meter_files
         Whether the grid operator's files replace the readings of members with their own process
         even if they lack some of these members. Those can then be probed through the others.
+    join_approvals
+        The number of organisations that must confirm a new member.
+    notice_days
+        The time between the approval of new rules and their start.
     """
 
     format: int
@@ -202,6 +209,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     hosted_members: tuple[str, ...] = ()
     partial_meter_files: bool = False
     changing_sources: bool = False
+    join_approvals: int = 1
+    notice_days: int = 14
     process: tuple[ProcessEntry, ...]
 
 
@@ -307,6 +316,9 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
     if not 0 <= deployment.absent_reserve_kw <= 100_000:
         problem = f"is {deployment.absent_reserve_kw:g}"
         yield Finding(f"{where}, key absent_reserve_kw", problem, "give 0 to 100000")
+    for key, lowest, highest in (("join_approvals", 1, PARTIES_MAX), ("notice_days", 0, 365)):
+        if not lowest <= (value := getattr(deployment, key)) <= highest:
+            yield Finding(f"{where}, key {key}", f"is {value}", f"give {lowest} to {highest}")
     if deployment.risk and not deployment.service_offset:
         yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
     if deployment.service_offset:

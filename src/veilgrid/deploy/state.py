@@ -86,6 +86,11 @@ RUN_DEPLOYMENT: Final = StateKind("bulletins/{}/deployment.toml", _IGNORE, _RUN_
 RUN_PARAMETERS: Final = StateKind("bulletins/{}/register.day", _IGNORE, _RUN_DAYS, "bytes")
 REPLACED_RUN: Final = StateKind("replaced-run", _IGNORE, encoding="bytes")
 LEFT_AT: Final = StateKind("left-at", _IGNORE)
+# The community's log. A party that has forgotten a vote could contradict itself.
+LOG_BASE: Final = StateKind("log/base.msgpack", _FAIL, encoding="msgpack")
+LOG_SEGMENTS: Final = StateKind("log/segments/{}.msgpack", _FAIL, encoding="msgpack")
+LOG_OUTBOX: Final = StateKind("log/outbox/{}.msgpack", _SET_ASIDE, encoding="msgpack")
+LOG_ANSWERS: Final = StateKind("log/answers/{}.json", _IGNORE, _RUN_DAYS)
 # Control.
 METER_HISTORY: Final = StateKind("meters/{}.json", _SET_ASIDE, _HISTORY_DAYS)
 METER_COUNTERS: Final = StateKind("meter-counters.json", _SET_ASIDE)
