@@ -148,6 +148,12 @@ def close_period(
             )
         bill = _as_correction(bill, closed.bill, folder)
         folder /= f"correction-{bill.revision}"
+    write_bill(bill, folder, render(bill))
+    return ClosedBill(bill, folder, is_new=True)
+
+
+def write_bill(bill: Bill, folder: Path, further: Mapping[str, bytes]) -> None:
+    """Create the folder of one revision, with further files by relative path."""
     stored = _BillFile(
         BILL_FORMAT, bill.revision, bill.statements, bill.reconciliation, bill.remarks
     )
@@ -156,8 +162,7 @@ def close_period(
         f"statements/{statement.file_stem}.json": encode_json(statement)
         for statement in bill.statements
     }
-    _write_folder(folder, files | dict(render(bill)))
-    return ClosedBill(bill, folder, is_new=True)
+    _write_folder(folder, files | dict(further))
 
 
 def check_same_terms(terms: BillingTerms, archive: Path) -> None:
@@ -174,13 +179,16 @@ def check_same_terms(terms: BillingTerms, archive: Path) -> None:
     if not folder.exists():
         return
     closed = load_period(folder)
-    if changes := _changed_terms(_agreed_terms(closed.bill.terms), _agreed_terms(terms)):
+    if changes := changed_terms(closed.bill.terms, terms):
         problem = f"was closed on other terms: {'; '.join(changes)}"
         advice = "repeat the earlier options, or add --change-terms to correct the terms as well"
         raise InputError([Finding(str(closed.folder), problem, advice)])
 
 
-def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
+def changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
+    """Return a clause for each agreed term that differs."""
+    old, new = _agreed_terms(old), _agreed_terms(new)
+
     def options(terms: BillingTerms) -> dict[str, str]:
         return {
             "--name": repr(terms.community),

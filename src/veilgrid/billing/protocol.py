@@ -60,7 +60,7 @@ DOMAIN: Final = "billing/1/entry"
 OUT_OF_RANGE: Final = "out of range"
 GROUP_SIZE_MIN: Final = 3
 """A bill needs valid readings of this many members, or of all members if there are fewer."""
-_PAD_LABEL: Final = b"billing totals"
+PAD_LABEL: Final = b"billing totals"
 _READINGS, _TOTALS, _SUBSTATION = "readings", "totals", "substation"
 _SEED_BYTES: Final = 16
 
@@ -142,9 +142,30 @@ def readings_client(terms: BillingTerms, connection: str) -> str:
     return client_name(terms.digest(), _READINGS, connection)
 
 
-def _input_length(terms: BillingTerms) -> int:
-    """Return the length of a connection's input: readings, any shifted Wh, and the estimates."""
+def totals_clients(terms: BillingTerms) -> list[str]:
+    """Return the name of each member's entry."""
+    digest = terms.digest()
+    return [client_name(digest, _TOTALS, member.name) for member in terms.members]
+
+
+def input_size(terms: BillingTerms) -> int:
+    """Return the length of `input_values`."""
     return program.reading_count(terms) + (terms.flexibility_price is not None) + 1
+
+
+def input_limit(terms: BillingTerms) -> int:
+    """Return the largest magnitude of a valid one of `input_values`."""
+    return max(program.reading_limit(terms), terms.horizon.interval_count)
+
+
+def input_values(terms: BillingTerms, series: MeterSeries) -> Integers:
+    """Return the numbers that are submitted for a meter: readings, any shifted Wh, estimates."""
+    parts = [to_micro(series.net_kwh)]
+    if terms.separate_directions:
+        parts.append(np.minimum(*series.directions(is_separate=True)))
+    if terms.flexibility_price is not None:
+        parts.append(np.array([flexibility_wh(terms, series.flexibility_kwh)]))
+    return np.concatenate([*parts, [series.estimated_intervals]])
 
 
 def enrol_clients(
@@ -154,8 +175,10 @@ def enrol_clients(
     digest, size = terms.digest(), terms.horizon.interval_count + 1
     clients = {client_name(digest, _SUBSTATION): EnrolledClient(operator_key, size)}
     for connection in terms.connections():
-        key, count = member_keys[terms.members[connection.member].name], _input_length(terms)
-        clients[client_name(digest, _READINGS, connection.name)] = EnrolledClient(key, count)
+        client = EnrolledClient(
+            member_keys[terms.members[connection.member].name], input_size(terms)
+        )
+        clients[client_name(digest, _READINGS, connection.name)] = client
     for member in terms.members:
         clients[client_name(digest, _TOTALS, member.name)] = EnrolledClient(operator_key, 1)
     return clients
@@ -188,12 +211,7 @@ def submit_readings(
     randomness: Randomness,
 ) -> Submission:
     """Turn a meter's readings into the one message that its member sends to every party."""
-    parts = [to_micro(series.net_kwh)]
-    if terms.separate_directions:
-        parts.append(np.minimum(*series.directions(is_separate=True)))
-    if terms.flexibility_price is not None:
-        parts.append(np.array([flexibility_wh(terms, series.flexibility_kwh)]))
-    values = np.concatenate([*parts, [series.estimated_intervals]])
+    values = input_values(terms, series)
     return _submit(round_, readings_client(terms, connection), values, signer, randomness)[0]
 
 
@@ -233,22 +251,16 @@ def _input_shares(mailbox: Mailbox, client: str) -> UInt64Array:
     return mailbox.add_expanded_seeds(correction, {client: correction.size // 2})
 
 
-def _accept_inputs(
-    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, rejected: dict[str, str]
+def accept_inputs(
+    mpc: Engine, mailbox: Mailbox, limits: Mapping[str, int], rejected: dict[str, str]
 ) -> MpcCoroutine[dict[str, Shares]]:
-    """Return the series that all parties hold and that pass a coarse range proof.
+    """Return the series of ``limits`` that all parties hold and that pass a coarse range proof.
 
     The reason for rejecting any other submission is added to ``rejected``.
     """
-    digest, intervals = terms.digest(), terms.horizon.interval_count
     agreed = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), rejected)
-    limit = max(program.reading_limit(terms), intervals)
-    limits = {client_name(digest, _READINGS, c.name): limit for c in terms.connections()}
-    sizes = dict.fromkeys(limits, _input_length(terms))
-    substation = client_name(digest, _SUBSTATION)
-    limits[substation], sizes[substation] = limit * len(sizes), intervals + 1
     vectors = {
-        name: BoundedVector(_input_shares(mailbox, name), [(sizes[name], 2 * bound)])
+        name: BoundedVector(_input_shares(mailbox, name), [(mailbox.size(name), 2 * bound)])
         for name, bound in limits.items()
         if name in agreed
     }
@@ -260,50 +272,65 @@ def _accept_inputs(
     }
 
 
+def compute_outputs(
+    mpc: Engine, terms: BillingTerms, inputs: Mapping[str, Shares], rejected: Mapping[str, str]
+) -> MpcCoroutine[tuple[program.SharedTotals, list[Shares], list[str]]]:
+    """Return the exact totals, the values of each member's entry, and why it is estimated.
+
+    Each connection is either in ``inputs`` or, with a reason, in ``rejected``.
+    """
+    connections, size = terms.connections(), program.reading_count(terms)
+    readings = {name: values[:size] for name, values in inputs.items()}
+    shared = yield from program.compute_shared_totals(mpc, terms, readings)
+    rejected = {**rejected, **dict.fromkeys(shared.rejected, OUT_OF_RANGE)}
+    valid_members = {c.member for c in connections if c.name not in rejected}
+    scale = program.total_scale(terms)
+    totals = yield from program.add_masking_noise(mpc, concatenate(shared.totals), scale)
+    zeros = [0] * (input_size(terms) - size)
+    counts, reasons = [mpc.constant(zeros)] * len(terms.members), [""] * len(terms.members)
+    for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
+        name, row = connection.name, connection.member
+        estimate = [*zeros[1:], int(is_billed.sum())]
+        counts[row] += estimate if name in rejected else inputs[name][size:]
+        if row not in valid_members:
+            reasons[row] = rejected[name]
+    ends = np.cumsum([0, *map(len, shared.totals)]).tolist()
+    values = [
+        concatenate([totals[ends[row] : ends[row + 1]], count]) for row, count in enumerate(counts)
+    ]
+    return shared, values, reasons
+
+
 def _compute(
     terms: BillingTerms, mailbox: Mailbox, mpc: Engine
 ) -> MpcCoroutine[list[PaddedOutput]]:
     digest, rejected = terms.digest(), dict[str, str]()
     yield from mpc.check_same_public(digest.encode())
-    inputs = yield from _accept_inputs(mpc, terms, mailbox, rejected)
-    substation = client_name(digest, _SUBSTATION)
-    outputs = [*(client_name(digest, _TOTALS, member.name) for member in terms.members), substation]
+    clients = {c.name: client_name(digest, _READINGS, c.name) for c in terms.connections()}
+    substation, limit = client_name(digest, _SUBSTATION), input_limit(terms)
+    limits = dict.fromkeys(clients.values(), limit) | {substation: limit * len(clients)}
+    inputs = yield from accept_inputs(mpc, mailbox, limits, rejected)
+    outputs = [*totals_clients(terms), substation]
     if unusable := [rejected[name] for name in outputs if name in rejected]:
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
-    connections = terms.connections()
-    clients = {c.name: client_name(digest, _READINGS, c.name) for c in connections}
-    size = program.reading_count(terms)
-    readings = {name: inputs[client][:size] for name, client in clients.items() if client in inputs}
-    shared = yield from program.compute_shared_totals(mpc, terms, readings)
-    rejected |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
-    valid_members = {c.member for c in connections if clients[c.name] not in rejected}
-    valid_count = len(valid_members)
-    if valid_count < (needed := min(GROUP_SIZE_MIN, len(terms.members))):
+    shared, entries, reasons = yield from compute_outputs(
+        mpc,
+        terms,
+        {name: inputs[client] for name, client in clients.items() if client in inputs},
+        {name: rejected[client] for name, client in clients.items() if client in rejected},
+    )
+    if (valid_count := reasons.count("")) < (needed := min(GROUP_SIZE_MIN, len(terms.members))):
         raise RunAborted(
             f"{valid_count} members have submitted valid readings; {needed} are needed"
         )
-    scale = program.total_scale(terms)
-    totals = yield from program.add_masking_noise(mpc, concatenate(shared.totals), scale)
-    zeros = [0] * (_input_length(terms) - size)
-    counts, reasons = [mpc.constant(zeros)] * len(terms.members), [""] * len(outputs)
-    for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
-        client, row = clients[connection.name], connection.member
-        estimate = [*zeros[1:], int(is_billed.sum())]
-        counts[row] += estimate if client in rejected else inputs[client][size:]
-        if row not in valid_members:
-            reasons[row] = rejected[client]
-    ends = np.cumsum([0, *map(len, shared.totals)]).tolist()
-    values = [
-        concatenate([totals[ends[row] : ends[row + 1]], count]).data
-        for row, count in enumerate(counts)
-    ]
+    values = [entry.data for entry in entries]
     # Only the sum is computed. The operator chooses the substation's series, so a sum of
     # magnitudes would let it read the members' net demand in an interval of its choice.
     difference = (inputs[substation][:-1] - shared.net).sum()
     has_meter = 1 - (yield from mpc.is_zero(inputs[substation][-1]))
     difference = yield from mpc.multiply(difference, has_meter)
     values.append(concatenate([difference, has_meter]).data)
-    opened = yield from mpc.open_words(add_pads(mpc, mailbox, outputs, values, _PAD_LABEL))
+    opened = yield from mpc.open_words(add_pads(mpc, mailbox, outputs, values, PAD_LABEL))
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
     return [
         PaddedOutput(
@@ -315,7 +342,7 @@ def _compute(
             padded=bytes(bytes_of(part)),
             missing=reason,
         )
-        for client, part, reason in zip(outputs, parts, reasons, strict=True)
+        for client, part, reason in zip(outputs, parts, [*reasons, ""], strict=True)
     ]
 
 
@@ -355,7 +382,7 @@ def open_result(
         )
         for row, entry in enumerate(entries)
     ]
-    difference, has_meter = seeds[last.client].remove_pads(last.padded, _PAD_LABEL)
+    difference, has_meter = seeds[last.client].remove_pads(last.padded, PAD_LABEL)
     table = RateTable(terms)
     totals = PeriodTotals(
         tuple(_unpad(table, row, e, seeds[e.client]) for row, e in enumerate(entries)),
@@ -367,7 +394,7 @@ def open_result(
 
 def _unpad(table: RateTable, member: int, entry: PaddedOutput, seeds: Seeds) -> Totals:
     scale, rates = program.total_scale(table.terms), table.of_member(member)
-    *scaled, count = seeds.remove_pads(entry.padded, _PAD_LABEL)
+    *scaled, count = seeds.remove_pads(entry.padded, PAD_LABEL)
     shifted_wh = 0 if table.terms.flexibility_price is None else scaled.pop()
     values = [(2 * value + scale) // (2 * scale) for value in scaled]
     width = len(BASIC_TOTALS) + len(rates.amounts)

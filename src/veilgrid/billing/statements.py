@@ -425,7 +425,7 @@ def make_bill(
         remarks=(
             *warnings,
             *small_group_warnings(terms),
-            *_estimate_warnings(terms, statements),
+            *estimate_warnings(terms, statements),
             *substation_warnings(totals.reconciliation),
         ),
     )
@@ -444,9 +444,15 @@ def small_group_warnings(terms: BillingTerms) -> list[Finding]:
     return [Finding(f"period {terms.period()}", problem)]
 
 
-def _estimate_warnings(terms: BillingTerms, statements: Sequence[Statement]) -> list[Finding]:
-    warnings, advice = [], "bill the period again to issue a correction when the readings arrive"
-    for member, statement in zip(terms.members, statements, strict=True):
+def estimate_warnings(
+    terms: BillingTerms,
+    statements: Sequence[Statement],
+    advice: str = "bill the period again to issue a correction when the readings arrive",
+) -> list[Finding]:
+    """Return a warning for each statement that rests on estimates."""
+    warnings, members = [], {member.name: member for member in terms.members}
+    for statement in statements:
+        member = members[statement.member]
         where, count = f"member {statement.member}", statement.totals.estimated_intervals
         if statement.missing:
             billed = "the other members' average draw" if statement.totals.drawn else "no energy"

@@ -83,6 +83,14 @@ def verify_statement(
     return result
 
 
+def check_readings(
+    statement: Statement, terms: BillingTerms, series: Mapping[str, MeterSeries]
+) -> list[str]:
+    """Return how a statement's metered energy differs from readings by connection."""
+    table, names = RateTable(terms), [member.name for member in terms.members]
+    return _check_readings(statement, table, table.of_member(names.index(statement.member)), series)
+
+
 def _has_form(totals: Totals, rates: MemberRates) -> bool:
     """Return whether the totals have the member's amounts and VAT classes, and are their sum."""
     names, parts = (*BASIC_TOTALS, *rates.amounts), totals.parts or (totals,)

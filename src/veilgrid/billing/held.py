@@ -1,0 +1,126 @@
+"""Billing under MPC without a coordinator: the parties hold the result until it is collected.
+
+Each member's totals are opened under a one-time pad that expands from one seed for each set of
+``n - degree`` parties. The seeds come from the keys of this attempt, so no party knows all of them
+and no two attempts share one. An attempt therefore reveals nothing until the parties hand out its
+seeds, and a recipient need not have been online. With the seeds, a member and the operator obtain
+the same `Proof` as in `veilgrid.billing.protocol`.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.billing import protocol
+from veilgrid.billing.protocol import PaddedOutput
+from veilgrid.billing.rounding import energy_cents
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, concatenate
+from veilgrid.mpc.field.fields import bytes_of, words_of
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.inputs.client import Seeds, commitment
+from veilgrid.mpc.interface import CheckFailed
+from veilgrid.mpc.prss import Members, client_bytes
+from veilgrid.mpc.rounds import Round
+from veilgrid.secret import Secret
+
+_CENTS_LABEL: Final = b"billing cents"
+
+
+class HeldOutput(msgspec.Struct, frozen=True):
+    """A member's totals, and its apportioned cost of energy, under their pads."""
+
+    entry: PaddedOutput
+    cents: bytes
+
+    def matching_seeds(self, offered: Collection[bytes]) -> bytes | None:
+        """Return the pad's seeds from among those that parties offer; None while one is missing."""
+        entry = self.entry
+        by_commitment = {
+            commitment(entry.session, entry.client, members, seed): seed
+            for members in key_sets(entry.party_count, entry.degree)
+            for seed in offered
+        }
+        if not by_commitment.keys() >= set(entry.commitments):
+            return None
+        return b"".join(by_commitment[digest] for digest in entry.commitments)
+
+    def open_cents(self, seeds: bytes) -> int:
+        """Return the member's cost of energy in cents."""
+        pads = Seeds(self.entry.party_count, self.entry.degree, Secret(seeds))
+        return pads.remove_pads(self.cents, _CENTS_LABEL)[0]
+
+
+def compute_held(
+    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, is_enough: Callable[[set[str]], bool]
+) -> MpcCoroutine[tuple[list[HeldOutput], list[list[bytes]]]]:
+    """Return each member's output, and this party's seeds of its pad.
+
+    The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
+    rejects the set of members with valid readings.
+    """
+    rejected = {c.name: "missing" for c in terms.connections() if c.name not in mailbox.clients}
+    limits = dict.fromkeys(mailbox.clients, protocol.input_limit(terms))
+    inputs = yield from protocol.accept_inputs(mpc, mailbox, limits, rejected)
+    shared, values, reasons = yield from protocol.compute_outputs(mpc, terms, inputs, rejected)
+    if not is_enough({m.name for m, why in zip(terms.members, reasons, strict=True) if not why}):
+        yield from mpc.verify_and_agree()
+        return [], []
+    cents = yield from energy_cents(mpc, terms, shared.totals)
+    clients, sets = protocol.totals_clients(terms), mpc.source.sets
+    seeds = [{members: _seed(mpc, members, client) for members in sets} for client in clients]
+    commitments = yield from _commit(mpc, mailbox.session, clients, seeds)
+    parts = [*values, *(cents[row] for row in range(len(clients)))]
+    labels = [label for label in (protocol.PAD_LABEL, _CENTS_LABEL) for _ in clients]
+    pads = [
+        words_of(
+            b"".join(
+                client_bytes(own[members], members, 2 * len(part), label)
+                for own, part, label in zip(seeds * 2, parts, labels, strict=True)
+            )
+        )
+        for members in sets
+    ]
+    opened = yield from mpc.open_words(mpc.source.add_known(concatenate(parts).data, pads))
+    padded = [bytes(bytes_of(p)) for p in np.split(opened, np.cumsum([*map(len, parts)])[:-1])]
+    outputs = [
+        HeldOutput(
+            PaddedOutput(
+                client,
+                mailbox.session,
+                mpc.n,
+                mpc.degree,
+                commitments[row],
+                padded[row],
+                reasons[row],
+            ),
+            padded[len(clients) + row],
+        )
+        for row, client in enumerate(clients)
+    ]
+    return outputs, [list(own.values()) for own in seeds]
+
+
+def _seed(mpc: Engine, members: Members, client: str) -> bytes:
+    return mpc.source.long_term_words(members, 2, b"bill pad " + client.encode()).tobytes()
+
+
+def _commit(
+    mpc: Engine, session: bytes, clients: Sequence[str], seeds: Sequence[dict[Members, bytes]]
+) -> MpcCoroutine[list[list[bytes]]]:
+    """Return the commitments to all seeds. Each set has an honest party, and all must agree."""
+    sets = key_sets(mpc.n, mpc.degree)
+    own = b"".join(
+        commitment(session, client, members, held[members]) if members in held else bytes(32)
+        for client, held in zip(clients, seeds, strict=True)
+        for members in sets
+    )
+    incoming = yield Round(words_of(own), label="pad commitments")
+    tables = [message.shared.reshape(len(clients), len(sets), 4) for message in incoming]
+    columns = [tables[members[0] - 1][:, index] for index, members in enumerate(sets)]
+    for index, members in enumerate(sets):
+        if any(not np.array_equal(tables[p - 1][:, index], columns[index]) for p in members):
+            raise CheckFailed("the holders of a pad's seed commit to different seeds")
+    return [[column[row].tobytes() for column in columns] for row in range(len(clients))]
