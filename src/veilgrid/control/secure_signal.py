@@ -1,7 +1,8 @@
 """One slot of the live signal on secret shares; :mod:`veilgrid.control.signal` states the rule.
 
 The parties reveal whose offers are fresh, held or out of range, and the position. Sums of offers
-and the noise stay secret.
+and the noise stay secret. A coin then decides whether the offers are kept for the daily comparison
+(:mod:`veilgrid.control.secure_reliability`).
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -31,6 +32,12 @@ from veilgrid.sealed.iteration.inputs import input_shares
 SUBSTATION: Final = "the substation"
 """The client name of the substation's meter. No process can have it, because of the space."""
 
+FORECAST: Final = "forecast of "
+"""Followed by a member, the client name of the forecast by which it counts if it is unreliable."""
+
+FORECAST_LENGTH, FORECAST_STEP_S = 96, 900
+"""A forecast has a demand for each quarter hour after midnight UTC."""
+
 _SCALE: Final = INPUT_SCALE * FADE_S
 """Fixed-point units in one MW of a weighted sum."""
 
@@ -51,6 +58,8 @@ class SignalQuery:
         The members that count towards the quorum, and the quorum.
     noise_step
         See :meth:`~veilgrid.control.signal.SignalRules.noise_step`.
+    replaced_count_max, forecast_index
+        How many members may count by a forecast, and the present element of a forecast.
     shortfall_step
         During a request, the step to which an excess over the limits is rounded up and revealed.
     """
@@ -62,7 +71,27 @@ class SignalQuery:
     noise_step: float
     import_max: float
     export_max: float
+    replaced_count_max: int = 0
+    forecast_index: int = 0
+    sample_probability: float = 0.0
     shortfall_step: float = 0.0
+
+
+class GroupHistory(NamedTuple):
+    """What one party knows from before a slot; the parties agree on it first.
+
+    Attributes
+    ----------
+    held
+        Each member's last offer.
+    unreliable, forecasts
+        The members that are to count by a forecast, and those forecasts.
+    """
+
+    held: Mailbox
+    weights: Mapping[str, int]
+    unreliable: Collection[str]
+    forecasts: Mailbox
 
 
 class SignalResult(NamedTuple):
@@ -76,6 +105,8 @@ class SignalResult(NamedTuple):
         The number of members that have counted towards the quorum.
     weights
         The weights after this slot, or None if they have not changed.
+    replaced
+        The members that have counted by a forecast. They get the signal if they are ``fresh``.
     shortfall_steps
         By how many of the query's steps the community misses its limits at the extreme price.
     """
@@ -85,6 +116,8 @@ class SignalResult(NamedTuple):
     fresh: Sequence[str] = ()
     rejected: Sequence[str] = ()
     weights: dict[str, int] | None = None
+    replaced: Sequence[str] = ()
+    is_sampled: bool = False
     shortfall_steps: int = 0
 
 
@@ -92,14 +125,13 @@ def compute_signal(
     mpc: Engine,
     query: SignalQuery,
     fresh_offers: Mailbox,
-    held_offers: Mailbox,
-    own_weights: Mapping[str, int],
+    history: GroupHistory,
     lock: Callable[[], None],
 ) -> MpcCoroutine[SignalResult]:
     """Compute one slot, from this party's offers of this slot and of earlier ones.
 
-    ``own_weights`` are the weights before this slot, as this party knows them. ``lock`` must raise
-    if the party has ever locked this slot before. No share is used until all parties have locked.
+    ``lock`` must raise if the party has ever locked this slot before. No share is used until all
+    parties have locked.
     """
 
     def independent(names: Collection[str]) -> list[str]:
@@ -110,33 +142,45 @@ def compute_signal(
         return SignalResult(None, len(independent(agreed)))
     lock()
     members = sorted(query.input_bounds.keys() - {SUBSTATION})
-    weights = yield from _agree_on_weights(members, own_weights)
+    weights, unreliable = yield from _agree_on_weights(members, history)
+    replaced = unreliable[: query.replaced_count_max]
+    listening = [name for name in replaced if name in agreed]
+    agreed = {name: digest for name, digest in agreed.items() if name not in replaced}
     vectors = {name: input_shares(mpc, fresh_offers, name, INPUT_BOUND) for name in agreed}
     if silent := [name for name in weights if name not in agreed]:
-        for name in (yield from agree_on_submissions(mpc, held_offers, silent, {})):
-            vectors[name] = input_shares(mpc, held_offers, name, INPUT_BOUND)[CURVE_LENGTH]
-    slacks = {name: _slacks(offer, query.input_bounds[name]) for name, offer in vectors.items()}
+        for name in (yield from agree_on_submissions(mpc, history.held, silent, {})):
+            vectors[name] = input_shares(mpc, history.held, name, INPUT_BOUND)[CURVE_LENGTH]
+    if clients := [FORECAST + n for n in replaced if FORECAST + n in history.forecasts.clients]:
+        for client in (yield from agree_on_submissions(mpc, history.forecasts, clients, {})):
+            forecast = input_shares(mpc, history.forecasts, client, INPUT_BOUND)
+            vectors[client] = forecast[query.forecast_index]
+    bounds = {name: query.input_bounds[name.removeprefix(FORECAST)] for name in vectors}
+    slacks = {name: _slacks(offer, bounds[name]) for name, offer in vectors.items()}
     rejected = yield from find_violations(mpc, slacks, max(query.input_bounds.values()))
     vectors = {name: shares for name, shares in vectors.items() if name not in rejected}
     substation = vectors.pop(SUBSTATION, None)
     fresh = [name for name in vectors if name in agreed]
     if len(independent(fresh)) < query.needed:
-        return SignalResult(None, len(independent(fresh)), fresh, rejected)
+        return SignalResult(None, len(independent(fresh)), fresh, rejected, None, replaced)
     weights = next_weights(weights, fresh, query.period_s)
     count = established_count(weights, independent(fresh))
     if count < query.needed:
-        return SignalResult(None, count, fresh, rejected, weights)
+        return SignalResult(None, count, fresh, rejected, weights, replaced)
     # A held member's vector has one element, which is added to all of the total's.
     total = mpc.constant([0])
     for name, shares in vectors.items():
-        total = total + shares * weights.get(name, 0)
+        weight = weights.get(name.removeprefix(FORECAST), 0)
+        total = total + shares * (FADE_S - weight if name.startswith(FORECAST) else weight)
     curve = total[:CURVE_LENGTH]
     if substation is not None:
         curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
     noise = yield from _draw_noise(mpc, query.noise_step * _SCALE)
     position = yield from _open_position(mpc, curve + noise, query)
     shortfall_steps = yield from _open_shortfall(mpc, curve + noise, position, query)
-    return SignalResult(position, count, fresh, rejected, weights, shortfall_steps)
+    is_sampled = (yield from mpc.coin()) % 2**32 < query.sample_probability * 2**32
+    return SignalResult(
+        position, count, fresh + listening, rejected, weights, replaced, is_sampled, shortfall_steps
+    )
 
 
 def _open_shortfall(
@@ -181,16 +225,19 @@ def _slacks(offer: Shares, bound: int) -> Shares:
 
 
 def _agree_on_weights(
-    members: Sequence[str], own_weights: Mapping[str, int]
-) -> MpcCoroutine[dict[str, int]]:
-    """Return the median of the parties' weights, which lies between those of honest parties.
+    members: Sequence[str], history: GroupHistory
+) -> MpcCoroutine[tuple[dict[str, int], list[str]]]:
+    """Return the median of the parties' weights, and the members that most find unreliable.
 
-    This also restores the weights of a party that has restarted or missed some offers.
+    The median lies between the values of honest parties. This also restores the weights of a party
+    that has restarted or missed some offers.
     """
-    own = np.array([own_weights.get(name, 0) for name in members], np.uint64)
-    incoming = yield Round(own, label="weights")
+    own = [history.weights.get(name, 0) for name in members]
+    own += [name in history.unreliable for name in members]
+    incoming = yield Round(np.array(own, np.uint64), label="weights")
     median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
-    return {name: int(weight) for name, weight in zip(members, median, strict=True) if weight}
+    rows = list(zip(members, *median.reshape(2, -1).tolist(), strict=True))
+    return {name: weight for name, weight, _ in rows if weight}, [row[0] for row in rows if row[2]]
 
 
 def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCoroutine[float]:

@@ -10,6 +10,10 @@ single home from showing in it:
 * One sample of Gaussian noise shifts the whole summed curve.
 * The position is rounded down to a grid.
 
+An offer beyond the power of the member's connection does not count. An *unreliable* member
+(:mod:`veilgrid.control.reliability`) is treated as silent, and a forecast takes the weight that it
+loses.
+
 This is not differential privacy: the noise averages out over many slots.
 """
 
@@ -104,12 +108,18 @@ class LiveSignal(Generic[Member]):
         The members of the group, including those that only offer a forecast. It may be replaced.
     weights
         The present weights, out of :data:`FADE_S`.
+    connections
+        The power of each member's connection, as far as it is known.
+    forecasts
+        The unreliable members, each with the demand by which it counts now.
     """
 
     def __init__(self, roster: Collection[Member], rules: SignalRules, seed: int = 0) -> None:
         self.roster, self.rules = roster, rules
         self.weights: dict[Member, int] = {}
         self.curve = np.zeros(CURVE_LENGTH)  # The noisy sum of the latest slot with a position.
+        self.connections: dict[Member, float] = {}
+        self.forecasts: dict[Member, float] = {}
         self._held: dict[Member, float] = {}
         self._generator = np.random.default_rng(seed)
 
@@ -140,7 +150,14 @@ class LiveSignal(Generic[Member]):
         substation
             The mean net demand that a live meter at the substation expects in this interval.
         """
-        rules, fresh = self.rules, [member for member in self.roster if member in offers]
+        rules, forecasts, connections = self.rules, self.forecasts, self.connections
+        fresh = [
+            member
+            for member in self.roster
+            if member in offers
+            and member not in forecasts
+            and max(map(abs, offers[member].tolist())) <= connections.get(member, math.inf)
+        ]
         self._held.update((member, offers[member][CURVE_LENGTH]) for member in fresh)
         needed = quorum(len(self.roster), rules.min_group_size)
         if len(fresh) < needed:
@@ -155,7 +172,8 @@ class LiveSignal(Generic[Member]):
         if substation is None:
             counted = set(fresh)
             held = (self._held[name] * weights[name] for name in weights if name not in counted)
-            shift = sum(held) / FADE_S
+            replaced = (forecasts[name] * (FADE_S - weights.get(name, 0)) for name in forecasts)
+            shift = (sum(held) + sum(replaced)) / FADE_S
         else:  # The meter sees the silent members as they are.
             shift = substation - total[CURVE_LENGTH]
         shift += round(self._generator.normal(0.0, NOISE_STEPS)) * rules.noise_step(remaining)

@@ -24,6 +24,7 @@ from veilgrid.control.site.messages import GRID, Command, ControlDay, Notice, Re
 from veilgrid.control.site.meter import SMOOTHING_S, IntervalMeter
 from veilgrid.control.site.requests import SiteFlexibility
 from veilgrid.control.site.role import Roles
+from veilgrid.control.site.sensor_check import Expectation, GridMeterCheck
 from veilgrid.control.site.settings import DeviceSettings
 from veilgrid.grid.network import Floats
 
@@ -50,6 +51,8 @@ class SiteController:
     mode
         ``live`` with a signal, ``own`` against the site's own tariff, and ``stale`` without fresh
         readings of the grid meter or without a plan.
+    meter_check
+        The diagnosis of the grid meter. The readings of a faulty one are not used.
     """
 
     def __init__(
@@ -61,7 +64,7 @@ class SiteController:
     ) -> None:
         self.mode: Literal["live", "own", "stale"] = "stale"
         self._period_s, self._latency_s = signal_period_s, latency_s
-        self._meter = self._new_meter()
+        self._meter, self.meter_check = self._new_meter(), GridMeterCheck()
         self._devices: dict[str, DeviceState] = {}
         self._day: ControlDay | None = None
         self._position, self._offered_s, self._clock_s = 0.0, -math.inf, -math.inf
@@ -91,6 +94,7 @@ class SiteController:
         settings = {name: device.settings for name, device in self._devices.items()}
         self._day, self._t, self._entered_s = day, -1, math.nan
         self._roles = Roles(model, settings, base, day.interval_s / 3600.0)
+        self._expectation = Expectation(day)
         self._forecast = base * model.net_demand(day.policy.plan)[0]
         self._planned = [
             base * day.policy.plan[store.energy]
@@ -125,9 +129,14 @@ class SiteController:
                 self._meter.rebase(device.power - before)
             return problem
         if quantity == "kw":
+            if not self._is_plausible(time_s, value):
+                return f"has {value:g} kW for the grid meter, whose readings are implausible"
             if time_s >= self._meter.sensor.read_s:
                 self._meter.read_power(time_s, value, *self._devices_kw(time_s))
         elif quantity in ("import_kwh", "export_kwh"):
+            self.meter_check.count(reading)
+            if self.meter_check.fault is not None:
+                return "has a counter for the grid meter, whose readings are implausible"
             self._meter.read(reading)
         else:
             return f"has {quantity} for the grid meter, which has only a power and counters"
@@ -153,12 +162,14 @@ class SiteController:
         expected = self._meter.expected_kw(now_s, start_s, day.interval_s)
         if expected is None:
             forecast = float(self._forecast[self._t])
+            if self.meter_check.fault is not None:
+                forecast = self._expectation.demand_kw(now_s, self._devices.values())
             return np.full(OFFER_LENGTH, forecast - self.flexibility.offset_kw(forecast))
         demands = [expected] * OFFER_LENGTH
         if self._interval is not None:
             self._offered = self._live_curve(day, self._interval, now_s)
             demands[:-1] = self._offered.demands
-        return np.array(demands) - self.flexibility.offset_kw()
+        return np.asarray(np.array(demands) - self.flexibility.offset_kw())
 
     def headroom(self, now_s: float, start_s: float) -> list[Headroom]:
         """Return what the site can hold for each duration from a time on, which is soon.
@@ -210,7 +221,7 @@ class SiteController:
         """The problems that the owner should know of now."""
         found = [notice for device in self._devices.values() for notice in device.notices.values()]
         has_fallen_silent = -math.inf < self._meter.sensor.fresh_until_s < self._clock_s
-        return [_NO_READINGS] * has_fallen_silent + found
+        return [_NO_READINGS] * has_fallen_silent + self.meter_check.notices + found
 
     @property
     def grid_kw(self) -> float:
@@ -284,6 +295,21 @@ class SiteController:
         devices = [*self._devices.values()]
         return SiteView(day, self._roles, self._t, devices, self._meter, self._planned)
 
+    def _is_plausible(self, time_s: float, kw: float) -> bool:
+        """Check a power of the grid meter, once the devices' roles are known."""
+        if self._day is None or self._t < 0:
+            return self.meter_check.fault is None
+        site = self._expectation.surroundings(time_s, self._devices.values())
+        is_accepted = self.meter_check.accepts(time_s, kw, site)
+        self._drop_faulty_meter()
+        return is_accepted
+
+    def _drop_faulty_meter(self) -> None:
+        """Forget what a faulty meter has reported, so that the site acts as one without a meter."""
+        if self._day and self.meter_check.fault and self._meter.sensor.read_s > -math.inf:
+            self._meter = self._new_meter()
+            self._meter.set_interval(self._day.start_s, self._day.interval_s)
+
     def _new_meter(self) -> IntervalMeter:
         return IntervalMeter(SMOOTHING_S if self._latency_s else 0.0)
 
@@ -316,6 +342,10 @@ class SiteController:
                 device.read_counters()
             self._update_meter(now_s, moves_meter=False)
             self._meter.read_counters()
+            if self._day is not None and self._t >= 0:
+                site = self._expectation.surroundings(now_s, self._devices.values())
+                self.meter_check.examine_counters(site)
+                self._drop_faulty_meter()
         self._meter.advance(now_s)
         if (day := self._day) is None or not self.covers(now_s):
             return None

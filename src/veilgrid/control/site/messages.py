@@ -66,7 +66,15 @@ class Notice(NamedTuple):
 
     device: str
     kind: Literal[
-        "no_readings", "not_following", "oscillation", "car_short", "heat_short", "small_store"
+        "no_readings",
+        "wrong_unit",
+        "wrong_sign",
+        "frozen",
+        "not_following",
+        "oscillation",
+        "car_short",
+        "heat_short",
+        "small_store",
     ]
     text: str
 

@@ -63,8 +63,8 @@ class PartyContext:
     def report(self, result: SlotResult) -> list[Effect]:
         """Tell the operator and the other parties how a slot has ended, without its values."""
         notice = msgspec.structs.replace(result, values=())
-        nodes = self.operator, *self.schedule.parties
-        return [Send(node, notice) for node in nodes if node != self.me]
+        others = [Send(node, notice) for node in self.schedule.parties if node != self.me]
+        return [Send(self.operator, msgspec.structs.replace(notice, sample=None)), *others]
 
 
 def snapshot(mailbox: Mailbox, members: tuple[int, ...]) -> Mailbox:

@@ -27,6 +27,14 @@ class SumHealth:
         """Count a slot that has ended; ``cause`` explains a failure."""
         status, slot, shortage = self._status, result.slot, result.shortage
         names = format_names(result.rejected)
+        if slot.kind == "audit":
+            problem = names and f"the live offers of {names} disagree with the meter readings"
+            if shortage:
+                problem = "too many members disagree with the meter readings; check the files"
+            elif result.has_failed:
+                problem = f"the live offers were not compared with the readings, because {cause}"
+            status.set_warning("reliability", problem and f"{slot.run_id}: {problem}")
+            return
         excess = names and f"{names} sent values beyond member_power_max_kw, which do not count"
         if slot.kind != "live":
             problem = cause if result.has_failed else shortage

@@ -3,10 +3,19 @@
 from dataclasses import dataclass, field
 from typing import Final
 
-from veilgrid.control.secure_signal import SUBSTATION, SignalResult, compute_signal
-from veilgrid.control.signal import next_weights
+from msgspec.structs import replace
+
+from veilgrid.control.secure_signal import (
+    FORECAST,
+    SUBSTATION,
+    GroupHistory,
+    SignalResult,
+    compute_signal,
+)
+from veilgrid.control.signal import SIGNAL_RESOLUTION, next_weights
 from veilgrid.deploy.service.sums.attempts import Attempts, PartyContext, snapshot
-from veilgrid.deploy.service.sums.messages import Slot, SlotResult
+from veilgrid.deploy.service.sums.audit_slot import ReliabilityRecord
+from veilgrid.deploy.service.sums.messages import SampledSlot, Slot, SlotResult
 from veilgrid.deploy.service.sums.schedule import LiveTerms
 from veilgrid.machine import Effect, Event, NodeId, Send
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
@@ -50,8 +59,15 @@ class LiveSlot:
     """
 
     def __init__(
-        self, context: PartyContext, slot: Slot, terms: LiveTerms, group: GroupState
+        self,
+        context: PartyContext,
+        slot: Slot,
+        terms: LiveTerms,
+        group: GroupState,
+        reliability: ReliabilityRecord,
     ) -> None:
+        self._reliability = reliability
+        self._unreliable = reliability.forecasts(terms.query.replaced_count_max)
         self._context, self._slot, self._terms, self._group = context, slot, terms, group
         schedule, period_s = context.schedule, context.schedule.period_s
         self._first_attempt_s = slot.index * period_s + min(period_s / 4, _INTAKE_MAX_S)
@@ -99,8 +115,15 @@ class LiveSlot:
 
     def hold_offers(self) -> None:
         """Keep this slot's offers for the members that are silent in later ones."""
-        held = self._group.held | self._offers.received
+        received = self._offers.received
+        held = self._group.held | {n: received[n] for n in received if n not in self._unreliable}
         self._group.held = {name: held[name] for name in self._terms.holdable if name in held}
+
+    def keep_sample(self) -> None:
+        """Store the offers for the daily audit, if the parties' coin has chosen this slot."""
+        if self.result is not None and (sample := self.result.sample) is not None:
+            offers = [checked.submission for checked in self._offers.received.values()]
+            self._reliability.keep(self._terms.day, self._slot.index, sample, offers)
 
     @property
     def has_failed(self) -> bool:
@@ -111,7 +134,7 @@ class LiveSlot:
         """Follow the weights from the offers received, since this party may be on standby."""
         group, query = self._group, self._terms.query
         self._earlier_weights, group.index = group.weights, self._slot.index
-        fresh = self._offers.received.keys() - {SUBSTATION}
+        fresh = self._offers.received.keys() - {SUBSTATION, *self._unreliable}
         if len(fresh & set(query.independent)) >= query.needed:
             group.weights = next_weights(group.weights, sorted(fresh), query.period_s)
 
@@ -126,7 +149,12 @@ class LiveSlot:
             self._is_locked = True
 
         weights = self._earlier_weights or {}
-        result = yield from compute_signal(mpc, terms.query, fresh, held, weights, lock)
+        forecasts = context.mailbox(self._slot, terms.forecasts, _HeldOffers)
+        for forecast in filter(None, self._unreliable.values()):
+            forecasts.accept_from_quorum(forecast)
+        unreliable = [name for name in self._unreliable if FORECAST + name in terms.forecasts]
+        history = GroupHistory(held, weights, unreliable, snapshot(forecasts, members))
+        result = yield from compute_signal(mpc, terms.query, fresh, history, lock)
         self._offers.received |= fresh.received  # Others may have forwarded some.
         if group.index == self._slot.index and result.weights is not None:
             group.weights, group.held = result.weights, held.received
@@ -138,11 +166,17 @@ class LiveSlot:
         self.result = result = SlotResult(self._slot, outcome.member_count, needed, (), rejected)
         values = () if outcome.position is None else (outcome.position,)
         full = SlotResult(self._slot, outcome.member_count, needed, values, rejected)
+        answers = dict.fromkeys(outcome.fresh, full)
+        for site in outcome.replaced:
+            answers[site] = replace(answers.get(site, result), is_replaced=True)
+        if outcome.is_sampled and outcome.position is not None:
+            position = round(outcome.position * SIGNAL_RESOLUTION)
+            self.result = replace(result, sample=SampledSlot(position, tuple(outcome.fresh)))
         return [
             *(
-                Send(NodeId(site), full if site in outcome.fresh else result)
+                Send(NodeId(site), answers.get(site, result))
                 for site in self._terms.clients
                 if site != SUBSTATION
             ),
-            *self._context.report(result),
+            *self._context.report(self.result),
         ]

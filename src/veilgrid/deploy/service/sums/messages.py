@@ -13,9 +13,12 @@ _REPORTS_MAX: Final = 16
 
 
 class Slot(msgspec.Struct, frozen=True, array_like=True):
-    """One computation: the live signal of the ``index``-th period since 1970, or one of a plan."""
+    """One computation: the live signal of the ``index``-th period since 1970, or one of a plan.
 
-    kind: Literal["live", "day", "envelope"]
+    An ``audit`` compares a day's live offers with its meter readings; its ``run_id`` is the date.
+    """
+
+    kind: Literal["live", "day", "envelope", "audit"]
     index: int = 0
     run_id: str = ""
 
@@ -35,7 +38,14 @@ class AttemptMessage(msgspec.Struct, frozen=True, tag=True):
     message: mpc.Message
 
 
-class SlotResult(msgspec.Struct, frozen=True, tag=True):
+class SampledSlot(msgspec.Struct, frozen=True, array_like=True):
+    """The position, in steps of its grid, and the fresh members of a slot that is to be kept."""
+
+    position: int
+    fresh: tuple[str, ...]
+
+
+class SlotResult(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A party's report on a slot.
 
     Attributes
@@ -46,9 +56,15 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True):
         The position, the sums in MW, or the envelopes' positions. Only a site whose input has
         counted receives them.
     rejected
-        The clients whose input was out of range.
+        The clients whose input was out of range; in an audit, the members that disagree.
     has_failed
         True if the parties have not completed any attempt.
+    agreeing
+        The members whose offers agree with their readings.
+    sample
+        Only parties receive it.
+    is_replaced
+        Tells a site that it counts by a forecast.
     """
 
     slot: Slot
@@ -57,6 +73,9 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True):
     values: tuple[float, ...] = ()
     rejected: tuple[str, ...] = ()
     has_failed: bool = False
+    agreeing: tuple[str, ...] = ()
+    sample: SampledSlot | None = None
+    is_replaced: bool = False
 
     @property
     def shortage(self) -> str:

@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from veilgrid.deploy.service.sums.attempts import PartyContext, parse_timer
+from veilgrid.deploy.service.sums.audit_slot import AuditSlot, ReliabilityRecord
 from veilgrid.deploy.service.sums.health import SumHealth
 from veilgrid.deploy.service.sums.live_slot import GroupState, LiveSlot
 from veilgrid.deploy.service.sums.messages import (
@@ -20,12 +21,13 @@ from veilgrid.machine import Effect, NodeId, Received
 
 
 class PartySums:
-    """Computes the live signal, the day-ahead sums and the envelopes with the other parties."""
+    """Computes the live signal, its daily audit, the day-ahead sums and the envelopes."""
 
     def __init__(self, context: PartyContext) -> None:
         self._context, self._schedule = context, context.schedule
         self._slots: dict[Slot, LiveSlot | PlanSlot] = {}
         self._group, self._health = GroupState(), SumHealth(context.status)
+        self._reliability = ReliabilityRecord(context)
         self._reports = Reports(self._schedule.parties, self._schedule.degree)
         self._recorded: set[Slot] = set()
         self._tried_plans: set[Slot] = set()
@@ -49,6 +51,8 @@ class PartySums:
                 self._recorded.add(slot)
                 self._health.record(result)
             if is_over:
+                if isinstance(state, LiveSlot):
+                    state.keep_sample()
                 del self._slots[slot]
                 self._recorded.discard(slot)
         return effects
@@ -79,11 +83,17 @@ class PartySums:
         context, schedule, now_s = self._context, self._schedule, self._context.clock()
         is_current = not slot.run_id and 0 <= slot.index - schedule.live_index(now_s) <= 1
         try:
-            if slot.kind != "live":
+            if slot.kind == "audit":
+                is_new = slot.run_id > self._reliability.day
+                if is_new and (audit_terms := schedule.audit_terms(slot, now_s)):
+                    self._slots[slot] = AuditSlot(context, slot, audit_terms, self._reliability)
+            elif slot.kind != "live":
                 if self._may_try(slot, now_s) and (plan_terms := schedule.plan_terms(slot, now_s)):
                     self._slots[slot] = PlanSlot(context, slot, plan_terms)
             elif is_current and (live_terms := schedule.live_terms(slot)):
-                self._slots[slot] = LiveSlot(context, slot, live_terms, self._group)
+                self._slots[slot] = LiveSlot(
+                    context, slot, live_terms, self._group, self._reliability
+                )
         except VeilgridError as error:
             context.status.set_failure("daily_inputs", str(error))
         if slot in self._slots:

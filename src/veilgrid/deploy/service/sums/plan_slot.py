@@ -3,13 +3,13 @@
 import hashlib
 import math
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
 from veilgrid.deploy.service.sums.attempts import Attempts, PartyContext, snapshot
 from veilgrid.deploy.service.sums.messages import Slot, SlotResult
-from veilgrid.deploy.service.sums.schedule import PlanTerms
+from veilgrid.deploy.service.sums.schedule import PlanTerms, SlotTerms
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Effect, Event, NodeId, Send
 from veilgrid.mpc import Engine, MpcCoroutine, Submission
@@ -26,7 +26,7 @@ class PlanSlot:
     repetition has the same result, and attempts go on until enough parties have it.
     """
 
-    def __init__(self, context: PartyContext, slot: Slot, terms: PlanTerms) -> None:
+    def __init__(self, context: PartyContext, slot: Slot, terms: SlotTerms) -> None:
         self._context, self._slot, self._terms, self.end_s = context, slot, terms, terms.end_s
         schedule = context.schedule
         self._window_s = max(schedule.timeout_s / 4, _WINDOW_MIN_S)
@@ -109,11 +109,12 @@ class PlanSlot:
         self._inputs, self._is_locked = snapshot(inputs, members), True
         self._ready_s = -math.inf
         yield from mpc.check_same_public(digest)  # After this round, all parties have locked.
-        result: dict[str, Any] = yield from self._terms.program_of(inputs)(mpc)
+        result: dict[str, Any] = yield from cast("PlanTerms", self._terms).program_of(inputs)(mpc)
         return result
 
     def _on_finished(self, outcome: dict[str, Any]) -> list[Effect]:
-        context, terms, self._counted = self._context, self._terms, outcome["counted"]
+        context, terms = self._context, cast("PlanTerms", self._terms)
+        self._counted = outcome["counted"]
         values = tuple(value / terms.scale for value in outcome["values"] or ())
         count, rejected = self._count(self._counted), tuple(outcome["rejected"])
         self.result = result = SlotResult(self._slot, count, terms.needed, values, rejected)

@@ -5,13 +5,22 @@ import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 import msgspec
 
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.policy import CAPACITY_HOURS_MAX, DAY_AHEAD_ROWS
+from veilgrid.control.reliability import SAMPLE_PERIOD_S, replaced_count_max
 from veilgrid.control.secure_envelopes import envelope_program
-from veilgrid.control.secure_signal import SUBSTATION, SignalQuery
+from veilgrid.control.secure_reliability import READINGS, AuditQuery
+from veilgrid.control.secure_signal import (
+    FORECAST,
+    FORECAST_LENGTH,
+    FORECAST_STEP_S,
+    SUBSTATION,
+    SignalQuery,
+)
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, SumQuery, build_program
 from veilgrid.control.signal import FADE_S, SignalRules, quorum
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
@@ -20,7 +29,11 @@ from veilgrid.deploy.service.directory import Directory, is_run_by_operator
 from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
 from veilgrid.deploy.service.sums.messages import Slot
 from veilgrid.deploy.state import DAILY_INPUTS
+from veilgrid.grid.horizon import Horizon
 from veilgrid.mpc import EnrolledClient, Mailbox, Program
+
+AUDIT_WINDOW_S: Final = 7 * 86_400.0
+"""A day can be compared with its readings for this long, and its classes hold for as long."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,36 +46,69 @@ class LiveTerms:
         The members of the roster, and the substation's meter if a process can report it.
     holdable
         The members whose earlier offers may count, including those that have just left.
+    forecasts
+        The operator's forecast of each member.
     """
 
     query: SignalQuery
     clients: Mapping[str, EnrolledClient]
     holdable: Mapping[str, EnrolledClient]
+    forecasts: Mapping[str, EnrolledClient]
+    day: str
 
 
 @dataclass(frozen=True, kw_only=True)
-class PlanTerms:
-    """The terms of a plan's day-ahead sums or operating envelopes.
+class SlotTerms:
+    """The terms of a slot that waits for its inputs.
 
     Attributes
     ----------
     independent, needed
-        The site processes that count towards the quorum, and the quorum.
-    program_of
-        Returns the program for a mailbox that holds the agreed inputs.
-    scale
-        The program's values divided by this are the result.
+        The clients that count towards the quorum, and the quorum.
     end_s
-        The end of the planned day, after which the slot is closed.
+        The time after which the slot is closed.
     """
 
     clients: Mapping[str, EnrolledClient]
     input_bounds: Mapping[str, int]
     independent: tuple[str, ...]
     needed: int
+    end_s: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlanTerms(SlotTerms):
+    """The terms of a plan's day-ahead sums or operating envelopes, which end with the planned day.
+
+    Attributes
+    ----------
+    program_of
+        Returns the program for a mailbox that holds the agreed inputs.
+    scale
+        The program's values divided by this are the result.
+    """
+
     program_of: Callable[[Mailbox], Program]
     scale: int
-    end_s: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class AuditTerms(SlotTerms):
+    """The terms of a day's comparison, whose clients all have the operator's key.
+
+    Attributes
+    ----------
+    offer_clients, buses
+        The members as clients of the live signal, and their buses.
+    first_index
+        The day's first live slot.
+    """
+
+    query: AuditQuery
+    offer_clients: Mapping[str, EnrolledClient]
+    buses: Mapping[str, tuple[str, ...]]
+    horizon: Horizon
+    first_index: int
 
 
 class Schedule:
@@ -121,16 +167,66 @@ class Schedule:
         elapsed = (time_s - inputs.horizon.local_time(0).timestamp()) % interval_s / interval_s
         import_max, export_max = exchange_limits_at(directory.settings, time_s)
         independent = _independent(roster)
+        needed = quorum(len(independent), deployment.min_group_size)
         query = SignalQuery(
             input_bounds={name: self.input_bound(slot, name) for name in holdable | clients},
             independent=independent,
-            needed=quorum(len(independent), deployment.min_group_size),
+            needed=needed,
+            replaced_count_max=replaced_count_max(len(independent), needed),
+            forecast_index=int(time_s // FORECAST_STEP_S) % FORECAST_LENGTH,
+            sample_probability=self.period_s / SAMPLE_PERIOD_S,
             period_s=self.period_s,
             noise_step=rules.noise_step(1.0 - elapsed),
             import_max=import_max,
             export_max=export_max,
         )
-        return LiveTerms(query=query, clients=clients, holdable=holdable)
+        return LiveTerms(
+            query=query,
+            clients=clients,
+            holdable=holdable,
+            forecasts=self._forecast_clients(sorted(roster)),
+            day=inputs.run_id[:10],
+        )
+
+    def audit_terms(self, slot: Slot, now_s: float) -> AuditTerms | None:
+        """Return the terms of a day's comparison, or None unless the day has ended recently."""
+        directory = self._directory
+        days = (day.inputs for date, day in directory.days.items() if str(date) == slot.run_id)
+        inputs = next(days, None)
+        if inputs is None or slot.index or not 0.0 <= now_s - _end_s(inputs) < AUDIT_WINDOW_S:
+            return None
+        horizon, members = inputs.horizon, sorted(directory.planned_members(inputs.run_id))
+        start_s, count = horizon.local_time(0).timestamp(), len(_independent(members))
+        indices = range(*(math.ceil(end / self.period_s) for end in (start_s, _end_s(inputs))))
+        bounds = {name: self.input_bound(Slot("live"), name) for name in members}
+        needed = quorum(count, directory.settings.deployment.min_group_size)
+        query = AuditQuery(
+            members=tuple(members),
+            intervals=[
+                int((k * self.period_s - start_s) // (3600 * horizon.hours)) for k in indices
+            ],
+            input_bound=max(bounds.values(), default=1),
+            count_max=replaced_count_max(count, needed),
+        )
+        client = self._client(directory.operator, 2 * horizon.interval_count)
+        readings = {READINGS + name: client for name in members}
+        sites = directory.planned_sites(inputs.run_id)
+        return AuditTerms(
+            clients=readings | self._forecast_clients(members),
+            input_bounds=bounds,
+            independent=tuple(readings),
+            needed=1,
+            end_s=_end_s(inputs) + AUDIT_WINDOW_S,
+            query=query,
+            offer_clients={name: self._client(name, OFFER_LENGTH) for name in members},
+            buses={name: sites[name] for name in members},
+            horizon=horizon,
+            first_index=indices.start,
+        )
+
+    def _forecast_clients(self, members: Collection[str]) -> dict[str, EnrolledClient]:
+        client = self._client(self._directory.operator, FORECAST_LENGTH)
+        return {FORECAST + name: client for name in members}
 
     def has_plan(self, slot: Slot) -> bool:
         """Return whether a slot names a stored planning run, without reading the disk."""

@@ -112,6 +112,11 @@ class SiteSums:
 
     def _on_signal(self, result: SlotResult) -> None:
         self._awaited_indices = [k for k in self._awaited_indices if k > result.slot.index]
+        problem = (
+            "this site counts by a forecast, because its live offers disagreed with the grid "
+            "operator's readings; check its grid meter"
+        )
+        self._status.set_warning("reliability", problem if result.is_replaced else "")
         if result.values:
             self.controller.fallback_cause = ""
             self.controller.on_signal(result.values[0], result.count)

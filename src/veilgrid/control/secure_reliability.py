@@ -1,0 +1,114 @@
+"""The daily comparison on shares; :mod:`veilgrid.control.reliability` states the rule.
+
+Its evidence are the signed submissions that the parties received in the sampled slots, so a member
+cannot revise what it has offered. The parties reveal each compared member's class.
+"""
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.analytics.reputation.weights import Behaviour
+from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH
+from veilgrid.control.reliability import SAMPLE_COUNT_MIN, Evidence, classify
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.inputs.range_proofs import GROUP_MAX, BoundedVector, out_of_range
+from veilgrid.mpc.rounds import Round
+from veilgrid.sealed.iteration.inputs import input_shares
+
+READINGS: Final = "readings of "
+"""Followed by a member, the client name of its readings and their tolerances."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class AuditQuery:
+    """The public description of one day's comparison.
+
+    Attributes
+    ----------
+    intervals
+        The billing interval of each slot of the day.
+    input_bound
+        The largest magnitude of an offer or a reading, in fixed point.
+    count_max
+        See :func:`~veilgrid.control.reliability.classify`.
+    """
+
+    members: tuple[str, ...]
+    intervals: Sequence[int]
+    input_bound: int
+    count_max: int
+
+
+class SlotOffers(NamedTuple):
+    """A party's offers of a slot. A late one counts only by its expected demand, as if held."""
+
+    fresh: Mailbox
+    late: Mailbox
+
+
+def compare_day(
+    mpc: Engine,
+    query: AuditQuery,
+    references: Mailbox,
+    own_positions: Mapping[int, int],
+    offers_of: Callable[[int], SlotOffers],
+    lock: Callable[[bytes], None],
+) -> MpcCoroutine[dict[str, Behaviour] | None]:
+    """Return the class of each member with readings and enough samples, or None as `classify` does.
+
+    ``own_positions`` has the slots of the day that this party has kept. ``lock`` must raise if the
+    party has ever locked this day with another digest, so that a day answers one question only.
+    """
+    agreed = yield from agree_on_submissions(mpc, references, sorted(references.clients), {})
+    members = [name for name in query.members if READINGS + name in agreed]
+    positions = yield from _agree_on_positions(mpc, len(query.intervals), own_positions)
+    transcript = hashlib.sha256(repr((agreed, positions)).encode())
+    samples: dict[str, list[tuple[int, Shares]]] = {name: [] for name in members}
+    bound = 2 * GROUP_MAX * query.input_bound
+    for slot in positions if members else ():
+        missing, (fresh, late) = members, offers_of(slot)
+        for mailbox, elements in ((fresh, slice(None)), (late, [CURVE_LENGTH] * OFFER_LENGTH)):
+            found = (yield from agree_on_submissions(mpc, mailbox, missing, {})) if missing else {}
+            transcript.update(repr(found).encode())
+            for name in found:
+                samples[name].append((slot, input_shares(mpc, mailbox, name, bound)[elements]))
+            missing = [name for name in missing if name not in found]
+    yield from mpc.verify_and_agree()
+    lock(transcript.digest())
+    yield from mpc.check_same_public(transcript.digest())  # After this, all parties have locked.
+    members = [name for name in members if len(samples[name]) >= SAMPLE_COUNT_MIN]
+    vectors = {name: concatenate(offer for _, offer in samples[name]) for name in members}
+    for name in members:
+        vectors[READINGS + name] = input_shares(mpc, references, READINGS + name, bound)
+    parts = {
+        name: BoundedVector(vector.data, [(len(vector), query.input_bound)])
+        for name, vector in vectors.items()
+    }
+    invalid = yield from out_of_range(mpc, parts)
+    evidence = {}
+    for name in members:
+        if name not in invalid and READINGS + name not in invalid:
+            reference, slots = vectors[READINGS + name], [slot for slot, _ in samples[name]]
+            intervals = np.array([query.intervals[slot] for slot in slots])
+            readings, tolerance = reference[intervals], reference[len(reference) // 2 + intervals]
+            cleared = [positions[slot] for slot in slots]
+            evidence[name] = Evidence(vectors[name], cleared, readings, tolerance)
+    if (classes := (yield from classify(mpc, evidence, query.count_max))) is None:
+        return None
+    return classes | {name: Behaviour.INVALID for name in members if name in invalid}
+
+
+def _agree_on_positions(
+    mpc: Engine, slot_count: int, own_positions: Mapping[int, int]
+) -> MpcCoroutine[dict[int, int]]:
+    """Return the positions that so many parties have kept that an honest one is among them."""
+    own = np.array([own_positions.get(slot, -1) + 1 for slot in range(slot_count)], np.uint64)
+    incoming = yield Round(own, label="samples")
+    votes = Counter(pair for message in incoming for pair in enumerate(message.shared.tolist()))
+    return {slot: v - 1 for (slot, v), count in sorted(votes.items()) if v and count > mpc.degree}

@@ -1,0 +1,80 @@
+"""Wrong grid meters and false offers: who is found, who is not, and what remains possible."""
+
+import numpy as np
+import pytest
+
+from tests.support.faulty_street import count_false_alarms
+from tests.support.recorded_days import community_tables, write_community
+from veilgrid import backtest
+from veilgrid.backtesting.faults import Audit
+from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.control.site.sensor_check import GridMeterCheck, Surroundings
+from veilgrid.errors import InputError
+from veilgrid.grid.horizon import Horizon
+
+DAY = Horizon(start="2026-10-05T00:00:00+00:00", interval_minutes=60, interval_count=24)
+WRONG = {"wrong_unit": lambda kw: 1e3 * kw, "wrong_sign": lambda kw: -kw, "frozen": lambda _: 0.4}
+
+
+@pytest.mark.parametrize("period_s", [10, 900])
+@pytest.mark.parametrize("fault", WRONG)
+def test_a_wrong_meter_is_named_for_as_long_as_it_is_wrong(fault, period_s) -> None:
+    check, random, faults = GridMeterCheck(), np.random.default_rng(0), {}
+    for time_s in range(0, 12 * 3600, period_s):
+        battery_kw = 2.0 * (time_s // 1800 % 2)
+        kw = battery_kw + random.uniform(0.3, 0.9)
+        site = Surroundings(battery_kw, battery_kw, 0.6, 0.2, 1.5, False)
+        check.accepts(time_s, WRONG[fault](kw) if 2 <= time_s / 3600 < 8 else kw, site)
+        faults.setdefault(time_s // 3600, set()).add(check.fault)
+    assert [faults[hour] for hour in (0, 1, 10, 11)] == [{None}] * 4
+    assert [faults[hour] for hour in range(4, 8)] == [{fault}] * 4
+
+
+def test_a_spike_a_vacant_home_and_a_balanced_meter_raise_no_alarm() -> None:
+    for kw, battery_kw, is_balancing in ((0.05, 0.0, False), (0.0, -3.0, True)):
+        check = GridMeterCheck()
+        for k in range(300):
+            moving = battery_kw * (k % 2)
+            site = Surroundings(moving, moving, 1.0, 0.2, 2.0, is_balancing)
+            assert check.accepts(900.0 * k, 9e3 if k == 50 else kw, site) == (k != 50)
+    tables = community_tables(days=40)
+    load, pv = (tables[name].to_numpy().T for name in ("load_p_kw", "available_kw"))
+    assert count_false_alarms(load[0].reshape(-1, 24), pv[0].reshape(-1, 24), 4) == 0
+
+
+def replaced_by_day(errors_kw) -> list[list[int]]:
+    """Return who counts by a forecast after each day, given the error of each member's offers."""
+    audit, random, replaced = Audit(0), np.random.default_rng(1), []
+    for errors in errors_kw:
+        flows = {member: random.uniform(0.0, 2.0, 24) for member in range(9)}
+        for t in range(24):
+            offered = {m: kw[t] + errors.get(m, 0.0) for m, kw in flows.items()}
+            offered[7] = 1.0  # It has no live meter, and offers its forecast.
+            offered[8] += random.normal(0.0, 1.0)
+            audit.sample(t, 3.0, {m: np.full(OFFER_LENGTH, kw) for m, kw in offered.items()}, 3600)
+        audit.end_day(DAY, flows, 2)
+        replaced.append(list(audit.forecasts))
+    return replaced
+
+
+def test_a_liar_is_replaced_until_it_has_agreed_for_three_days() -> None:
+    replaced = replaced_by_day([{}, {0: -5.0}, {0: -5.0}, {}, {}, {}, {}])
+    assert replaced == [[], [], [0], [0], [0], [0], []]
+
+
+def test_a_small_bias_and_many_liars_at_once_go_unpunished() -> None:
+    assert not any(replaced_by_day([{0: 1.5}] * 4))
+    assert not any(replaced_by_day([dict.fromkeys(range(3), 20.0)] * 4))
+
+
+def test_a_backtest_names_each_fault_and_no_sound_home(tmp_path) -> None:
+    folder = write_community(tmp_path / "street", community_tables(days=7, homes=7))
+    faults = {"home-1": "sign", "home-2": "watts", "home-3": "frozen", "home-4": "lie"}
+    result = backtest(folder, faults=faults)
+    texts = [warning.problem for warning in result.warnings]
+    texts = sorted(text for text in texts if text.startswith("home-") and "No read" not in text)
+    causes = "sign is probably flipped", "in W instead of kW", "repeats one", "by a forecast"
+    assert [text[:6] for text in texts] == list(faults)
+    assert all(cause in text for cause, text in zip(causes, texts, strict=True))
+    with pytest.raises(InputError, match="'wats' is not a fault"):
+        backtest(folder, faults={"home-1": "wats"})

@@ -1,0 +1,125 @@
+"""The daily comparison of live offers with meter readings, against liars and a probing operator."""
+
+import numpy as np
+import pytest
+
+from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw
+from veilgrid.control.clearing import CURVE_LENGTH
+from veilgrid.control.signal import SIGNAL_RESOLUTION, LiveSignal, SignalRules
+from veilgrid.deploy.service.meter_folder import MeterFolder
+from veilgrid.deploy.service.sums.messages import SlotInput, SlotResult
+from veilgrid.deploy.service.sums.operator_audit import OperatorAudit
+from veilgrid.machine import Send
+from veilgrid.secret import SeededRandomness
+
+NAMES = ["anna", "ben", "cara", "dora", "emil", "finn", "gus"]
+DEMANDS_KW = dict(zip(NAMES, [1.0, 2.0, -4.0, 3.0, 0.5, -1.0, 1.5], strict=True))
+PERIOD_S = 1800.0
+
+
+class Street(SumServices):
+    """Seven homes with constant demands, of which Anna's battery can take up the difference."""
+
+    def __init__(self) -> None:
+        super().__init__(NAMES, signal_period_s=PERIOD_S, signal_noise_kw=0.0)
+        self.publish(1)
+        self.noon_s, self.results = self.now_s + 10, []
+        for name, kw in DEMANDS_KW.items():
+            self.inputs[name].offer = offer_mw(kw, 20.0 * (name == "anna"))
+        self.tamper = self._record
+
+    def _record(self, _sender: str, send: Send) -> Send:
+        if isinstance(send.message, SlotResult) and send.message.slot.kind == "audit":
+            self.results.append(send.message)
+        return send
+
+    def run_slots(self, first: int, count: int) -> None:
+        for index in range(first, first + count):
+            self.now_s = self.noon_s + index * PERIOD_S
+            self.run(6.0)
+
+    def metered_kw(self) -> dict[str, float]:
+        """Return the flows if Anna has followed the signal."""
+        curve = 1e3 * self.inputs["anna"].offer[:-1]
+        position = self.inputs["anna"].signals[-1]
+        return DEMANDS_KW | {"anna": np.interp(position, range(CURVE_LENGTH), curve)}
+
+    def audit(self, readings_kw: dict[str, float], slot: int = 25) -> None:
+        """Let a new operator process submit readings of the first day, on the second."""
+
+        def read(horizon, buses):
+            return {bus: np.full(horizon.interval_count, readings_kw[bus]) for bus in buses}
+
+        self.run_slots(slot, 1)
+        directory = self.machines["party-1"].directory
+        operator = type(directory)(self.settings["operator"])
+        for send in OperatorAudit(operator, read, SeededRandomness(slot)).on_tick(self.now_s):
+            self.send("operator", send)
+        self.run(2.0)
+
+    def replaced(self) -> list[str]:
+        return [n for n in NAMES if "counts by a forecast" in str(vars(self.machines[n].status))]
+
+
+def test_a_liar_counts_by_its_forecast_and_late_or_silent_members_keep_their_weight() -> None:
+    street = Street()
+    street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
+    street.inputs["emil"].offer[-1] = 0.5e-3  # Only the curve is false.
+    street.inputs["anna"].offer[-1] = 12e-3  # Her battery takes up the invented surplus.
+    street.run_slots(0, 5)
+    del street.machines["party-4"]  # It misses some samples.
+    street.inputs["finn"].offer, late = None, []
+
+    def delay(sender, send):
+        if sender != "gus" or not isinstance(send.message, SlotInput):
+            return street._record(sender, send)
+        return late.append(send)
+
+    street.tamper = delay
+    for index in range(5, 9):
+        street.now_s = street.noon_s + index * PERIOD_S
+        street.run(18.0)
+        while late:
+            street.send("gus", late.pop())
+        street.run(0.1)
+    street.start("party-4", "party-1")
+    street.tamper, street.inputs["finn"].offer = street._record, offer_mw(-1.0, 0.0)
+    street.audit(street.metered_kw())
+    assert {result.rejected for result in street.results} == {("emil",)}
+    assert {"anna", "ben", "gus"} <= set(street.results[0].agreeing)
+    street.start("party-2")  # The classes outlast a restart.
+    street.run_slots(26, 4)  # Each party is on standby once.
+    assert street.replaced() == ["emil"]
+    rule = LiveSignal(NAMES, SignalRules(noise=0.0, interval_s=3600.0, period_s=PERIOD_S))
+    rule.forecasts = {"emil": DEMANDS_KW["emil"]}
+    expected = rule.step({name: 1e3 * street.inputs[name].offer for name in NAMES})
+    for name in ("anna", "emil"):
+        signals = street.inputs[name].signals[-4:]
+        assert signals == pytest.approx([expected] * 4, abs=1.01 / SIGNAL_RESOLUTION)
+
+
+def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() -> None:
+    street = Street()
+    street.run_slots(0, 8)
+    street.audit(street.metered_kw() | {"ben": 40.0, "cara": 40.0})
+    first = SlotResult(street.results[0].slot, 0, 1)
+    assert set(street.results) == {first}, "not even the names are revealed"
+    for slot, loses_record in ((26, False), (27, True)):
+        for party in street.parties if loses_record else ():
+            street.settings[party].disk.delete("reliability.msgpack")
+        street.start(*street.parties)
+        street.audit(street.metered_kw() | {"ben": 40.0}, slot)
+    assert set(street.results) == {first}
+    assert not street.replaced()
+
+
+def test_the_operator_reads_its_meter_files(tmp_path) -> None:
+    street = Street()
+    directory = street.machines["party-1"].directory
+    object.__setattr__(directory.settings, "deployment_path", tmp_path / "deployment.toml")
+    (folder := tmp_path / "inputs" / "meters").mkdir(parents=True)
+    rows = [f"{DAY}T{hour:02}:00+00:00,ben,2.5,0.5\n" for hour in range(INTERVALS)]
+    (folder / "ben.csv").write_text("time,meter,import [kWh],export [kWh]\n" + "".join(rows))
+    read, horizon = MeterFolder(directory), directory.days[DAY].inputs.horizon
+    assert read(horizon, NAMES) == {}, "the file may still be being copied"
+    assert {bus: set(kw) for bus, kw in read(horizon, NAMES).items()} == {"ben": {2.0}}
