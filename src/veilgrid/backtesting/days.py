@@ -4,7 +4,7 @@ The same plans drive up to two communities: the real one, and one without the li
 each site serves only its own tariff. Their difference is what coordination is worth.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -44,6 +44,7 @@ class RunOptions:
     min_group_size: int
     seed: int
     requests: Sequence[Request] = ()
+    faults: Mapping[int, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -118,6 +119,7 @@ def run_community(
             min_group_size=options.min_group_size,
             has_signal=signal,
             requests=options.requests if signal else (),
+            faults=options.faults,
         )
         for signal in signals
     ]
@@ -149,6 +151,8 @@ def run_community(
         run.flows.shifted_kwh[list(outcome.shifted_kwh)] += list(outcome.shifted_kwh.values())
     for day, notice in operations[0].notices:
         run.event_dates.setdefault(notice.text.rstrip("."), []).append(day)
+    for day, text in operations[0].findings:
+        run.event_dates.setdefault(text, []).append(day)
     return run
 
 

@@ -7,11 +7,13 @@ period of the signal, and ideal hardware one in each interval.
 
 import math
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
+from veilgrid.backtesting.faults import CONNECTION_KW_MIN, Audit, FaultyMeter
 from veilgrid.backtesting.hardware import HARDWARE, Hardware
 from veilgrid.backtesting.household import Household
 from veilgrid.backtesting.requests import RequestOutcome
@@ -29,14 +31,16 @@ from veilgrid.control.flexibility.terms import (
     signal_limits_kw,
 )
 from veilgrid.control.model import SiteModel
+from veilgrid.control.reliability import replaced_count_max
 from veilgrid.control.signal import NOISE_KW, PERIOD_S, LiveSignal, SignalRules
 from veilgrid.control.site.controller import LATENCY_S, SiteController
 from veilgrid.control.site.headroom import ShortForecast, forecast_headroom
-from veilgrid.control.site.messages import ControlDay, Notice
+from veilgrid.control.site.messages import ControlDay, Notice, Reading
 from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.control.terms import site_terms
 from veilgrid.grid.devices import Device
+from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
 
@@ -75,6 +79,8 @@ class Operation:
         By how much cars arrive after the start of their windows, by name.
     requests
         Temporary limits without overlaps. Nothing acts on one before its start.
+    faults
+        One of :data:`~veilgrid.backtesting.faults.FAULTS` for some buses.
     """
 
     def __init__(
@@ -89,7 +95,13 @@ class Operation:
         noise_kw: float = NOISE_KW,
         late_s: Mapping[str, float] | None = None,
         requests: Sequence[Request] = (),
+        faults: Mapping[int, str] | None = None,
     ) -> None:
+        self._faults = {bus: FaultyMeter(fault) for bus, fault in (faults or {}).items()}
+        self._audit, self._connections_kw = Audit(seed), dict[int, float]()
+        self._names: dict[int, str] = {}
+        self.findings: list[tuple[str, str]] = []
+        """The date and the text of each finding of the daily comparison."""
         self._hardware = HARDWARE[hardware] if isinstance(hardware, str) else hardware
         self._devices, self._passive, self._seed, self._late_s = devices, passive, seed, late_s
         self._has_signal, self._min_group_size, self._noise_kw = (
@@ -134,7 +146,7 @@ class Operation:
 
     @property
     def notices(self) -> list[tuple[str, Notice]]:
-        """Each notice that an owner has got, once for each date."""
+        """Each notice that an owner has got, once for each date; it names the site."""
         return [(key[0], notice) for key, notice in self._notices.items()]
 
     def report(self) -> DeviceReport:
@@ -183,6 +195,7 @@ class Operation:
                 self._add_site(bus, actual.network.buses[bus].name, interval_s / steps)
             self.households[bus].set_day(measured[bus], start_s, interval_s, base_kw)
             self.controllers[bus].set_day(ControlDay.of(schedules[bus]))
+            self._rate_connection(bus, measured[bus], base_kw)
         if self._has_signal and self._signal is None:
             rules = SignalRules(
                 noise=self._noise_kw, interval_s=interval_s, min_group_size=self._min_group_size
@@ -190,16 +203,16 @@ class Operation:
             self._signal = LiveSignal((), rules, self._seed)
         if self._signal is not None:
             self._signal.roster = tuple(bus for bus in measured if bus not in outside)
+            self._signal.connections = self._connections_kw
         limits_kw = base_kw * np.array(np.full((2, count), np.inf) if limits is None else limits)
         passive_kw = {bus: base_kw * demand for bus, demand in (passive_demand or {}).items()}
         self._day, self._steps = _Day(start_s, interval_s, limits_kw, passive_kw), steps
         for t in range(count):
             self.run_interval(t)
-            for controller in self.controllers.values():
-                for notice in controller.notices:
-                    self._notices[actual.horizon.start[:10], notice.device, notice.kind] = notice
+            self._collect_notices(actual.horizon.start[:10])
         for bus in active:
             self._deliver(bus, start_s + count * interval_s)
+        self._compare_day(replace(actual.horizon, interval_count=count), active)
         setpoints = {bus: self.households[bus].setpoints[:, :count] for bus in active}
         if passive := [bus for bus in measured if bus in self._passive]:
             terms = site_terms(actual, actual.day())
@@ -247,7 +260,35 @@ class Operation:
                 if (t := int((span[0] - self._day.start_s) // self._day.interval_s)) >= 0:
                     outcome.windows[span] += float(net_kw[t])
 
+    def _rate_connection(self, bus: int, model: SiteModel, base_kw: float) -> None:
+        rated = float((np.abs(model.demand_p) * model.upper).max(axis=1, initial=0.0).sum())
+        needed_kw = 2.0 * base_kw * (float(np.abs(model.load_p).max()) + rated)
+        kw = max(self._connections_kw.get(bus, CONNECTION_KW_MIN), needed_kw)
+        self._connections_kw[bus] = self.controllers[bus].meter_check.connection_kw = kw
+
+    def _collect_notices(self, date: str) -> None:
+        for bus, controller in self.controllers.items():
+            for notice in controller.notices:
+                subject = notice.device or self._names[bus]
+                text = notice.text if notice.device else f"{subject}: {notice.text}"
+                self._notices[date, subject, notice.kind] = notice._replace(text=text)
+
+    def _compare_day(self, day: Horizon, active: Collection[int]) -> None:
+        """Record who has counted by a forecast on a day, and hand its true flows to the audit."""
+        if self._signal is None:
+            return
+        texts = [
+            f"{self._names[bus]} counted by a forecast, because its live offers disagreed with its "
+            "meter readings"
+            for bus in self._audit.forecasts
+        ]
+        net_kw = {bus: self.households[bus].net_kw for bus in active}
+        if not self._audit.end_day(day, net_kw, replaced_count_max(len(self._signal.roster))):
+            texts.append("too many members disagreed with the day before's readings to replace any")
+        self.findings += [(day.start[:10], text) for text in texts]
+
     def _add_site(self, bus: int, name: str, period_s: float) -> None:
+        self._names[bus] = name
         devices = [device for device in self._devices if device.bus == name]
         household = Household(devices, self._hardware, 100_003 * self._seed + bus, self._late_s)
         self.households[bus] = household
@@ -260,16 +301,26 @@ class Operation:
         self.controllers[bus].flexibility.forecast = ShortForecast() if self.timeline else None
 
     def _deliver(self, bus: int, now_s: float) -> None:
-        read = self.controllers[bus].read
-        for reading in self.households[bus].advance(now_s):
+        self._read(bus, self.households[bus].advance(now_s))
+
+    def _read(self, bus: int, readings: list[Reading]) -> None:
+        read, meter = self.controllers[bus].read, self._faults.get(bus)
+        for reading in readings if meter is None else map(meter.distort, readings):
             read(reading)
+
+    def _offer(self, bus: int, now_s: float) -> Floats:
+        """Return a site's offer, within its connection; a liar claims to feed in all of that."""
+        offer, kw = self.controllers[bus].offer(now_s), self._connections_kw[bus]
+        if bus in self._faults and self._faults[bus].fault == "lie":
+            return np.full(OFFER_LENGTH, -kw)
+        return np.minimum(np.maximum(offer, -kw), kw)
 
     def _step(self, t: int, now_s: float, next_s: float, request: Request | None) -> None:
         roster = () if self._signal is None else self._signal.roster
-        for bus, controller in self.controllers.items():
+        for bus in self.controllers:
             self._deliver(bus, now_s)
-            for reading in self.households[bus].read_now() if self._hardware.is_ideal else ():
-                controller.read(reading)
+            if self._hardware.is_ideal:
+                self._read(bus, self.households[bus].read_now())
         if self._hardware.is_ideal and request is not None and request.start_s == now_s:
             self._outcome(request).firm = self.firm(now_s, now_s)
             self._signal_once(t, now_s, next_s, request)  # The sites learn that the limit binds.
@@ -291,13 +342,17 @@ class Operation:
             share -= max(request.start_s - start_s, 0.0) / day.interval_s
         offers = {bus: np.full(OFFER_LENGTH, share * kw[t]) for bus, kw in day.passive_kw.items()}
         members = {bus: own for bus, own in self.controllers.items() if bus in signal.roster}
-        offers |= {bus: controller.offer(now_s) for bus, controller in members.items()}
+        offers |= {bus: self._offer(bus, now_s) for bus in members}
+        forecasts = self._audit.forecasts.items()
+        signal.forecasts = {b: share * kw[t % len(kw)] for b, kw in forecasts if b in members}
         remaining = 0.0 if self._hardware.is_ideal else 1.0 - (now_s - start_s) / day.interval_s
         position = signal.step(offers, *limits_kw, remaining=remaining, elapsed_s=next_s - now_s)
         if self.timeline:
             self.availability.observe(now_s, [*map(str, offers)], has_signal=position is not None)
         if position is None:
             return
+        if share == 1.0:  # Otherwise the offers cover only a part of the interval.
+            self._audit.sample(t, position, offers, next_s - now_s)
         for controller in members.values():
             controller.on_signal(position, now_s)
         if request is not None and exhausted_side(position):

@@ -4,7 +4,7 @@ The result is compared with stand-alone operation (``alone``), with the steps be
 coordination, with having no batteries, and with the optimum under perfect foresight (``perfect``).
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import date, timedelta
 from pathlib import Path
@@ -21,6 +21,7 @@ from veilgrid.backtesting.days import (
     net_load_mw,
     run_community,
 )
+from veilgrid.backtesting.faults import parse_faults
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.network_check import check_network
@@ -73,6 +74,7 @@ def backtest(
     passive: Collection[str] = (),
     requests: str | Path | None = None,
     request_price: str = "",
+    faults: Mapping[str, str] | None = None,
     seed: int | None = None,
     forecasts: str | Path | None = None,
     estimate_prices: bool = False,
@@ -109,6 +111,9 @@ def backtest(
     requests, request_price
         A table of temporary limits on the community's exchange, each of which becomes known at its
         start, and the least that their source pays for a shifted kWh.
+    faults
+        By site, a grid meter that is wrong (``watts``, ``sign`` or ``frozen``), or false offers
+        (``lie``). Bills use the true flows.
     seed
         The seed of the simulated hardware and of the signal's noise; 0 by default.
     forecasts
@@ -162,6 +167,7 @@ def backtest(
         estimate_prices=estimate_prices,
         min_group_size=min_group_size,
         seed=seed or 0,
+        faults=parse_faults(faults or {}, _site_buses(period), passive),
     )
     options, billing = _with_requests(options, billing, period, requests, request_price)
     if risk is not None and Limits.of(recorded.network).are_absent:
@@ -213,6 +219,7 @@ def backtest(
         rules=rules,
         hardware=hardware,
         passive=tuple(passive),
+        faults=dict(faults or {}),
         buses=period.members,
         sites=_site_results(
             billing, costs, costs_alone, 1e3 * np.abs(errors_mw).mean(axis=1), run.flows.shifted_kwh
@@ -285,8 +292,12 @@ def _check_options(
         raise InputError(errors)
 
 
+def _site_buses(period: Period) -> dict[str, int]:
+    return {str(period.sessions.network.buses[bus].name): bus for bus in period.members}
+
+
 def _passive_buses(period: Period, passive: Collection[str]) -> tuple[int, ...]:
-    buses = {str(period.sessions.network.buses[bus].name): bus for bus in period.members}
+    buses = _site_buses(period)
     if unknown := [name for name in passive if name not in buses]:
         everybody = f"the sites are {format_names(list(buses))}"
         raise InputError(

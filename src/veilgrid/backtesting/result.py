@@ -173,6 +173,7 @@ class Backtest:
     rules: SharingRules
     hardware: str
     passive: tuple[str, ...]
+    faults: dict[str, str] = field(default_factory=dict)
     buses: tuple[int, ...] = field(repr=False)
     sites: tuple[SiteResult, ...] = field(repr=False)
     flows: FlowRecord = field(repr=False)
@@ -243,6 +244,7 @@ class Backtest:
             "currency": self.period.currency,
             "hardware": self.hardware,
             "passive": list(self.passive),
+            "faults": self.faults,
             "community_price": self.rules.price,
             "network_fee": self.rules.network_fee,
             "key": self.rules.key,

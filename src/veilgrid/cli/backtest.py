@@ -32,6 +32,16 @@ BUNDLED_STREET = "street"
 PRINTED_MEMBERS_MAX = 20
 
 
+def _parse_faults(_context: object, _option: object, values: tuple[str, ...]) -> dict[str, str]:
+    faults: dict[str, str] = {}
+    for value in values:
+        site, _, fault = (part.strip() for part in value.rpartition("="))
+        if not site or site in faults:
+            raise click.BadParameter(f"{value!r} must name a new site and its fault: home-1=sign")
+        faults[site] = fault
+    return faults
+
+
 @click.command()
 @click.argument("scenario", default=BUNDLED_STREET)
 @click.option(
@@ -120,6 +130,15 @@ PRINTED_MEMBERS_MAX = 20
     metavar="PRICE",
     help='What the source of the requests pays for shifted energy, such as "1 EUR/kWh". It is at '
     "least the price that covers the members' worst loss, which is the default.",
+)
+@click.option(
+    "--fault",
+    "faults",
+    multiple=True,
+    metavar="SITE=watts|sign|frozen|lie",
+    callback=_parse_faults,
+    help="That site's live grid reading is wrong, or its offers are false. Bills use the true "
+    "flows. Repeat the option for several sites.",
 )
 @click.option(
     "--forecasts",

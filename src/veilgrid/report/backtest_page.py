@@ -122,6 +122,7 @@ def assumptions(result: Backtest) -> str:
         parts.append(f"battery wear of {costs} {currency}/kWh" if any(wear) else "no battery wear")
     if not rules.may_share_grid_energy:
         parts.append("no sharing of energy that was charged from the grid")
+    parts += [f"the fault {fault!r} at {site}" for site, fault in result.faults.items()]
     if result.passive:
         parts.append(f"no live meter at {format_names(result.passive)}")
     return f"This assumes {'; '.join(parts)}."

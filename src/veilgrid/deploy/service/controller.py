@@ -259,6 +259,7 @@ class Controller:
         if self._memory is None:
             self._memory = self._settings.state.load(WRITE_BUDGETS, _Memory) or {}
         period_s = self._settings.deployment.signal_period_s
+        connection_kw = self._settings.deployment.member_power_max_kw
         for bus in day.sites:
             if (devices := _devices_at(day, bus)) or bus in day.members:
                 # A new policy takes a while, in which readings and offers must not wait.
@@ -267,6 +268,8 @@ class Controller:
                     memory = self._memory.get(bus, {})
                     site = self._sites.get(bus) or self.make_site(bus, period_s, memory)
                     site.set_schedule(schedule, devices)
+                    if bus in day.members:
+                        site.controller.meter_check.connection_kw = connection_kw
                     self._sites[bus] = site
 
     def _step_sites(self, now_s: float) -> None:
@@ -309,7 +312,7 @@ class Controller:
         texts: dict[str, list[str]] = {}
         for bus, site in self._sites.items():
             for notice in site.controller.notices:
-                key = _METER_READINGS if notice.kind == "no_readings" else f"device_{notice.kind}"
+                key = _METER_READINGS if notice.device == GRID else f"device_{notice.kind}"
                 texts.setdefault(key, []).append(f"{bus}: {notice.text}")
         for key in self._notice_keys | texts.keys():
             self._status.set_warning(key, " ".join(texts.get(key, ())))

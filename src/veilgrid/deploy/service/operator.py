@@ -1,6 +1,7 @@
 """The operator's service, which bills the periods that have ended and watches the sums.
 
-It has no part in the sums. The parties only tell it how each slot has ended, for its health check.
+It supplies the grid operator's readings to the daily audit, and has no other part in the sums. The
+parties only tell it how each slot has ended, for its health check.
 """
 
 from collections.abc import Callable, Collection
@@ -11,12 +12,15 @@ from veilgrid.deploy.service.billing.bills import Archive
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Job, SiteStatus, job_id
+from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.service.sums.health import SumHealth
 from veilgrid.deploy.service.sums.messages import Reports, Slot, SlotResult
+from veilgrid.deploy.service.sums.operator_audit import OperatorAudit
 from veilgrid.deploy.service.sums.schedule import Schedule
 from veilgrid.machine import Effect, NodeId
 from veilgrid.mpc.session.coordinator import CommitteeReport
+from veilgrid.secret import SystemRandomness
 
 
 class OperatorService(JobHost):
@@ -35,6 +39,7 @@ class OperatorService(JobHost):
         self._statuses: dict[NodeId, SiteStatus] = {}
         self._schedule, self._health = Schedule(directory), SumHealth(self.status)
         self._reports = Reports(directory.parties, directory.degree)
+        self.audit = OperatorAudit(directory, MeterFolder(directory), SystemRandomness())
         self._live_index = self._schedule.live_index(clock())
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
@@ -43,6 +48,7 @@ class OperatorService(JobHost):
             self._statuses[sender] = message
         elif isinstance(message, SlotResult) and self._reports.confirms(sender, message):
             self._health.record(message)
+            self.audit.on_result(message)
         return []
 
     def on_tick(self) -> list[Effect]:
@@ -57,7 +63,8 @@ class OperatorService(JobHost):
                 needed = self._schedule.computing_count
                 cause = f"only {count} parties are connected, but {needed} are needed"
                 self._health.record(SlotResult(Slot("live", index), has_failed=True), cause)
-        return self._billing.on_tick(self._statuses, is_running=bool(self.jobs))
+        effects = self._billing.on_tick(self._statuses, is_running=bool(self.jobs))
+        return [*effects, *self.audit.on_tick(self.clock())]
 
     def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:
         """Store a bill, and forget a run that has ended."""
