@@ -20,15 +20,16 @@ from veilgrid.backtesting.requests import RequestOutcome
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.day_ahead import SiteSchedule
 from veilgrid.control.flexibility.availability import Availability
-from veilgrid.control.flexibility.firm import Firm, FlexibilityQuery
+from veilgrid.control.flexibility.firm import FlexibilityQuery
+from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.control.flexibility.terms import (
     DURATIONS_S,
     LEAD_S,
-    FlexibilitySettings,
+    Firm,
     Request,
     exhausted_side,
     request_at,
-    signal_limits_kw,
+    signal_limits,
 )
 from veilgrid.control.model import SiteModel
 from veilgrid.control.reliability import replaced_count_max
@@ -338,8 +339,8 @@ class Operation:
         day, share = self._day, 1.0
         start_s, limits_kw = day.start_s + t * day.interval_s, tuple(day.limits_kw[:, t].tolist())
         if request is not None:
-            limits_kw = signal_limits_kw(request, limits_kw, start_s, day.interval_s)
-            share -= max(request.start_s - start_s, 0.0) / day.interval_s
+            limits = signal_limits(request, limits_kw, len(signal.roster), start_s, day.interval_s)
+            limits_kw, share = limits[:2], limits.share
         offers = {bus: np.full(OFFER_LENGTH, share * kw[t]) for bus, kw in day.passive_kw.items()}
         members = {bus: own for bus, own in self.controllers.items() if bus in signal.roster}
         offers |= {bus: self._offer(bus, now_s) for bus in members}

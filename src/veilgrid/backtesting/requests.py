@@ -10,8 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from veilgrid.control.flexibility.firm import Firm
-from veilgrid.control.flexibility.terms import Request
+from veilgrid.control.flexibility.terms import Firm, Request
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.timestamps import parse_times
@@ -116,7 +115,7 @@ def read_requests(path: str | Path, horizon: Horizon) -> tuple[list[Request], li
         minutes, problems = parse_times([row.cells[column] for row in table.rows], horizon)
         times.append((first_s + 60.0 * minutes).tolist())
         for problem in problems:
-            where = table.cell_location(table.rows[problem.rows[0]].line, column)
+            where = table.cell_location(table.rows[problem.positions[0]].line, column)
             diagnostics.add_error(where, problem.problem, "write a time such as 2025-03-01 18:00")
     requests = []
     for row, start_s, stop_s in zip(table.rows, *times, strict=True):

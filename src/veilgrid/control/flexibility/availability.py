@@ -69,12 +69,14 @@ class Availability:
 def failure_model(rates: Sequence[int], duration_s: float, device_failure: float) -> FailureModel:
     """Return the scenarios for a duration: usual, a partial outage that hits half, a total one.
 
-    ``device_failure`` is the probability that a member's devices fail while its offers arrive.
+    ``device_failure`` is the probability that a member's devices fail within an hour while its
+    offers still arrive.
     """
     partial, total, *members = np.minimum(np.array(rates) / RATE_SCALE * duration_s / QUARTER_S, 1)
     partial = min(partial, 1.0 - total)
+    devices = device_failure * duration_s / 3600.0
     # Few distinct probabilities keep the tables of the computation small.
-    usual = np.minimum(np.ceil(200.0 * (np.array(members) + device_failure)) / 200.0, 1.0)
+    usual = np.minimum(np.ceil(500.0 * (np.array(members) + devices)) / 500.0, 1.0)
     return FailureModel(
         np.array([1.0 - total - partial, partial, total]),
         np.array([usual, (1.0 + usual) / 2.0, np.ones_like(usual)]),

@@ -8,7 +8,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
@@ -19,7 +19,8 @@ from veilgrid.analytics.capacity.program import (
     secret_capacity,
 )
 from veilgrid.control.flexibility.availability import failure_model
-from veilgrid.control.flexibility.terms import DURATIONS_S, MARGIN_KW, FlexibilitySettings, Headroom
+from veilgrid.control.flexibility.settings import FlexibilitySettings
+from veilgrid.control.flexibility.terms import DURATIONS_S, Firm, Headroom, parse_firm
 from veilgrid.grid.network import Integers
 from veilgrid.mpc import MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.cleartext import CleartextEngine
@@ -30,37 +31,6 @@ from veilgrid.mpc.inputs.layout import Layout, Number, OneHot
 _STEP_BITS: Final = 4
 _SIGNS: Final = (1, -1)
 """These turn the net demand into a power that is to be low, for shedding and for absorbing."""
-
-
-class Firm(NamedTuple):
-    """The net import that is expected for a duration, and the tightest firm limits, in kW."""
-
-    minutes: int
-    baseline_kw: float
-    import_max_kw: float
-    export_max_kw: float
-
-    @property
-    def shed_kw(self) -> float:
-        """By how much the net import can be lowered."""
-        return max(self.baseline_kw - self.import_max_kw, 0.0)
-
-    @property
-    def absorb_kw(self) -> float:
-        """By how much the net import can be raised."""
-        return max(-self.export_max_kw - self.baseline_kw, 0.0)
-
-    def to_dict(self) -> dict[str, float]:
-        """Return all values as a JSON object."""
-        return self._asdict() | {"shed_kw": self.shed_kw, "absorb_kw": self.absorb_kw}
-
-
-def parse_firm(values: Sequence[float]) -> list[Firm]:
-    """Return the result of :meth:`FlexibilityQuery.firm` for each duration."""
-    return [
-        Firm(round(duration_s / 60), *values[3 * index : 3 * index + 3])
-        for index, duration_s in enumerate(DURATIONS_S)
-    ]
 
 
 @dataclass(frozen=True)
@@ -95,7 +65,7 @@ class FlexibilityQuery:
             for sign in _SIGNS:
                 parts += [
                     Number(f"worst {index} {sign}", -bounds, 2 * bounds),
-                    Number(f"weather {index} {sign}", 0, bounds // 2),
+                    Number(f"common {index} {sign}", 0, bounds // 2),
                     OneHot(f"loss {index} {sign}", len(self._bins.edges_kw)),
                 ]
         return Layout(tuple(parts))
@@ -116,7 +86,7 @@ class FlexibilityQuery:
                 loss = min(int(np.searchsorted(edges, own.losses[side] / step)), len(edges) - 1)
                 values[f"loss {index} {sign}"] = loss
                 values[f"worst {index} {sign}"] = sign * own.levels[side] / step + edges[loss]
-                values[f"weather {index} {sign}"] = own.weather[side] / step
+                values[f"common {index} {sign}"] = own.common[side] / step
         return self._encode(self.headroom_layout, member, values)
 
     def encode_delivery(self, member: str, exchange_kw: float, shifted_kw: float) -> Integers:
@@ -138,21 +108,21 @@ class FlexibilityQuery:
         return np.asarray(layout.encode(clipped, np.array([row]))[0])
 
     def firm(self, mpc: Mpc, batch: BulkBatch, rates: Sequence[int]) -> MpcCoroutine[list[float]]:
-        """Reveal the values of :func:`parse_firm`, given the observed failure rates."""
+        """Reveal the values of ``parse_firm``, given the observed failure rates."""
         settings, unit, results = self.settings, 2**SECRET_CAPACITY_BITS, list[Shares]()
-        margin, resolution = math.ceil(MARGIN_KW / self._step_kw), 2**_STEP_BITS
+        resolution = 2**_STEP_BITS
         for index, duration_s in enumerate(DURATIONS_S):
             model = failure_model(rates, duration_s, settings.device_failure)
             results.append((batch.number(f"baseline {index}").sum() + resolution // 2) * unit)
             for sign in _SIGNS:
-                weather = batch.number(f"weather {index} {sign}").sum()
+                common = batch.number(f"common {index} {sign}").sum()
                 variance = batch.number(f"variance {index}").sum()
-                variance = variance + (yield from mpc.multiply(weather, weather))
+                variance = variance + (yield from mpc.multiply(common, common))
                 part = f"loss {index} {sign}"
                 capacity = yield from secret_capacity(
                     batch, part, self._bins, model, settings.confidence, variance
                 )
-                worst = batch.number(f"worst {index} {sign}").sum() + margin + resolution
+                worst = batch.number(f"worst {index} {sign}").sum() + resolution
                 results.append(worst * unit - capacity - 1)
         return (yield from self._open_rounded(mpc, concatenate(results), SECRET_CAPACITY_BITS))
 

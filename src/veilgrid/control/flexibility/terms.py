@@ -1,4 +1,4 @@
-"""The public rules of flexibility: its settings, requests, and the limits that they set.
+"""The public rules of flexibility: requests, headroom, and the limits that they set.
 
 A *request* is a temporary limit on the community's net exchange. It holds for the mean power in
 each *window*, which is the part of a billing interval that the request covers.
@@ -6,10 +6,10 @@ each *window*, which is the part of a billing interval that the request covers.
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
-from msgspec import Meta
+import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, SELL_POSITION
@@ -21,22 +21,9 @@ DURATIONS_S: Final = (900.0, 3600.0)
 LEAD_S: Final = 180.0
 """A quarter hour's flexibility is computed this long before it begins, so it can be requested."""
 
-MARGIN_KW: Final = 0.75
-"""Control aims this far inside a requested limit, for the signal's noise and for late readings."""
+_MARGIN_KW: Final = 0.5
 
 _DAY_S: Final = 86_400.0
-
-
-class FlexibilitySettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The flexibility that a community offers; docs/flexibility.md explains each setting."""
-
-    sources: tuple[str, ...] = ()
-    price_per_kwh: Annotated[float, Meta(ge=0.0, le=100.0)] = 0.0
-    hours_per_day_max: Annotated[float, Meta(gt=0.0, le=24.0)] = 4.0
-    publish: bool = True
-    confidence: Annotated[float, Meta(ge=0.5, le=0.999)] = 0.95
-    device_failure: Annotated[float, Meta(ge=0.0, le=1.0)] = 0.02
-    resolution_kw: Annotated[float, Meta(ge=0.5, le=1000.0)] = 1.0
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -97,16 +84,53 @@ class Headroom(NamedTuple):
         The lowest and the highest net demand that it can keep throughout.
     losses
         How far from these it would be if its devices failed.
-    variance, weather
-        The variance of the error of its load forecast, and the standard deviation of that of its
-        generation. The latter is taken to be fully correlated between sites.
+    variance, common
+        The variance of its forecast error that is its own, and the standard deviation of the part
+        that all sites have in common, such as the weather's.
     """
 
     baseline: float
     levels: tuple[float, float]
     losses: tuple[float, float] = (0.0, 0.0)
     variance: float = 0.0
-    weather: tuple[float, float] = (0.0, 0.0)
+    common: tuple[float, float] = (0.0, 0.0)
+
+
+class Firm(NamedTuple):
+    """The net import that is expected for a duration, and the tightest firm limits, in kW."""
+
+    minutes: int
+    baseline_kw: float
+    import_max_kw: float
+    export_max_kw: float
+
+    @property
+    def shed_kw(self) -> float:
+        """By how much the net import can be lowered."""
+        return max(self.baseline_kw - self.import_max_kw, 0.0)
+
+    @property
+    def absorb_kw(self) -> float:
+        """By how much the net import can be raised."""
+        return max(-self.export_max_kw - self.baseline_kw, 0.0)
+
+    def to_dict(self) -> dict[str, float]:
+        """Return all values as a JSON object."""
+        return self._asdict() | {"shed_kw": self.shed_kw, "absorb_kw": self.absorb_kw}
+
+
+def parse_firm(values: Sequence[float]) -> list[Firm]:
+    """Return the firm flexibility for each duration from the values that the parties reveal."""
+    return [
+        Firm(round(duration_s / 60), *values[3 * index : 3 * index + 3])
+        for index, duration_s in enumerate(DURATIONS_S)
+    ]
+
+
+def add_headroom(parts: Sequence[Headroom]) -> Headroom:
+    """Return the headroom of several sites that fail together, as those of one process do."""
+    sums = (np.sum(values, axis=0).tolist() for values in zip(*parts, strict=True))
+    return Headroom(*(tuple(value) if isinstance(value, list) else value for value in sums))
 
 
 def build_timeline(requests: Iterable[Request], hours_per_day_max: float = 24.0) -> list[Request]:
@@ -135,20 +159,45 @@ def request_at(timeline: Sequence[Request], time_s: float) -> Request | None:
     return next((part for part in timeline if part.start_s <= time_s < part.end_s), None)
 
 
-def signal_limits_kw(
-    request: Request, network_kw: tuple[float, float], interval_start_s: float, interval_s: float
-) -> tuple[float, float]:
-    """Return the import and export limits for the signal, within those of the network.
+class SignalLimits(NamedTuple):
+    """The limits that the signal holds during a request, in kW.
+
+    Attributes
+    ----------
+    share
+        The part of the interval that does not precede the request. It scales the other values.
+    margin_kw
+        How far inside the request's limits they lie.
+    """
+
+    import_max_kw: float
+    export_max_kw: float
+    share: float
+    margin_kw: float
+
+
+def signal_limits(
+    request: Request,
+    network_kw: Sequence[float],
+    member_count: int,
+    interval_start_s: float,
+    interval_s: float,
+) -> SignalLimits:
+    """Return the limits for the signal, which never ask for more than the network allows.
+
+    They keep a margin for what loads do in a window's last minutes, too late to be made up for.
 
     During a request, offers count only the energy of its window, as a mean over the whole interval.
     The limits are scaled likewise, so the noise stays as large against a home's power as ever.
     """
     (import_max, export_max), (network_import, network_export) = request.limits_kw, network_kw
-    margin = min(MARGIN_KW, (import_max + export_max) / 2.0)
+    margin = min(_MARGIN_KW * math.sqrt(member_count), (import_max + export_max) / 2.0)
     share = 1.0 - max(request.start_s - interval_start_s, 0.0) / interval_s
-    return (
+    return SignalLimits(
         share * max(min(import_max - margin, network_import), -network_export),
         share * max(min(export_max - margin, network_export), -network_import),
+        share,
+        share * margin,
     )
 
 
