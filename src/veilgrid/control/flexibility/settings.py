@@ -7,7 +7,7 @@ from msgspec import Meta
 
 
 class FlexibilitySettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The flexibility that a community offers; docs/flexibility.md explains each setting."""
+    """The flexibility that a community offers."""
 
     sources: tuple[str, ...] = ()
     price_per_kwh: Annotated[float, Meta(ge=0.0, le=100.0)] = 0.0

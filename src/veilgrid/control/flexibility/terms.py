@@ -9,7 +9,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, SELL_POSITION
@@ -125,12 +124,6 @@ def parse_firm(values: Sequence[float]) -> list[Firm]:
         Firm(round(duration_s / 60), *values[3 * index : 3 * index + 3])
         for index, duration_s in enumerate(DURATIONS_S)
     ]
-
-
-def add_headroom(parts: Sequence[Headroom]) -> Headroom:
-    """Return the headroom of several sites that fail together, as those of one process do."""
-    sums = (np.sum(values, axis=0).tolist() for values in zip(*parts, strict=True))
-    return Headroom(*(tuple(value) if isinstance(value, list) else value for value in sums))
 
 
 def build_timeline(requests: Iterable[Request], hours_per_day_max: float = 24.0) -> list[Request]:

@@ -1,29 +1,15 @@
-"""A minimal OpenADR 3 client (VEN) that polls the events of one program, and sends reports."""
+"""A minimal OpenADR 3 client (VEN) that polls the events of one program."""
 
 import json
 import math
 import ssl
 from collections.abc import Collection, Iterator, Sequence
-from datetime import UTC, datetime
-from itertools import pairwise
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from msgspec.structs import replace
-
-from veilgrid.control.flexibility.terms import Firm, Request
-from veilgrid.deploy.daily.price_feeds import (
-    Rate,
-    parse_duration_s,
-    parse_number,
-    parse_timestamp,
-    power_unit_factor,
-)
+from veilgrid.deploy.daily.price_feeds import Rate, parse_duration_s, parse_number, parse_timestamp
 from veilgrid.deploy.http_client import fetch
 
-LIMIT_TYPES: Final = "IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"
-REQUEST_NAME: Final = "OpenADR"
-_REPORT_TYPE: Final = "LOAD_SHED_DELTA_AVAILABLE"
 _PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
 _REPEATS_MAX: Final = 10_000
@@ -73,18 +59,9 @@ class Ven:
         events.sort(key=lambda event: event.get("modificationDateTime", ""), reverse=True)
         return sorted(events, key=_priority)
 
-    def send_report(self, report: dict[str, Any]) -> None:
-        """Create a report on the server."""
-        headers = self._headers() | {"Content-Type": "application/json"}
-        fetch(
-            f"{self._url}/reports", self._context, headers=headers, body=json.dumps(report).encode()
-        )
-
-    def _headers(self) -> dict[str, str]:
-        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
-
     def _search(self, path: str, targets: Sequence[str], **query: str) -> list[Any]:
         """Return all pages of the untargeted objects, and of those that name a target."""
+        headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         objects: dict[str, Any] = {}
         selections = [
             {"targetType": self._target_type, "targetValues": target}
@@ -96,7 +73,7 @@ class Ven:
             for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
-                page = json.loads(fetch(url, self._context, headers=self._headers()))
+                page = json.loads(fetch(url, self._context, headers=headers))
                 objects |= {entry["id"]: entry for entry in page}
                 if len(page) < _PAGE_SIZE:
                     break
@@ -182,83 +159,3 @@ def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:
         for name in ([target] if isinstance(target, str) else target["values"])
     ]
     return not names or any(name in own_targets for name in names)
-
-
-def event_limits(events: Sequence[Any], unit: str, start_s: float, end_s: float) -> list[Request]:
-    """Return the import and export limits of events, which are ordered by priority, in a span.
-
-    ``unit`` replaces that of the events, if it is not empty.
-    """
-    sides = []
-    for payload_type in LIMIT_TYPES:
-        parts = (event_rates(event, payload_type, end_s) for event in events)
-        sides.append(
-            [
-                Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * value)
-                for rates, declared in parts
-                for begin_s, stop_s, value in rates
-                if begin_s < end_s and stop_s > start_s and not math.isnan(value)
-            ]
-        )
-    edges = {min(max(s, start_s), end_s) for rates in sides for rate in rates for s in rate[:2]}
-    requests: list[Request] = []
-    for begin_s, stop_s in pairwise(sorted(edges)):
-        covering = (
-            [kw for first_s, last_s, kw in rates if first_s <= begin_s < last_s] for rates in sides
-        )
-        limits = [round(values[0], 6) if values else None for values in covering]
-        request = Request(REQUEST_NAME, begin_s, stop_s, *limits)
-        if requests and requests[-1].limits_kw == request.limits_kw:
-            request = replace(request, start_s=requests.pop().start_s)
-        requests.append(request)
-    return [request for request in requests if min(request.limits_kw) < math.inf]
-
-
-def flexibility_reports(
-    events: Sequence[Any], client_name: str, start_s: float, firm: Sequence[Firm], confidence: float
-) -> list[dict[str, Any]]:
-    """Return a report of firm flexibility for each event that asks for one.
-
-    Each product is a resource of its own. Power that can be absorbed is a negative shed.
-    """
-    start = f"{datetime.fromtimestamp(start_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    descriptor = {
-        "objectType": "REPORT_PAYLOAD_DESCRIPTOR",
-        "readingType": "FORECAST",
-        "units": "KW",
-    }
-    resources = [
-        {
-            "resourceName": f"{name}-{own.minutes}",
-            "intervalPeriod": {"start": start, "duration": f"PT{own.minutes}M"},
-            "intervals": [
-                {
-                    "id": 0,
-                    "payloads": [
-                        {"type": _REPORT_TYPE, "values": [kw]},
-                        {"type": "BASELINE", "values": [own.baseline_kw]},
-                    ],
-                }
-            ],
-        }
-        for own in firm
-        for name, kw in (("shed", own.shed_kw), ("absorb", 0.0 - own.absorb_kw))
-    ]
-    return [
-        {
-            "programID": event["programID"],
-            "eventID": event["id"],
-            "clientName": client_name,
-            "reportName": f"flexibility-{start}",
-            "payloadDescriptors": [
-                descriptor
-                | {"payloadType": _REPORT_TYPE, "confidence": int(100 * confidence + 1e-9)},
-                descriptor | {"payloadType": "BASELINE"},
-            ],
-            "resources": resources,
-        }
-        for event in events
-        if any(
-            asked["payloadType"] == _REPORT_TYPE for asked in event.get("reportDescriptors") or ()
-        )
-    ]
