@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: flexibility programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -85,6 +85,9 @@ days: $(READY)  ## plan ROW=3 days on three hosts, with outages, a wrong clock a
 
 service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 days on an accelerated clock (needs mosquitto)
 	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),30)
+
+flexibility: $(READY)  ## request the stated firm amount 500 times, with typical hardware and devices that fail
+	$(BIN)/python -m tests.support.flexibility_campaign
 
 home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the connector on it (root, uv, Python 3.14)
 	$(BIN)/python -m tests.support.real_home_assistant out/home-assistant $(if $(HA_PYTHON),--python $(HA_PYTHON))

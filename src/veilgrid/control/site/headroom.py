@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -22,6 +23,9 @@ _LOAD_PERSISTENCE, _WEATHER_PERSISTENCE = 0.75, 0.95
 
 _ERROR_DECAY: Final = 0.92
 """Errors of past quarter hours count with this factor for each, which is a memory of 3 hours."""
+
+_LOAD_CORRELATION: Final = 0.15
+"""The assumed correlation between the errors of two sites' load forecasts."""
 
 _UNMETERED_ERROR: Final = 0.5
 """Without observations, load and generation are taken to err by this fraction of themselves."""
@@ -166,6 +170,7 @@ def find_headroom(
     model, base, is_fresh = day.model, day.base_kw, now_s <= view.meter.sensor.fresh_until_s
     lower, upper = np.zeros((2, len(model.spans)))
     fixed = present = 0.0
+    peak, sustained = np.zeros(len(model.spans)), np.zeros(2)  # What batteries can add briefly.
     failed, curtailable = [0.0, 0.0], dict[int, float]()
     for device in view.devices:
         role, is_commanded = device.role, is_fresh and device.takes_commands(now_s)
@@ -177,6 +182,11 @@ def find_headroom(
             lower[role.store.charge], upper[role.store.charge] = max(low, 0.0), max(high, 0.0)
             if (group := role.store.discharge) is not None:
                 lower[group], upper[group] = max(-high, 0.0), max(-low, 0.0)
+            if role.store.is_home_battery and device.settings.interface == "power":
+                sustained += max(-low, 0.0), max(high, 0.0)
+                peak[role.store.charge] = role.store.high_kw - max(high, 0.0)
+                if group is not None:
+                    peak[group] = -role.store.low_kw - max(-low, 0.0)
             present += clip(device.power, low, high)
             failed[0] += 0.0 if role.store.is_home_battery else high
             failed[1] += min(max(low, -view.forecast_kw(view.t)[0]), 0.0)
@@ -193,10 +203,14 @@ def find_headroom(
             upper[group] = generation * model.upper[group, t] / total
             lower[group] = (1.0 - fraction) * upper[group]
         uncurtailed = sum(lower[group] for group in curtailable)
-        rows.append((load, generation, uncurtailed, *_extremes(view, t, load, lower, upper)))
-    loads, generations, uncurtailed, lows, highs = np.array(rows).T
-    nets, levels = loads - generations, (float(lows.max()), float(highs.min()))
+        ends = (_extremes(view, t, load, lower, most) for most in (upper, upper + peak))
+        rows.append((load, generation, uncurtailed, *chain(*ends)))
+    loads, generations, uncurtailed, lows, highs, lowest, highest = np.array(rows).T
+    nets = loads - generations
+    levels = _level(lows, lowest, sustained[0]), -_level(-highs, -highest, sustained[1])
     variance, weather = forecast.errors(now_s, loads.mean(), generations.mean(), duration_s)
+    common = math.sqrt(_LOAD_CORRELATION * variance)
+    exposed = uncurtailed.sum() / (generations.sum() or 1.0)
     return Headroom(
         baseline=float(nets.mean() + present),
         levels=levels,
@@ -204,8 +218,8 @@ def find_headroom(
             max(float(nets.max()) + failed[0] - levels[0], 0.0),
             max(levels[1] - float(nets.min()) - failed[1], 0.0),
         ),
-        variance=float(variance),
-        weather=(weather, weather * float(uncurtailed.sum() / (generations.sum() or 1.0))),
+        variance=float(variance) * (1.0 - _LOAD_CORRELATION),
+        common=(math.hypot(common, weather), math.hypot(common, weather * exposed)),
     )
 
 
@@ -213,7 +227,20 @@ def forecast_headroom(net_kw: Floats) -> Headroom:
     """Return the headroom of a member without a live meter, from its forecast by interval."""
     levels, mean = (float(net_kw.max()), float(net_kw.min())), float(net_kw.mean())
     weather = _UNMETERED_ERROR * max(-mean, 0.0)
-    return Headroom(mean, levels, variance=(_UNMETERED_ERROR * mean) ** 2, weather=(weather,) * 2)
+    return Headroom(
+        mean, levels, variance=(_UNMETERED_ERROR * mean) ** 2, common=(weather, weather)
+    )
+
+
+def _level(demands: Floats, least: Floats, battery_kw: float) -> float:
+    """Return the lowest level under which demands stay if batteries move their discharge to peaks.
+
+    ``demands`` include a constant discharge of ``battery_kw``, and ``least`` the highest one.
+    """
+    level = float(demands.max())
+    for _ in range(8):  # It converges from above, so every step is feasible.
+        level = float(np.maximum(demands, level - battery_kw).mean())
+    return max(level, float(least.max()))
 
 
 def _store_range(
