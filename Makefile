@@ -95,6 +95,9 @@ home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the
 committee: $(READY)  ## load-test a committee of five with 2,000 sources and kill a party; LOAD sets other options (needs root)
 	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)
 
+many-links: $(READY)  ## a sealed day in which each of at least MEMBERS=200 members has its own connections
+	$(BIN)/python -m tests.support.many_links $(or $(MEMBERS),200)
+
 cluster: $(READY)  ## plan 7 days of 200 feeders locally and on two Dask workers, and kill one worker
 	$(BIN)/python -m tests.support.feeders_on_cluster
 

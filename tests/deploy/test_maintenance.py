@@ -1,6 +1,5 @@
 """Pruning, backup and restore, the upgrade of a released deployment, and the service files."""
 
-import json
 import os
 import re
 import shutil
@@ -11,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 from prometheus_client import CollectorRegistry
 
 from tests.support.community import Community, veilgrid
@@ -232,16 +232,21 @@ def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Pat
     community = Community(tmp_path)
     invitation = veilgrid("member", "invite", community.dso, "home-2").split()[-2]
     for folder in (community.dso, tmp_path / "anna"):
-        config = subprocess.check_output([COMPOSE, "config", "--format", "json"], cwd=folder)
-        for node, service in json.loads(config)["services"].items():
+        config = subprocess.check_output([COMPOSE, "config"], cwd=folder)
+        for node, service in yaml.safe_load(config)["services"].items():
             root = tmp_path / "containers" / node
             for volume in service["volumes"]:
-                source, target = Path(volume["source"]), root / volume["target"][1:]
+                if isinstance(volume, str):  # Compose 1 prints the short syntax.
+                    source_name, target_name, mode = volume.split(":")
+                else:
+                    source_name, target_name = volume["source"], volume["target"]
+                    mode = "ro" if volume.get("read_only") else "rw"
+                source, target = Path(source_name), root / target_name[1:]
                 target.parent.mkdir(parents=True, exist_ok=True)
                 if source.exists():
                     (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
                 else:
-                    assert not volume.get("read_only"), "Docker creates only folders"
+                    assert mode == "rw", "Docker creates only folders"
             assert check_files(read_settings(root / service["command"][2][1:]), time.time()) == []
     operator = read_settings(tmp_path / "containers/operator/grid/nodes/operator.toml")
     with serve_requests(operator, DailyInputsService(lambda: operator).respond):

@@ -4,6 +4,7 @@ This module can be imported everywhere. Its functions report a missing feature a
 :class:`~veilgrid.errors.SetupError`, so that commands which do not need it still start on Windows.
 """
 
+import contextlib
 import os
 
 from veilgrid.errors import SetupError
@@ -13,6 +14,17 @@ def require_posix(feature: str) -> None:
     """Raise ``SetupError`` unless this system has POSIX processes, signals and file locks."""
     if not hasattr(os, "fork"):
         raise SetupError(f"{feature} needs Linux or macOS; on Windows, run it under WSL")
+
+
+def raise_file_limit() -> int:
+    """Allow as many open files as the system permits; return that number, or -1 for any."""
+    require_posix("raising the limit on open files")
+    import resource
+
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(ValueError, OSError):  # Some systems have no finite maximum.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 def try_lock(descriptor: int) -> bool:

@@ -15,7 +15,6 @@ import contextlib
 import itertools
 import logging
 import math
-import resource
 import ssl
 import time
 from asyncio import sslproto
@@ -49,6 +48,7 @@ from veilgrid.committee.server.source_changes import SourceChanges
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
 from veilgrid.pki import Credentials
+from veilgrid.runtime.posix import raise_file_limit
 from veilgrid.runtime.node import NodeProcess
 from veilgrid.source import messages as wire
 from veilgrid.source.messages import (
@@ -565,10 +565,7 @@ def _is_not_cancellation(record: logging.LogRecord) -> bool:
 
 def _allow_connections(count: int) -> None:
     """Raise the open-file limit to its maximum and warn if that is too low."""
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # Some systems have no finite maximum.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    allowed = raise_file_limit()
     if 0 <= allowed < count + _RESERVED_FILES:
         advice = "raise `ulimit -n`, or LimitNOFILE of the unit"
         _log.warning(

@@ -102,9 +102,10 @@ class Relays(Loopback):
             except OSError:
                 writer.close()  # As if the process itself had refused.
                 return
-            async with asyncio.TaskGroup() as directions:
-                directions.create_task(self._forward(reader, upstream[1]))
-                directions.create_task(self._forward(upstream[0], writer))
+            with contextlib.suppress(asyncio.CancelledError):  # Python 3.11 would log it.
+                async with asyncio.TaskGroup() as directions:
+                    directions.create_task(self._forward(reader, upstream[1]))
+                    directions.create_task(self._forward(upstream[0], writer))
 
         server = await asyncio.start_server(relay, LOOPBACK_HOST, 0, limit=_CHUNK, backlog=1024)
         self._servers.append(server)
