@@ -13,6 +13,7 @@ JOBS ?= 3
 COMETBFT ?= v0.38.27
 
 .PHONY: flexibility programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: emhass programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -91,6 +92,9 @@ flexibility: $(READY)  ## request the stated firm amount 500 times, with typical
 
 home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the connector on it (root, uv, Python 3.14)
 	$(BIN)/python -m tests.support.real_home_assistant out/home-assistant $(if $(HA_PYTHON),--python $(HA_PYTHON))
+
+emhass: $(READY)  ## install the real EMHASS into out/ and have it solve a site's payload (needs root)
+	$(BIN)/python -m tests.support.real_emhass out/emhass
 
 committee: $(READY)  ## load-test a committee of five with 2,000 sources and kill a party; LOAD sets other options (needs root)
 	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)

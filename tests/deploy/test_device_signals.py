@@ -45,9 +45,10 @@ def test_evcc_and_emhass_get_the_sites_price_with_its_fees() -> None:
     assert datetime.fromisoformat(rates[0]["start"]) == start
     assert rates[0]["end"] == rates[1]["start"]
     emhass = json.loads(payloads["emhass"])
-    assert emhass["prod_price_forecast"] == [0.022, 0.023]
-    assert emhass["maximum_power_from_grid"] == [2000, 0]
-    assert emhass["maximum_power_to_grid"] == [0, 500]
+    assert emhass["prod_price_forecast"] == [0.022, *[0.023] * 4], "the last interval is repeated"
+    assert emhass["maximum_power_from_grid"] == [2000, 0, 0, 0, 0]
+    assert emhass["maximum_power_to_grid"] == [0, 500, 500, 500, 500]
+    assert (emhass["prediction_horizon"], emhass["compute_curtailment"]) == (5, True)
     assert payloads["import_limit"] == "2000"
     assert payloads["export_limit"] == "1", "evcc reads a limit of zero as no limit"
     assert signal_payloads(site, start + timedelta(hours=2)) == {}

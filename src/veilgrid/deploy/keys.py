@@ -335,7 +335,7 @@ class KeyFolder:
     def _state(self, entry: ProcessEntry, now_s: float, *, is_skipped: bool) -> KeyState:
         from veilgrid.attest.software import is_sealed
 
-        problems, warnings, days_left, fingerprint = [], [], None, ""
+        problems, warnings, days_left, fingerprint = list[str](), list[str](), None, ""
         certificate = _read_certificate(self.keys / f"{entry.node}.pem")
         is_remote = is_skipped or entry.node in self.remote_processes()
         if (is_skipped and certificate is None) or (

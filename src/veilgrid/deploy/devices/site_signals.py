@@ -25,6 +25,8 @@ SIGNALS: Final = (
     *("tariff/grid", "tariff/feedin", "envelope"),
     *("import_limit", "export_limit", "emhass"),
 )
+_EMHASS_INTERVALS_MIN: Final = 5
+"""EMHASS rejects a shorter horizon."""
 
 
 class SiteInterval(NamedTuple):
@@ -124,14 +126,17 @@ def signal_payloads(site: SiteSignals, now: datetime) -> dict[str, str]:
     }
     if slots[0].start > now:
         return payloads
+    horizon = slots + slots[-1:] * (_EMHASS_INTERVALS_MIN - len(slots))
     emhass = {
         "optimization_time_step": (slots[0].end - slots[0].start) // timedelta(minutes=1),
         "method_ts_round": "first",
-        "prediction_horizon": len(slots),
-        "load_cost_forecast": [slot.import_price for slot in slots],
-        "prod_price_forecast": [slot.export_price for slot in slots],
-        "maximum_power_from_grid": [round(1e3 * slot.import_max_kw) for slot in slots],
-        "maximum_power_to_grid": [round(1e3 * slot.export_max_kw) for slot in slots],
+        "prediction_horizon": len(horizon),
+        "load_cost_forecast": [slot.import_price for slot in horizon],
+        "prod_price_forecast": [slot.export_price for slot in horizon],
+        "maximum_power_from_grid": [round(1e3 * slot.import_max_kw) for slot in horizon],
+        "maximum_power_to_grid": [round(1e3 * slot.export_max_kw) for slot in horizon],
+        # Otherwise any PV output above the export limit makes its problem infeasible.
+        "compute_curtailment": True,
     }
     return payloads | {
         # evcc reads a limit of zero as no limit, so the lowest one is 1 W.
