@@ -1,65 +1,90 @@
-"""Daily inputs, absent members, changes of membership and renewals, over the real service."""
+"""Every process derives the same daily inputs from the log, whoever is absent or lies."""
 
 import dataclasses
 import hashlib
 import json
-import time
-from collections.abc import Iterator
+import shutil
+import tomllib
 from datetime import datetime
 from pathlib import Path
-from types import SimpleNamespace
 
 import msgspec
 import numpy as np
 import pytest
 
-from tests.support.community import Community, veilgrid
-from veilgrid.cli.deploy.member import member as member_commands
-from veilgrid.deploy.daily import member, operator, transport
-from veilgrid.deploy.daily.messages import (
-    DailyInputs,
-    Request,
-    Response,
-    sign_message,
-    verify_message,
-)
+from tests.support.community import PARTIES, Community
+from veilgrid.deploy.daily import sources
+from veilgrid.deploy.daily.derive import encode_declaration, run_topic
+from veilgrid.deploy.daily.messages import DailyInputs, Reading, toml_text
+from veilgrid.deploy.daily.prices import final_prices, inputs_topic, price_topic, reading_topic
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
+from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
 from veilgrid.deploy.daily.store import (
-    REUSE_WARNING,
-    announced_deployment,
     load_record,
     membership_changes,
-    save_record,
+    run_deployment,
     settings_for_run,
 )
-from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.maintenance import renew_certificate
+from veilgrid.deploy.log.records import Close, Join, Leave, Rejection, ReplaceKey, Report, Submit
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.role import session_name
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.state import MemoryDisk
-from veilgrid.errors import InputError, SetupError
+from veilgrid.deploy.node.sealed_roles import _day_config
+from veilgrid.deploy.state import DAILY_INPUTS, PLANS, MemoryDisk
 from veilgrid.grid.lindistflow import linear_flows
-from veilgrid.pki import Authority, validity_of
-from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
 
-SITES = ("site-1", "anna-site", "ben-site")
+MEMBERS = ("anna-site", "ben-site", "cleo-site", "dora-site")
+SITES = ("site-1", *MEMBERS)
+EVERYBODY = ("operator", *PARTIES, *SITES)
 LONG, NEXT = PlanningRun(0.0, "2026-10-25"), PlanningRun(1.0, "2026-10-26")
+REPLAN, LATER = PlanningRun(2.0, NEXT.day, "06:00"), PlanningRun(3.0, "2026-10-27")
+FEED = '[buy]\nsource = "https://prices.example.org/{date}"\npublic = true\n'
+LIMIT = '[limit]\nsource = "limit.json"\nunit = "kW"\n'
+
+
+@pytest.fixture(scope="module")
+def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    home = tmp_path_factory.mktemp("founded")
+    more = (("cleo", "home-3"), ("dora", "home-4"))
+    Community(home, more_members=more, options=("--parties", 4))
+    for path in home.glob("*/deployment.toml"):
+        path.write_text(set_toml_keys(path.read_text(), {"replans": '["06:00"]'}))
+    (home / "dso" / "inputs.toml").write_text('[buy]\nsource = "../prices-{date}.json"\n')
+    return home
 
 
 @pytest.fixture
-def community(tmp_path: Path) -> Iterator[Community]:
-    founded = Community(tmp_path)
-    with serve_requests(founded.settings("operator"), founded.service.respond):
-        yield founded
+def community(founded: Path, tmp_path: Path) -> Community:
+    return Community(shutil.copytree(founded, tmp_path / "street"), is_new=False)
+
+
+@pytest.fixture
+def feed(community: Community, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the price files a public service."""
+    (community.dso / "inputs.toml").write_text(FEED)
+    monkeypatch.setattr(
+        sources,
+        "fetch",
+        lambda url, *_, **__: (community.home / f"prices-{url[-10:]}.json").read_bytes(),
+    )
 
 
 def publish(community: Community, start: str, prices: list[float]) -> None:
     first = datetime.fromisoformat(start).timestamp()
     document = {"unix_seconds": [first + 3600 * k for k in range(len(prices))], "price": prices}
     (community.home / f"prices-{start[:10]}.json").write_text(json.dumps(document))
+
+
+def set_limit(community: Community, settings: str = "") -> None:
+    rate = {"start": "2026-10-26T18:00+01:00", "end": "2026-10-26T19:30+01:00", "value": 5}
+    (community.dso / "limit.json").write_text(json.dumps([rate]))
+    with (community.dso / "inputs.toml").open("a") as file:
+        file.write(LIMIT + settings)
+
+
+def encoded(*values: float) -> bytes:
+    return msgspec.msgpack.encode(Reading(values=values))
 
 
 def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_after(
@@ -69,13 +94,12 @@ def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_a
     prices = [-20.0, *np.arange(201.0, 225.0).tolist()]
     publish(community, "2026-10-25T00:00+02:00", prices)
     bulletin = community.open(LONG, SITES)
-    assert (bulletin.inputs.warnings, bulletin.excluded) == ((), {})
+    assert (bulletin.inputs.warnings, bulletin.excluded, bulletin.no_joint_plan) == ((), {}, "")
     sessions = set()
     for node in ("operator", "party-2", *SITES):
         known = community.known(node, LONG, bulletin)
-        assert known.public.public_parameters.buy / known.parameter_file.base_mva == pytest.approx(
-            prices
-        )
+        buy = known.public.public_parameters.buy / known.parameter_file.base_mva
+        assert buy == pytest.approx(prices)
         sessions.add(
             session_name(settings_for_run(community.settings(node), LONG, bulletin), "day")
         )
@@ -86,193 +110,265 @@ def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_a
     assert "22 of 24 buy prices of 2026-10-26 are estimated from 2026-10-25" in inputs.warnings[0]
 
 
-def test_late_prices_are_waited_for(community: Community, monkeypatch: pytest.MonkeyPatch) -> None:
-    collect = operator.InputCollector.collect
-
-    def late(*arguments: object) -> object:
-        inputs = collect(*arguments)  # type: ignore[arg-type]
+def test_late_prices_are_waited_for(community: Community) -> None:
+    def late() -> None:
         publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
-        return inputs
 
-    monkeypatch.setattr(operator.InputCollector, "collect", late)
-    inputs = community.open(NEXT, SITES, retries=True).inputs
+    inputs = community.close_gate(NEXT, EVERYBODY, late)["ben-site"].daily_inputs.inputs
     assert (inputs.buy, inputs.warnings) == ((250.0,) * 24, ())
 
 
-def test_absent_and_faulty_members_are_left_out_and_return_in_the_next_replan(
+@pytest.mark.parametrize("is_public", [True, False])
+def test_final_prices_follow_estimates_without_changing_the_plan(
+    community: Community, request: pytest.FixtureRequest, is_public: bool
+) -> None:
+    if is_public:
+        request.getfixturevalue("feed")
+    bulletin = community.open(NEXT, SITES)
+    assert final_prices(community.log.state, NEXT.day, "buy") is None
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    window = community.gates["party-1"]._progress.window
+    for _ in range(3):
+        community.now_s += 3600
+        for node in ("operator", *PARTIES):
+            community.step(node, window)
+    assert final_prices(community.log.state, NEXT.day, "buy").tolist() == [250.0] * 24
+    assert community.step("party-4", window)[0].daily_inputs == bulletin, "it was absent until now"
+
+
+@pytest.mark.usefixtures("feed")
+def test_a_day_is_planned_with_real_prices_after_the_operators_host_has_gone(
     community: Community,
 ) -> None:
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    start_s = community.begin(NEXT).start_s
+    requests = community.close_gate(NEXT, ("party-2", "party-3", "party-4", *MEMBERS))
+    bulletin = requests["anna-site"].daily_inputs
+    assert all(request.daily_inputs == bulletin for request in requests.values())
+    assert (bulletin.inputs.buy, bulletin.no_joint_plan) == ((250.0,) * 24, "")
+    assert list(bulletin.excluded) == ["operator", "site-1"]
+    settings = settings_for_run(community.settings("party-2"), NEXT, bulletin)
+    assert community.now_s - start_s == settings.deployment.timeout_s
+    known = community.known("party-2", NEXT, bulletin)
+    assert _day_config(settings, known, bulletin.excluded).agent is None
+
+
+def test_what_only_an_absent_operator_can_read_is_carried_over(community: Community) -> None:
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    set_limit(community)
+    first = community.open(NEXT, SITES).inputs
+    for day in range(27, 32):  # The log forgets a limit after three days.
+        requests = community.close_gate(PlanningRun(day, f"2026-10-{day}"), (*PARTIES, "ben-site"))
+    inputs = requests["ben-site"].daily_inputs.inputs
+    assert (inputs.buy, inputs.limit_mw) == (first.buy, first.limit_mw)
+    assert all("only the operator can read the source" in text for text in inputs.warnings)
+    assert len(inputs.warnings) == 2
+
+
+@pytest.mark.usefixtures("feed")
+def test_the_operator_and_its_party_choose_no_price_limit_rating_penalty_or_member(
+    community: Community, founded: Path
+) -> None:
+    """They edit their files, report other values, and vote to close before anybody has declared."""
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    honest = Community(shutil.copytree(community.home, community.home.parent / "h"), is_new=False)
+    expected = honest.open(NEXT, SITES)
+    community.begin(NEXT)
+    log, dso = community.log, community.dso
+    branches, membership = dso / "public" / "branches.csv", dso / "deployment.toml"
+    branches.write_text(branches.read_text().replace("0.", "0.0"))
+    assert branches.read_text() != (founded / "dso" / "public" / "branches.csv").read_text()
+    (dso / "inputs.toml").write_text(FEED + "factor = 9.0\n" + LIMIT)
+    (dso / "register.day").write_bytes(b"other penalties")
+    text = membership.read_text().replace("ben-site", "mallory-site")
+    membership.write_text(set_toml_keys(text, {"absent_reserve_kw": "99"}))
+    readings = (reading_topic(NEXT, "buy"), reading_topic(NEXT, "limit"))
+    for topic in (price_topic(NEXT.day, "buy"), *readings):
+        assert log.execute("operator", Submit(topic, encoded(*[1e-3] * 24))) is None
+        assert log.execute("party-1", Report(topic, encoded(*[1e-3] * 24))) is None
+    for topic in (inputs_topic(NEXT), run_topic(NEXT)):
+        assert log.execute("party-1", Close(topic)) is None
+        assert log.execute("operator", Close(topic)) is Rejection.NOT_ALLOWED
+    forged = encode_declaration(make_declaration(open_scenario("street"), ["home-6"]))
+    assert log.execute("operator", Submit(run_topic(NEXT), forged)) is None
+    requests = community.close_gate(NEXT, ("party-2", "party-3", "party-4", *SITES))
+    assert all(request.daily_inputs == expected for request in requests.values())
+    assert expected.excluded == {}
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [b"\xc1", encoded(1.0), encoded(*[float("nan")] * 24), encoded(*[-1e300] * 24)],
+    ids=["undecodable", "short", "nan", "huge"],
+)
+def test_malformed_values_of_the_operator_are_estimated(community: Community, payload: bytes):
+    set_limit(community)
+    community.begin(NEXT)
+    for topic in (price_topic(NEXT.day, "buy"), reading_topic(NEXT, "limit")):
+        community.log.execute("operator", Submit(topic, payload))
+    inputs = community.close_gate(NEXT, PARTIES)["party-1"].daily_inputs.inputs
+    assert len(inputs.estimated["buy"]) == 24
+    assert np.isinf(inputs.limit_mw).all()
+    assert all(text.endswith("values are malformed") for text in inputs.warnings)
+
+
+def test_absent_and_faulty_members_are_left_out_with_a_reserve(community: Community) -> None:
     devices = community.home / "anna" / "sites" / "anna-site" / "devices.csv"
     valid = devices.read_text()
     devices.write_text("device,kind\nsecret-name,nonsense\n")
-    bulletin = community.open(NEXT, ("site-1", "anna-site"))
+    bulletin = community.open(NEXT, ("site-1", "anna-site", "cleo-site", "dora-site"))
     assert "files are invalid" in bulletin.excluded["anna-site"]
     assert "has not reported" in bulletin.excluded["ben-site"]
-    assert b"secret-name" not in msgspec.msgpack.encode(bulletin)
+    assert b"secret-name" not in msgspec.msgpack.encode((bulletin, community.log.state))
     known = community.known("site-1", NEXT, bulletin)
     assert {known.buses[bus] for bus in known.public.flexible} == {"home-3", "home-4", "home-5"}
-    reserve_kw = (
-        1e3
-        * known.parameter_file.base_mva
-        * known.public.public_parameters.limits.correction.rating
-    )
+    rating = known.public.public_parameters.limits.correction.rating
     branches = [known.buses.index(bus) for bus in ("home-1", "home-2")]
-    assert reserve_kw[branches, 0] == pytest.approx([10, 5]), "both absent homes, and the far one"
+    reserve_kw = 1e3 * known.parameter_file.base_mva * rating[branches, 0]
+    assert reserve_kw == pytest.approx([10, 5]), "both absent homes, and the far one"
+    assert "only 2 of the members" in bulletin.no_joint_plan, "hosted sites do not count"
     devices.write_text(valid)
-    replan = PlanningRun(2.0, NEXT.day, "06:00")
-    bulletin = community.open(replan, SITES)
-    assert bulletin.excluded == {}
-    (site,) = community.known("ben-site", replan, bulletin).sites.values()
+    bulletin = community.open(REPLAN, SITES)
+    assert (bulletin.excluded, bulletin.no_joint_plan) == ({}, ""), "no totals were revealed yet"
+    (site,) = community.known("ben-site", REPLAN, bulletin).sites.values()
     assert site.lower[:6] == pytest.approx(site.upper[:6]), "the past is fixed"
 
 
-def test_members_join_leave_and_add_devices_without_other_members_doing_anything(
+def test_below_the_smallest_group_each_site_plans_alone(community: Community) -> None:
+    request = community.close_gate(NEXT, ("operator", *PARTIES, "site-1", "anna-site"))["anna-site"]
+    planner = community.planner("anna-site")
+    assert planner.plan(request).code == 0
+    (site,) = community.settings("anna-site").state.load(PLANS, list, NEXT.run_id)
+    assert (planner.result["status"], site["site"], site["payment"]) == ("alone", "home-1", None)
+    assert any(any(device["p_mw"]) for device in site["devices"])
+    assert "the smallest group is 3" in planner.result["warnings"][-1]
+
+
+def test_a_replan_has_the_group_of_the_first_plan_or_does_not_take_place(
     community: Community,
 ) -> None:
-    home = community.home
-    veilgrid("join", home / "cleo", "--bus", "home-2")
-    veilgrid("add", community.dso, home / "cleo" / "cleo.request", group=member_commands)
-    veilgrid("join", home / "cleo", community.dso / "bundles" / "cleo.bundle")
-    with pytest.raises(InputError, match="is not vacant"):
-        veilgrid("add", community.dso, home / "cleo" / "cleo.request", group=member_commands)
-    (home / "cleo" / "sites" / "cleo-site" / "devices.csv").write_text(
-        "device,bus,kind,charge_max_kw,discharge_max_kw,energy_max_kwh\nnew,home-2,battery,3,3,5\n"
+    """Elapsed intervals are fixed, so two totals would differ by exactly one home's demand."""
+    community.open(NEXT, SITES[:-1])
+    assert list(community.open(REPLAN, SITES).excluded) == ["dora-site"]
+    community.open(LATER, SITES)
+    replan = PlanningRun(4.0, LATER.day, "06:00")
+    requests = community.close_gate(replan, EVERYBODY[:-1])
+    assert all(r.daily_inputs is None and "dora-site" in r.skip_reason for r in requests.values())
+    planner = community.planner("anna-site")
+    assert (planner.plan(requests["anna-site"]).code, planner.result["status"]) == (0, "skipped")
+    assert community.settings("anna-site").state.keys(DAILY_INPUTS)[-1] == LATER.run_id
+
+
+def test_a_false_declaration_costs_only_its_sender_the_plan(community: Community) -> None:
+    community.begin(NEXT)
+    others = encode_declaration(make_declaration(open_scenario("street"), ["home-1"]))
+    for node, payload in (("dora-site", others), ("site-1", b"\x00" * 99)):
+        assert community.log.execute(node, Submit(run_topic(NEXT), payload)) is None
+    bulletin = community.open(NEXT, SITES)
+    assert bulletin.excluded == {
+        "site-1": "its declaration is malformed",
+        "dora-site": "it declared other buses than its own",
+    }
+    assert not bulletin.no_joint_plan
+
+
+def test_members_join_leave_and_change_keys_without_the_others_doing_anything(
+    community: Community,
+) -> None:
+    community.open(LONG, SITES)
+    community.log.approve(Join("emil-site", "e" * 64, ("home-2",)))
+    community.log.approve(ReplaceKey("dora-site", "d" * 64))
+    assert community.log.execute("ben-site", Leave()) is None
+    requests = community.close_gate(NEXT, (*PARTIES, "site-1", "anna-site", "ben-site"))
+    assert requests["ben-site"].has_left
+    bulletin = requests["anna-site"].daily_inputs
+    notices, (warning,) = membership_changes(community.settings("anna-site"), NEXT, bulletin.inputs)
+    assert notices == ["emil-site has joined", "ben-site has left"]
+    assert "a new signing key for dora-site" in warning
+    known = community.known("site-1", NEXT, bulletin)
+    hosted = {known.buses[bus] for bus in known.sites}
+    assert "home-6" in hosted
+    assert "home-2" not in hosted
+
+
+def test_a_member_plans_in_the_charters_network_although_its_own_copy_lacks_a_bus(
+    community: Community,
+) -> None:
+    public = open_scenario(community.dso / "public")
+    network, zeros = public.network, np.zeros((len(public.network.buses) + 1, 24))
+    bus = dataclasses.replace(network.buses[-1], name="home-7")
+    branch = dataclasses.replace(network.branches[-1], parent="home-6", child="home-7")
+    network = dataclasses.replace(
+        network, buses=(*network.buses, bus), branches=(*network.branches, branch)
     )
-    veilgrid("leave", home / "ben", group=member_commands)
-    bulletin = community.open(NEXT, ("site-1", "anna-site", "cleo-site"))
-    assert bulletin.excluded == {}
-    changes = membership_changes(community.settings("anna-site"), NEXT, bulletin.inputs)
-    assert changes == (["cleo-site has joined", "ben-site has left"], [])
-    for node in ("site-1", "anna-site", "cleo-site"):
-        known = community.known(node, NEXT, bulletin)
-    flexible = {known.buses[bus] for bus in known.public.flexible}
-    assert flexible == {"home-1", "home-2", "home-3", "home-4", "home-5"}
-    assert (home / "ben" / "sites" / "ben-site" / "devices.csv").is_file()
-    veilgrid("key", "rotate", community.dso)
+    grown = dataclasses.replace(public, network=network, load_p_mw=zeros, load_q_mvar=zeros)
+    for name, content in grown.files().items():
+        (community.dso / "public" / name).write_bytes(content)
+    known = community.known("anna-site", NEXT, community.open(NEXT, SITES))
+    (site,) = known.sites.values()
+    assert (known.buses[-1], site.name, site.load_p.any()) == ("home-7", "home-1", True)
 
 
-def test_a_limit_narrows_the_feeder_in_its_intervals(community: Community) -> None:
-    rate = {"start": "2026-10-26T18:00+01:00", "end": "2026-10-26T19:30+01:00", "value": 5}
-    (community.dso / "limit.json").write_text(json.dumps([rate]))
-    with (community.dso / "inputs.toml").open("a") as file:
-        file.write('[limit]\nsource = "limit.json"\nunit = "kW"\n')
+@pytest.mark.parametrize(("settings", "limit_kw"), [("", 5.0), ("min_kw = 8\n", 8.0)])
+def test_a_limit_within_the_charters_range_narrows_the_feeder_in_its_intervals(
+    community: Community, settings: str, limit_kw: float
+) -> None:
+    set_limit(community, settings)
     known = community.known("party-1", NEXT, community.open(NEXT, SITES))
     limits, demand = known.public.public_parameters.limits, np.zeros((len(known.buses), 24))
-    for power_kw, exceeded in ((4.95, []), (5.01, [18, 19]), (-5.01, [18, 19])):
-        demand[known.buses.index("home-1")] = power_kw / 1e3 / known.parameter_file.base_mva
+    for share, exceeded in ((0.99, []), (1.002, [18, 19]), (-1.002, [18, 19])):
+        demand[known.buses.index("home-1")] = share * limit_kw / 1e3 / known.parameter_file.base_mva
         excess = limits.excess(linear_flows(limits.tree, demand, 0.0 * demand))
         assert np.flatnonzero(excess.max(axis=0) > 0.0).tolist() == exceeded
 
 
-def test_without_the_operator_the_last_inputs_are_used_with_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    community, later = Community(tmp_path), PlanningRun(2.0, "2026-10-27")
-    with serve_requests(community.settings("operator"), community.service.respond):
-        community.open(NEXT, SITES)
-    monkeypatch.setattr(member, "_OPERATOR_TIMEOUTS", 0)
-    party, site = (
-        member.fetch_daily_inputs(community.settings(node), later, lambda *_: None)
-        for node in ("party-1", "anna-site")
-    )
-    assert party == site
-    assert "the operator is unreachable" in site.inputs.warnings[-1]
-    assert site.is_reused
-    assert community.known("anna-site", later, site).sites
-
-
-def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
+def test_without_the_parties_a_site_goes_on_alone_with_the_last_prices_until_they_return(
     community: Community,
 ) -> None:
-    keys = {
-        entry.node: entry.verify_key for entry in community.settings("operator").deployment.process
-    }
-    forged = sign_message(Request(kind="leave"), "anna-site", fresh_signer())
-    _, response = verify_message(community.service.respond(forged), Response, keys)
-    assert "signature" in response.error
-    bulletin = community.open(NEXT, SITES)
-    directory = bulletin.inputs.membership_text.replace(keys["party-2"], "ab" * 32)
-    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=directory)
-    with pytest.raises(SetupError, match="other parties"):
-        community.known("anna-site", NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
-    directory = bulletin.inputs.membership_text.replace(keys["ben-site"], "ab" * 32)
-    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=directory)
-    _, (warning,) = membership_changes(community.settings("anna-site"), NEXT, inputs)
-    assert "a new signing key for ben-site" in warning
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    community.open(NEXT, SITES)
+    request = community.close_gate(LATER, ["anna-site"])["anna-site"]
+    assert (request.daily_inputs.is_reused, request.daily_inputs.inputs.buy) == (
+        True,
+        (250.0,) * 24,
+    )
+    community.planner("anna-site").plan(request)
+    assert community.settings("anna-site").state.keys(PLANS) == [LATER.run_id]
+    publish(community, "2026-10-27T00:00+01:00", [260.0] * 24)
+    joint = community.open(LATER, SITES)
+    assert (joint.is_reused, joint.inputs.buy, joint.excluded) == (False, (260.0,) * 24, {})
+    assert community.settings("anna-site").state.keys(PLANS) == [], "it had other prices"
+    assert load_record(community.settings("anna-site"), LATER.run_id, DailyInputs) == joint
 
 
-@pytest.mark.parametrize("node", ["party-2", "ben-site"])
-def test_keys_hidden_in_a_toml_string_do_not_take_effect(community: Community, node: str) -> None:
-    """Setting the key `run` removes a string delimiter, which would swap the two lists."""
+def test_the_charter_shows_no_address_that_may_hold_a_secret() -> None:
+    config = InputsFile(
+        buy=Source(source="https://web-api.tp.entsoe.eu/api?securityToken=secret"),
+        sell=Source(source="https://api.energy-charts.info/price?bzn=AT", factor=0.9),
+        limit=Source(source="https://vtn.example.org", authority="secret", public=True),
+    )
+    text = charter_inputs(config).decode()
+    shown = msgspec.convert(tomllib.loads(text), InputsFile)
+    assert "secret" not in text
+    assert shown.sell == config.sell
+    assert [s.is_public for s in (shown.buy, shown.sell, shown.limit)] == [False, True, False]
+
+
+def test_text_in_a_setting_cannot_add_keys_to_a_runs_membership(community: Community) -> None:
     bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
-    real = ", ".join(
-        f'{{ node = "{p.node}", role = "{p.role}", verify_key = "{p.verify_key}", '
-        f"{f'port = {p.port}, ' if p.port else ''}buses = {json.dumps(p.buses)} }}"
-        for p in settings.deployment.process
-    )
-    key = next(p.verify_key for p in settings.deployment.process if p.node == node)
-    head = bulletin.inputs.membership_text.partition("[[process]]")[0]
-    head = "".join(line for line in head.splitlines(True) if not line.startswith("run "))
-    lines = ["currency = @", "run = @", f"process = [{real}]", "network_fee = @"]
-    lines += [f"process = [{real.replace(key, 'ab' * 32)}]", "# @", ""]
-    crafted = head + "\n".join(lines).replace("@", "'" * 3)
-    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=crafted)
-    assert announced_deployment(settings, inputs).process == settings.deployment.process
-    with pytest.raises(SetupError, match="other parties"):
-        settings_for_run(settings, NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
-
-    keyless = bulletin.inputs.membership_text.replace(settings.me.verify_key, "")
-    with pytest.raises(SetupError, match="malformed signing key for anna-site"):
-        announced_deployment(settings, msgspec.structs.replace(inputs, membership_text=keyless))
-
-
-def test_rejected_inputs_do_not_hide_a_changed_key(community: Community) -> None:
-    bulletin, settings = community.open(NEXT, SITES), community.settings("anna-site")
-    text = bulletin.inputs.membership_text.replace(
-        community.settings("ben-site").me.verify_key, "a" * 64
-    )
-    rejected = msgspec.structs.replace(
-        bulletin.inputs, membership_text=set_toml_keys(text, {"attested": "true"})
-    )
-    save_record(settings, LONG.run_id, msgspec.structs.replace(bulletin, inputs=rejected))
-    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=text)
-    _, (warning,) = membership_changes(settings, NEXT, inputs)
-    assert "new signing key for ben-site" in warning
-
-
-def test_leaving_a_member_out_of_one_run_does_not_hide_a_changed_key(community: Community) -> None:
-    daily_inputs, settings = community.open(NEXT, SITES), community.settings("anna-site")
-    text = daily_inputs.inputs.membership_text
-    without_ben = msgspec.structs.replace(
-        daily_inputs.inputs, membership_text=text.replace("ben-site", "other-site")
-    )
-    save_record(settings, LONG.run_id, msgspec.structs.replace(daily_inputs, inputs=without_ben))
-    text = text.replace(community.settings("ben-site").me.verify_key, "a" * 64)
-    inputs = msgspec.structs.replace(daily_inputs.inputs, membership_text=text)
-    notices, (warning,) = membership_changes(settings, NEXT, inputs)
-    assert "ben-site has joined" in notices
-    assert "a new signing key for ben-site" in warning
-
-
-def test_the_operator_cannot_mark_delivered_inputs_as_reused(
-    community: Community, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Billing does not compare the prices of a day that has this mark."""
-    honest = community.open(NEXT, SITES)
-    inputs = msgspec.structs.replace(
-        honest.inputs, run_id=LONG.run_id, warnings=("the operator is unreachable", "another")
-    )
-    response = Response(daily_inputs=msgspec.structs.replace(honest, inputs=inputs, is_reused=True))
-    monkeypatch.setattr(member, "call_operator", lambda *_: response)
-    stored = member.fetch_daily_inputs(community.settings("anna-site"), LONG, lambda *_: None)
-    assert not stored.is_reused
-    assert load_record(community.settings("anna-site"), LONG.run_id, DailyInputs) == stored
+    name = "a\"\n'''\nrun = 7\n[[process]]\x7f\\"
+    deployment = msgspec.structs.replace(run_deployment(bulletin.inputs), name=name)
+    inputs = msgspec.structs.replace(bulletin.inputs, membership_text=toml_text(deployment))
+    used = settings_for_run(settings, NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
+    assert used.read_public_parameters() == bulletin.encoded_parameters
+    sha256 = used.deployment.public_parameters_sha256
+    assert used.deployment == msgspec.structs.replace(deployment, public_parameters_sha256=sha256)
 
 
 def test_daily_inputs_of_earlier_releases_keep_their_mark_and_digest(community: Community) -> None:
     honest, disk = community.open(NEXT, SITES), MemoryDisk()
     settings = dataclasses.replace(community.settings("anna-site"), disk=disk)
-    for warnings in ((), (REUSE_WARNING,)):
+    for warnings in ((), ("the operator is unreachable; the prices of an earlier day apply",)):
         inputs = msgspec.structs.replace(honest.inputs, warnings=warnings)
         content = msgspec.msgpack.encode({"inputs": inputs, "register": b"day", "left_out": {}})
         disk.files[f"bulletins/{NEXT.run_id}/bulletin.msgpack"] = content
@@ -288,15 +384,6 @@ def test_a_declared_size_cannot_replace_a_checked_array() -> None:
     assert shape.rows.tolist() == site.arrays["rows"]
 
 
-def test_a_request_that_trickles_in_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every single read succeeds here, so only a deadline for the whole message ends it."""
-    clock = iter(range(0, 1000, 8))
-    monkeypatch.setattr(transport, "time", SimpleNamespace(monotonic=lambda: next(clock)))
-    link = SimpleNamespace(recv=lambda _: b"\x01")
-    with pytest.raises(TimeoutError, match="too slowly"):
-        transport._receive(link, 1 << 30, 20.0)
-
-
 @pytest.mark.parametrize(
     "change", [{"columns": [10**6]}, {"inject_p": [0, 0, 2]}, {"inject_p": [99, 0, 1]}, {"x": []}]
 )
@@ -305,21 +392,3 @@ def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -
     assert declared_shape(site, 24).variable_count
     with pytest.raises(ValueError, match=r"declaration|exceeds"):
         declared_shape(msgspec.structs.replace(site, arrays=site.arrays | change), 24)
-
-
-@pytest.mark.parametrize("node", ["anna-site", "party-1"])
-def test_an_expired_certificate_is_renewed(community: Community, node: str) -> None:
-    """The party's host has the CA key; the member has to ask the operator."""
-    settings, now_s = community.settings(node), time.time()
-    assert not renew_certificate(settings, now_s)
-    path, key = settings.credentials.certificate, bytes.fromhex(settings.me.verify_key)
-    authority = Authority.load(community.dso / "authority")
-    path.write_bytes(
-        authority.renew(path.read_bytes(), node, settings.me.role, verify_key=key, valid_days=-0.5)
-    )
-    with pytest.raises(SetupError, match="expired"):
-        check_files(settings, now_s)
-    assert renew_certificate(settings, now_s)
-    assert check_files(settings, now_s) == []
-    assert validity_of(path.read_bytes())[1] == pytest.approx(30)
-    settings.credentials.client_context()

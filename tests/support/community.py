@@ -1,27 +1,32 @@
-"""A street whose operator and members have their own folders, and bulletins opened in threads."""
+"""A street whose operator and members have their own folders, and close gates on one log."""
 
 import socket
-import threading
-import time
-from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable
+from datetime import datetime
 from pathlib import Path
 
 import click
 from click.testing import CliRunner
 
+from tests.support.community_log import LocalLog
 from veilgrid.cli import cli
-from veilgrid.deploy.daily.member import fetch_daily_inputs
+from veilgrid.deploy.daily.gate import Gate
 from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.operator import DailyInputsService
+from veilgrid.deploy.daily.ports import PlanRequest
+from veilgrid.deploy.daily.prices import day_terms
+from veilgrid.deploy.daily.schedule import Alarm, RunWindow
+from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
 from veilgrid.deploy.daily.store import settings_for_run
 from veilgrid.deploy.day_files import snapshot_at_gate_closure
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.node.health import StatusRegistry
+from veilgrid.deploy.node.main import Planner, RunOptions
 from veilgrid.deploy.node.sealed_inputs import SealedInputs, read_sealed_inputs
 from veilgrid.deploy.settings import Settings, read_settings
 
 PARTIES = ("party-1", "party-2", "party-3")
+OPTIONS = RunOptions(wait_s=60, linger_s=0, keeps_serving=False, out=None)
 
 
 def veilgrid(*arguments: object, group: click.Command = cli) -> str:
@@ -33,63 +38,98 @@ def veilgrid(*arguments: object, group: click.Command = cli) -> str:
 
 
 class Community:
-    """The operator `dso` with three parties, and the members `anna` (home-1) and `ben` (home-6)."""
+    """The operator `dso` with its parties, and the members `anna` (home-1) and `ben` (home-6).
 
-    def __init__(self, home: Path, *, is_new: bool = True) -> None:
-        self.home, self.dso = home, home / "dso"
-        self._now_s = 0.0
-        self.service = DailyInputsService(lambda: self.settings("operator"), lambda: self._now_s)
+    The log is founded from the operator's files when it is first used.
+    """
+
+    def __init__(
+        self,
+        home: Path,
+        *,
+        is_new: bool = True,
+        more_members: Iterable[tuple[str, str]] = (),
+        options: Iterable[object] = (),
+    ) -> None:
+        self.home, self.dso, self.now_s = home, home / "dso", 0.0
+        self.registries: dict[str, StatusRegistry] = {}
+        self.gates: dict[str, Gate] = {}
+        self._log: LocalLog | None = None
         if not is_new:
             return
         veilgrid("new", "street", home / "street")
-        requests: list[object] = []
-        for name, bus in (("anna", "home-1"), ("ben", "home-6")):
+        members, requests = (("anna", "home-1"), ("ben", "home-6"), *more_members), list[object]()
+        for name, bus in members:
             veilgrid("join", home / name, "--bus", bus)
             requests += ["--request", home / name / f"{name}.request"]
-        options = ("--closes", "13:30", "--prices", home / "prices-{date}.json", *requests)
-        veilgrid("init", self.dso, "--scenario", home / "street", *options)
+        options = ("--closes", "13:30", "--prices", home / "prices-{date}.json", *options)
+        veilgrid("init", self.dso, "--scenario", home / "street", *options, *requests)
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             keys = {"bulletin_port": str(free.getsockname()[1])}
         directory = self.dso / "deployment.toml"
         directory.write_text(set_toml_keys(directory.read_text(), keys))
         veilgrid("key", "rotate", self.dso)
-        for name in ("anna", "ben"):
+        for name, _ in members:
             veilgrid("join", home / name, self.dso / "bundles" / f"{name}.bundle")
+
+    @property
+    def log(self) -> LocalLog:
+        if self._log is None:
+            paths = [*(self.dso / "public").iterdir(), self.dso / "register.day"]
+            files = {path.relative_to(self.dso).as_posix(): path.read_bytes() for path in paths}
+            files["inputs.toml"] = charter_inputs(read_inputs_file(self.dso / "inputs.toml"))
+            self._log = LocalLog(self.settings("operator").deployment, lambda: self.now_s, files)
+        return self._log
 
     def settings(self, node: str) -> Settings:
         host = self.home / node.removesuffix("-site") if node.endswith("-site") else self.dso
         return read_settings(host / "nodes" / f"{node}.toml")
 
-    def open(
-        self, turn: PlanningRun, sites: Iterable[str], *, retries: bool = False
-    ) -> DailyInputs:
-        """Open a run with the parties and these site processes; the service must be listening."""
-        deadline, failed = time.monotonic() + 120, threading.Event()
+    def planner(self, node: str) -> Planner:
+        registry = self.registries.setdefault(node, StatusRegistry(node, "site"))
+        return Planner(lambda: self.settings(node), OPTIONS, registry)
 
-        def pause(_seconds: float, waiting_for: dict[str, str]) -> None:
-            assert time.monotonic() < deadline, waiting_for
-            assert not failed.wait(0.2)
+    def begin(self, turn: PlanningRun) -> RunWindow:
+        """Let the clock reach the eve of a run's day, unless it has passed that."""
+        eve_s = datetime.fromisoformat(f"{turn.day}T12:00Z").timestamp() - 86_400
+        self.now_s = max(self.now_s, eve_s)
+        return RunWindow(run=turn, start_s=self.now_s, end_s=self.now_s + 86_400)
 
-        def let_time_pass(seconds: float, waiting_for: dict[str, str]) -> None:
-            """Reach the operator's timeout only when all who take part have reported."""
-            if not any("has not" in waiting_for.get(node, "") for node in nodes):
-                self._now_s += 3600
-            pause(seconds, waiting_for)
+    def step(self, node: str, window: RunWindow) -> tuple[PlanRequest | None, float]:
+        """Wake a process and do its jobs; return its request, and when it wants to wake again."""
+        if node not in self.gates:
+            self.gates[node] = Gate(self.settings(node), self.log.port(node), self.planner(node))
+        while True:
+            jobs, request = self.gates[node].advance(window, alarm := Alarm(self.now_s))
+            if not jobs:
+                return request, alarm.wake_s
+            for job in jobs:
+                self.gates[node].on_computed(job.job, job.kernel(*job.arguments), self.now_s)
 
-        nodes = [*PARTIES, *sites]
-        with ThreadPoolExecutor(len(nodes)) as pool:
-            fetches = [
-                pool.submit(fetch_daily_inputs, self.settings(n), turn, pause) for n in nodes
-            ]
-            try:
-                bulletin = self.service.publish(turn, let_time_pass, retries=retries)
-                assert all(fetch.result() == bulletin for fetch in fetches)
-            finally:
-                failed.set()
-        return bulletin
+    def close_gate(
+        self, turn: PlanningRun, nodes: Iterable[str], on_wait: Callable[[], object] = bool
+    ) -> dict[str, PlanRequest]:
+        """Run these processes until each can plan; time passes only while the log stands still."""
+        window, nodes = self.begin(turn), list(nodes)
+        while True:
+            before = self.log.state
+            steps = {node: self.step(node, window) for node in nodes}
+            if all(request is not None for request, _ in steps.values()):
+                return {node: request for node, (request, _) in steps.items()}
+            if self.log.state is before:
+                on_wait()
+                self.now_s = min(wake_s for _, wake_s in steps.values())
+                assert self.now_s < window.end_s, self.registries[nodes[0]].status.missing
+
+    def open(self, turn: PlanningRun, sites: Iterable[str]) -> DailyInputs:
+        """Close a gate with the operator, three parties and these site processes."""
+        first, *others = self.close_gate(turn, ["operator", *PARTIES, *sites]).values()
+        assert all(request.daily_inputs == first.daily_inputs for request in others)
+        return first.daily_inputs
 
     def known(self, node: str, turn: PlanningRun, bulletin: DailyInputs) -> SealedInputs:
         """Return what a process plans with; this fails if its data do not fit the register."""
         settings = settings_for_run(self.settings(node), turn, bulletin)
-        return read_sealed_inputs(snapshot_at_gate_closure(settings, turn, bulletin.inputs))
+        public = day_terms(self.log.state, turn.day).typical
+        return read_sealed_inputs(snapshot_at_gate_closure(settings, turn, bulletin.inputs, public))

@@ -11,6 +11,7 @@ import hashlib
 import json
 import logging
 import shutil
+from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -49,7 +50,7 @@ from veilgrid.deploy.telemetry import apply_reports
 from veilgrid.errors import CarriedEnergy, Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats
+from veilgrid.grid.network import Floats, Network
 from veilgrid.plan.carry_over import with_initial_energy
 from veilgrid.scenario.discovery import unused_files
 from veilgrid.scenario.for_date import READINGS_FILE, table_names_in
@@ -71,12 +72,15 @@ _log = logging.getLogger("veilgrid.node")
 
 
 def snapshot_at_gate_closure(
-    settings: Settings, planning_run: PlanningRun, inputs: OperatorInputs | None = None
+    settings: Settings,
+    planning_run: PlanningRun,
+    inputs: OperatorInputs | None = None,
+    public: Scenario | None = None,
 ) -> Settings:
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
-    ``inputs`` are what the community's operator publishes for this run; they replace the horizon
-    and the tariff.
+    The ``inputs`` of the run replace the horizon and the tariff, and the charter's ``public``
+    scenario replaces the network.
 
     Raises
     ------
@@ -98,7 +102,8 @@ def snapshot_at_gate_closure(
         and (target / _INPUTS_DIGEST_FILE).is_file()
         and (target / _INPUTS_DIGEST_FILE).read_bytes() != inputs_digest
     ):
-        shutil.rmtree(target)  # The operator failed before it had published these inputs.
+        shutil.rmtree(target)  # It was taken before the parties had fixed the inputs.
+        settings.state.delete(PLANS, planning_run.run_id)
     if not target.is_dir():
         data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
         scenario = read_day(settings, data_folder, planning_run, inputs)
@@ -106,6 +111,8 @@ def snapshot_at_gate_closure(
         scenario, measured, errors = _prepare_site_data(
             settings, scenario, data_folder, planning_run, inputs
         )
+        if public is not None:
+            scenario = _on_network(scenario, public.network, settings.me.buses)
         for warning in dict.fromkeys(scenario.remarks):
             _log.info("%s: %s", planning_run.name, warning)
         try:
@@ -127,6 +134,24 @@ def snapshot_at_gate_closure(
         except OSError as error:
             raise SetupError(f"{target} cannot be written ({error.strerror})") from None
     return replace(run_settings, snapshot_folder=target)
+
+
+def _on_network(scenario: Scenario, network: Network, own_buses: Collection[str]) -> Scenario:
+    """Return a member's own sites in another network; a bus that its files lack has no load."""
+    rows = {bus.name: row for row, bus in enumerate(scenario.network.buses)}
+    load_p, load_q = np.zeros((2, len(network.buses), scenario.horizon.interval_count))
+    for row, bus in enumerate(network.buses):
+        if bus.name in rows and bus.name in own_buses:
+            load_p[row] = scenario.load_p_mw[rows[bus.name]]
+            load_q[row] = scenario.load_q_mvar[rows[bus.name]]
+    return replace(
+        scenario,
+        network=network,
+        load_p_mw=load_p,
+        load_q_mvar=load_q,
+        devices=tuple(device for device in scenario.devices if device.bus in own_buses),
+        contracts=tuple(contract for contract in scenario.contracts if contract.bus in own_buses),
+    )
 
 
 def data_warnings(settings: Settings) -> list[str]:
@@ -161,9 +186,7 @@ def read_day(
         advice = "name it after the table that it replaces, such as load_p_kw.csv"
         diagnostics.add_warning(f"{planning_run.day}/{name}", "is not read", advice)
     if settings.deployment.daily_inputs_port and "tariff.csv" in table_names_in(files):
-        diagnostics.add_warning(
-            "tariff.csv", "is ignored, because the operator publishes the prices"
-        )
+        diagnostics.add_warning("tariff.csv", "is ignored, because the community's prices apply")
     states = read_states(
         find_table(day_folder, ENERGY_FILE, diagnostics), diagnostics, scenario.horizon
     )

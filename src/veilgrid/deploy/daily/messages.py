@@ -1,17 +1,18 @@
-"""The signed messages with which the operator publishes each planning run's inputs [deploy 5].
+"""The inputs of a planning run, and the values in the log from which they follow [deploy 5].
 
-1. The operator publishes the :class:`OperatorInputs`: horizon, prices, limit and membership.
-2. Each site process answers with a :class:`Declaration` of its devices' public structure.
-3. From the declarations, the operator builds the public parameters of the secure computation. It
-   publishes them together with its own inputs as the :class:`DailyInputs`.
+1. The parties report a :class:`Reading` of each source, and close the inputs. Everybody then
+   derives the :class:`OperatorInputs`: horizon, prices, limit and membership.
+2. Each site process submits a :class:`Declaration` of its devices' public structure.
+3. The parties close the run, and everybody derives the :class:`DailyInputs`.
 
-File names and configuration keys call these daily inputs the *bulletin*, and the public parameters
-the *register*. In encoded messages, ``turn`` is the ID of the run and ``directory`` the text of the
-membership file.
+File names call the daily inputs the *bulletin*, and the public parameters the *register*. In stored
+files, ``turn`` is the ID of the run and ``directory`` the text of the membership file.
 """
 
 import hashlib
-from typing import Final, Literal, TypeVar
+import json
+import math
+from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
@@ -23,7 +24,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """The operator's public inputs to one planning run.
+    """The public inputs to one planning run; the name is from when the operator published them.
 
     Attributes
     ----------
@@ -125,6 +126,29 @@ class DailyInputs(msgspec.Struct, frozen=True, kw_only=True):
             "left_out": self.excluded,
         }
         return hashlib.sha256(msgspec.msgpack.encode(published)).hexdigest()
+
+
+def toml_text(value: msgspec.Struct) -> str:
+    """Return settings as TOML. The text is hashed, so it must not depend on a library's layout."""
+    lines, tables = [], []
+    for key, item in msgspec.to_builtins(value).items():
+        if isinstance(item, dict):
+            tables += ["", f"[{key}]", *_assignments(item)]
+        elif item and isinstance(item, list | tuple) and isinstance(item[0], dict):
+            tables += [line for row in item for line in ("", f"[[{key}]]", *_assignments(row))]
+        else:
+            lines += _assignments({key: item})
+    return "\n".join([*lines, *tables, ""])
+
+
+def _assignments(table: dict[str, Any]) -> list[str]:
+    return [f"{key} = {_toml_value(item)}" for key, item in table.items() if item is not None]
+
+
+def _toml_value(item: object) -> str:
+    if isinstance(item, float) and not math.isfinite(item):
+        return str(item)
+    return json.dumps(item, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -34,6 +34,8 @@ class PlanRequest:
         The start of the next run, at which this one ends in any case.
     has_left
         Whether this process is a former member.
+    skip_reason
+        The reason why a re-plan does not take place; empty if it does.
     """
 
     run: PlanningRun
@@ -41,6 +43,7 @@ class PlanRequest:
     daily_inputs: DailyInputs | None = None
     typical: Scenario | None = None
     has_left: bool = False
+    skip_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

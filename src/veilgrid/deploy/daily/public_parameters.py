@@ -1,4 +1,4 @@
-"""Build a planning run's public parameters from the operator's inputs and the declarations.
+"""Build a planning run's public parameters from its inputs and the declarations.
 
 The public parameters are the data that every MPC party knows. A community member's *declaration*
 holds the sparsity pattern (`ProblemShape`) of each of its sites' optimisation problems and a coarse
@@ -102,24 +102,24 @@ def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
 
 def build_public_parameters(
     typical: Scenario,
-    base_parameters: PublicParametersFile,
+    base_parameters: PublicParametersFile | None,
     inputs: OperatorInputs,
     sites: Sequence[DeclaredSite],
     reserve_kw: Mapping[str, float] | None = None,
-    power_max_kw: float = math.inf,
+    power_max_kw: Mapping[str, float] | None = None,
 ) -> PublicParametersFile:
     """Return the public parameters of a run; a bus without a declaration has no devices in them.
 
-    ``typical`` is the operator's undated template scenario, which supplies the network.
+    ``typical`` is the charter's public scenario, which supplies the network.
     ``base_parameters`` are the public parameters that were installed with the deployment.
 
     ADMM penalties depend only on each site's range of power, so a generator with that range stands
-    in for the site's devices, which the operator does not know. The network limits keep room for
+    in for the site's devices, which are private. The network limits keep room for
     an import or export of ``reserve_kw`` at the buses whose demand is unknown.
 
     One large range would weaken the penalties of all sites. No site can vary its net demand by more
     than twice its connection's power, so a range counts only that far. That power is the rating of
-    the branch that feeds the bus, and at most ``power_max_kw``.
+    the branch that feeds the bus, and at most its entry in ``power_max_kw``.
     """
     rating_mw = {str(branch.child): branch.rating_mva for branch in typical.network.branches}
     proxy_generators = tuple(
@@ -127,7 +127,9 @@ def build_public_parameters(
             name=site.name,
             bus=BusId(site.name),
             p_max_mw=min(
-                site.range_mw, 2 * rating_mw.get(site.name, math.inf), 2e-3 * power_max_kw
+                site.range_mw,
+                2 * rating_mw.get(site.name, math.inf),
+                2e-3 * (power_max_kw or {}).get(site.name, math.inf),
             ),
         )
         for site in sites
@@ -152,9 +154,8 @@ def build_public_parameters(
     public = PublicDay.of(day, limits)
     declared = {site.name: declared_shape(site, day.interval_count) for site in sites}
     shapes = tuple(declared.get(shape.name, shape) for shape in public.shapes)
-    public = replace(
-        public, shapes=shapes, reference_cost_min=base_parameters.public.reference_cost_min
-    )
+    reference = public if base_parameters is None else base_parameters.public
+    public = replace(public, shapes=shapes, reference_cost_min=reference.reference_cost_min)
     return PublicParametersFile(inputs.name, network.base_mva, public)
 
 

@@ -89,6 +89,8 @@ class PlanningSchedule:
         The worst exit code of the runs, once a rehearsal is over or a run has met a bug.
     worst_code
         The worst exit code so far.
+    wake_s
+        The time for which it has last set its timer.
     """
 
     def __init__(
@@ -100,7 +102,7 @@ class PlanningSchedule:
     ) -> None:
         self._inputs, self._ports, self._clock, self._rehearsal = inputs, ports, clock, rehearsal
         self.exit_code: int | None = None
-        self.worst_code, self._run_count = 0, 0
+        self.worst_code, self._run_count, self.wake_s = 0, 0, math.inf
         self._window: RunWindow | None = None
         self._request: PlanRequest | None = None
         self._result: PlanResult | None = None
@@ -127,6 +129,7 @@ class PlanningSchedule:
         alarm = Alarm(self._clock())
         window = self._window if self._is_planning else self._select_run(alarm)
         if window is None:
+            self.wake_s = math.inf
             return []
         effects, request = self._inputs.advance(window, alarm)
         if request is not None and not self._is_planning and self._is_attempt_due(request, alarm):
@@ -135,6 +138,7 @@ class PlanningSchedule:
             effects.append(
                 Compute(PlanningJob("plan", request.run.run_id), self._ports.plan, (request,))
             )
+        self.wake_s = alarm.wake_s
         return [*effects, SetTimer(TIMER, math.ceil((alarm.wake_s - alarm.now_s) * 1e3) * 10**6)]
 
     def _select_run(self, alarm: Alarm) -> RunWindow | None:

@@ -15,7 +15,7 @@ import numpy as np
 
 from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
-from veilgrid.deploy.daily.messages import Reading
+from veilgrid.deploy.daily.messages import Reading, toml_text
 from veilgrid.deploy.daily.openadr import Ven, event_rates
 from veilgrid.deploy.daily.price_feeds import (
     Feed,
@@ -60,7 +60,9 @@ class SourceBusy(ValueError):
         self.wait_s = wait_s
 
 
-class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Source(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The data source of the buying price, the selling price or the limit; see docs/operator.md.
 
     Attributes
@@ -87,6 +89,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     public
         Whether every party can read the source, and every member may see its URL. By default this
         holds only for well-known services that need no login, since a URL may contain a secret.
+    min_kw
+        For the limit: the lowest one that the source may set.
     """
 
     source: str = ""
@@ -107,6 +111,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     area: str = ""
     auction: int = 1
     public: bool | None = None
+    min_kw: float = 0.0
 
     @property
     def is_public(self) -> bool:
@@ -159,14 +164,14 @@ def read_inputs_file(path: Path) -> InputsFile:
         raise ConfigError([Finding(str(path), f"cannot be read ({error})")]) from None
 
 
-def without_secrets(config: InputsFile) -> InputsFile:
-    """Return the sources as the charter lists them: those of the operator without any address."""
+def charter_inputs(config: InputsFile) -> bytes:
+    """Return ``inputs.toml`` for the charter, without the operator's addresses or logins."""
     private = {
-        name: Source(source=OPERATOR_SOURCE, factor=source.factor, public=False)
+        name: Source(source=OPERATOR_SOURCE, public=False, min_kw=source.min_kw)
         for name in QUANTITIES
         if (source := getattr(config, name)).source and not source.is_public
     }
-    return msgspec.structs.replace(config, **private)
+    return toml_text(msgspec.structs.replace(config, **private)).encode()
 
 
 def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:

@@ -1,35 +1,33 @@
-"""The main loop of ``veilgrid node``: plan one day, or one day after another [deploy 3].
+"""The planning runs of ``veilgrid node``: one day, or the work of each gate closure [deploy 3].
 
-A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. The
-*daily inputs* are the prices, limit, members and public parameters that the operator publishes at
-each gate closure. The devices of a site that is excluded from a plan keep an earlier plan of that
-day, or else run uncontrolled.
+A *day* here is also the protocol run that plans it. The devices of a site that is excluded from a
+plan keep an earlier plan of that day, or else run uncontrolled.
 """
 
-import contextlib
 import gc
-import itertools
 import json
 import logging
 import math
-import signal
 import threading
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from veilgrid.deploy.daily.member import MembershipEnded, fetch_daily_inputs
-from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.operator import DailyInputsService, WaitCallback
-from veilgrid.deploy.daily.store import (
-    announced_deployment,
-    has_daily_inputs,
-    membership_changes,
-    settings_for_run,
+import msgspec
+
+from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
+from veilgrid.deploy.daily.ports import PlanRequest, PlanResult
+from veilgrid.deploy.daily.public_parameters import make_declaration
+from veilgrid.deploy.daily.sources import (
+    Quantity,
+    Source,
+    net_of_vat,
+    read_inputs_file,
+    take_reading,
 )
-from veilgrid.deploy.daily.transport import serve_requests
+from veilgrid.deploy.daily.store import membership_changes, run_deployment, settings_for_run
 from veilgrid.deploy.day_files import (
     data_warnings,
     mark_infeasible,
@@ -37,33 +35,31 @@ from veilgrid.deploy.day_files import (
     store_plan,
     tariff_warnings,
 )
-from veilgrid.deploy.deployment_file import MPC_SCHEMES
-from veilgrid.deploy.gate_closure import PlanningRun, current_run, next_run, preceding_day_ahead_run
-from veilgrid.deploy.members.leave import undone_leave_warnings
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.role_wiring import build_process_role
-from veilgrid.deploy.node.serve import WAIT_WARNING_S, ServeOptions, serve
-from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.node.sealed_roles import standalone_site_plans
+from veilgrid.deploy.node.serve import ServeOptions, serve
+from veilgrid.deploy.settings import INPUTS_FILE, Settings
 from veilgrid.errors import (
+    InputError,
     RunAborted,
     SetupError,
     TransportError,
     Unreachable,
     VeilgridError,
 )
+from veilgrid.grid.horizon import Horizon
 from veilgrid.masked.messages import DayResult, StepEnded
 from veilgrid.pki import write_private
-from veilgrid.runtime.driver import EXIT_BUG, run_guarded
+from veilgrid.runtime.driver import run_guarded
+from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import until_fatal
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.ledger.record import has_passed_power_flow
 
-_RETRY_S: Final = 5.0
-_RESTORE_WARNING: Final = (
-    "this folder appears to be restored from a backup; members who have joined, left or been "
-    "removed since then must do so again (docs/operator.md)"
-)
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -100,7 +96,7 @@ class DayRunner:
     stop, is_stopped
         The event that requests a stop, and whether a signal has stopped the run.
     excluded
-        Site processes that the operator has excluded from this run, each with the reason.
+        The processes that take no part in this run, each with the reason.
     result
         The result, as ``--json`` prints it.
     """
@@ -112,6 +108,7 @@ class DayRunner:
     excluded: dict[str, str] = field(default_factory=dict)
     result: dict[str, Any] = field(default_factory=dict)
     stop: threading.Event = field(default_factory=threading.Event)
+    listener: Listener | None = None
     is_stopped: bool = False
     _last_outcome: Any = None
     _written: bytes = b""
@@ -124,7 +121,7 @@ class DayRunner:
         RunAborted
             The run has ended without a result.
         """
-        role = build_process_role(self.settings)
+        role = build_process_role(self.settings, self.excluded)
         ended = [False]
 
         async def main() -> int:
@@ -143,6 +140,7 @@ class DayRunner:
                 on_outcome=lambda outcome: self._on_outcome(role, outcome),
                 status_registry=self.status_registry,
                 is_stopped=self.stop.is_set,
+                listener=self.listener,
             )
             ended[0], self.is_stopped = await serve(self.settings, role.protocol, serve_options)
             return 0
@@ -188,8 +186,7 @@ class DayRunner:
     def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if it has changed by the end."""
         sites = role.read_plans() if is_ended else []
-        # The key "kept" holds the solution vector, which only re-planning and control need.
-        plans = [{key: value for key, value in site.items() if key != "kept"} for site in sites]
+        plans = _published(sites)
         self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
         self.result |= _notices(self.status_registry)
         document = json.dumps(self.result, indent=1).encode() + b"\n"
@@ -211,20 +208,24 @@ class DayRunner:
             _log.info("wrote %s", path)
 
 
-class DailyRunner:
-    """A loop that plans one day after another until the process is stopped.
-
-    After a transient fault, such as a full disk or missing peers, the day is tried again until the
-    next gate closure. A day is never planned twice, because its journal records that it has ended.
+class Planner:
+    """The `PlanningPorts` of a real process: its price sources, its files and its planning runs.
 
     Parameters
     ----------
     read_settings
-        Returns the settings. It is called before each planning run, so edited files take effect.
+        Returns the settings. It is called before each piece of work, so edited files take effect.
     options
         The options of each run; ``keeps_serving`` is ignored.
-    trial_run_count
-        If positive, plan this many days without waiting for gate closures, and then exit.
+
+    Attributes
+    ----------
+    stop
+        The event that ends a run.
+    listener
+        The port that the process has open; with None each run opens it.
+    result
+        The result of the last run, as ``--json`` prints it.
     """
 
     def __init__(
@@ -232,230 +233,198 @@ class DailyRunner:
         read_settings: Callable[[], Settings],
         options: RunOptions,
         status_registry: StatusRegistry,
-        trial_run_count: int = 0,
     ) -> None:
-        self._read_settings, self._options, self._status_registry = (
-            read_settings,
-            options,
-            status_registry,
-        )
-        self._trial_run_count = trial_run_count
-        self._stopped = threading.Event()
-        self._service = DailyInputsService(read_settings)
+        self._read_settings, self._options, self._registry = read_settings, options, status_registry
+        self.stop = threading.Event()
+        self.listener: Listener | None = None
         self.result: dict[str, Any] = {}
+        self._logged: set[str] = set()
 
-    def run(self) -> int:
-        """Return the exit code: 0 after a stop signal, or if all rehearsal days were planned."""
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: self._stopped.set())
-        settings = self._read_settings()
-        if settings.me.role == "site" and settings.deployment.scheme in MPC_SCHEMES:
-            from veilgrid.coordination.storage_kernel import compile_storage_kernel
-
-            compile_storage_kernel()
-        is_publisher = settings.deployment.daily_inputs_port and settings.me.role == "operator"
-        if is_publisher and _lacks_journals(settings):
-            _log.warning("%s", _RESTORE_WARNING)
-        with (
-            serve_requests(settings, self._service.respond)
-            if is_publisher
-            else contextlib.nullcontext(),
-            settling_in_background(self._read_settings, self._output_folder),
-        ):
-            return self._run_schedule()
-
-    def _run_schedule(self) -> int:
-        planning_run, worst_code = current_run(self._read_settings().deployment, time.time()), 0
-        for planned in itertools.count(1):
-            run = self._read_settings().deployment.run
-            code = self._plan(planning_run)
-            gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
-            gc.collect()
-            worst_code = max(worst_code, code)
-            if code == EXIT_BUG or planned == self._trial_run_count:
-                return worst_code
-            upcoming = next_run(self._read_settings().deployment, planning_run)
-            if self._trial_run_count or not self._await_gate_closure(
-                upcoming, run if code else None
-            ):
-                planning_run = upcoming
-            if self._stopped.is_set():
-                break
-        return worst_code if self._trial_run_count else 0
-
-    def _output_folder(self, settings: Settings) -> Path:
+    def output_folder(self, settings: Settings) -> Path:
+        """Return the folder for result files."""
         return self._options.out or settings.deployment_path.parent / "plans"
 
-    def _await_gate_closure(self, upcoming: PlanningRun, failed_run: int | None) -> bool:
-        """Wait for the next gate closure; return True if the user increments ``run`` to retry."""
-        if not self._stopped.is_set() and upcoming.gate_closure_s > time.time():
-            _log.info(
-                "the next planning run, %s, starts in %s", upcoming.name, _time_until(upcoming)
+    def fetch(
+        self, source: Source, quantity: Quantity, typical: Scenario, horizon: Horizon
+    ) -> Reading:
+        """Read a public source as the charter names it, and any other as ``inputs.toml`` does."""
+        try:
+            settings = self._read_settings()
+            folder, notes = settings.deployment_path.parent, list[str]()
+            if not source.is_public:
+                config = read_inputs_file(folder / INPUTS_FILE)
+                config, notes = net_of_vat(config, settings.deployment.vat_percent)
+                source = getattr(config, quantity)
+        except VeilgridError as error:
+            _log.error("%s", error)
+            return Reading(problem=f"the operator's {INPUTS_FILE} is invalid")
+        if not source.source:
+            return Reading(problem=f"the operator's {INPUTS_FILE} names no source")
+        reading = take_reading(source, quantity, folder, typical, horizon)
+        return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
+
+    def declare(
+        self, run: PlanningRun, inputs: OperatorInputs, typical: Scenario
+    ) -> Declaration | None:
+        """Take the snapshot of the member's files, and return the structure of its sites."""
+        try:
+            settings = self._read_settings()
+            me = next(e for e in run_deployment(inputs).process if e.node == settings.node)
+            snapshot = snapshot_at_gate_closure(replace(settings, me=me), run, inputs, typical)
+            return make_declaration(open_scenario(snapshot.data_folder), me.buses)
+        except (VeilgridError, OSError) as error:
+            self._log_once(logging.ERROR, f"{run.name}: {error}")
+            return Declaration(()) if isinstance(error, InputError) else None
+
+    def plan(self, request: PlanRequest) -> PlanResult:
+        """Attempt a planning run, and log and show its failure."""
+        try:
+            return self._attempt(request)
+        except RunAborted as error:
+            _log.error("%s: %s", request.run.name, error)
+            self._registry.update(warnings=(*self._registry.status.warnings, str(error)))
+            return PlanResult(error.exit_code)
+        except (VeilgridError, OSError) as error:
+            _log.error("%s: %s", request.run.name, error)
+            self._registry.update(warnings=(str(error),))
+            return PlanResult(getattr(error, "exit_code", SetupError.exit_code), is_final=False)
+        finally:
+            gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
+            gc.collect()
+
+    def run_number(self) -> int:
+        """Return the key ``run`` of the membership file; 0 while that is being edited."""
+        try:
+            return self._read_settings().deployment.run
+        except VeilgridError:
+            return 0
+
+    def report_wait(self, run: PlanningRun, missing: dict[str, str]) -> None:
+        """Show for whom or what a run waits."""
+        if self._registry.status.day != run.name:
+            self._logged.clear()
+            self._registry.update(day=run.name, state="waiting", left_out={}, warnings=())
+        reasons = {name: f"{name}: {reason}" for name, reason in missing.items()}
+        self._registry.update(missing=reasons)
+        for reason in reasons.values():
+            self._log_once(logging.INFO, f"waiting for the daily inputs: {reason}")
+
+    def report_miss(self, run: PlanningRun) -> None:
+        """Count a run that has not ended in its time."""
+        reasons = "".join(f"; {reason}" for reason in self._registry.status.missing.values())
+        _log.error("%s was not planned%s", run.name, reasons)
+        self._registry.record_day_end(is_planned=False)
+
+    def _log_once(self, level: int, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            _log.log(level, "%s", text)
+
+    def _attempt(self, request: PlanRequest) -> PlanResult:
+        settings, run, daily_inputs = self._read_settings(), request.run, request.daily_inputs
+        folder = self.output_folder(settings) / run.run_id
+        self._registry.update(day=run.name, state="waiting", left_out={}, missing={}, warnings=())
+        if request.has_left:
+            notice = (
+                f"{settings.node} is no longer a member; keep it running until its last statement "
+                "has arrived"
             )
-        while (
-            remaining_s := upcoming.gate_closure_s - time.time()
-        ) > 0 and not self._stopped.is_set():
-            if failed_run is not None and self._read_settings().deployment.run > failed_run:
-                return True
-            self._stopped.wait(
-                min(remaining_s, _RETRY_S)
-            )  # A corrected clock takes effect at once.
-        return False
-
-    def _plan(self, planning_run: PlanningRun) -> int:
-        """Repeat one planning run until it has ended or the next one is due."""
-        end_s = next_run(self._read_settings().deployment, planning_run).gate_closure_s
-        deadline_s = end_s
-        _log.info("the planning run %s is due", planning_run.name)
-        if self._trial_run_count:
-            end_s, deadline_s = math.inf, time.time() + 2 * self._options.wait_s
-        while True:
-            try:
-                code, is_final = self._attempt(planning_run, end_s)
-            except MembershipEnded as notice:
-                _log.info("%s", notice)
-                self._status_registry.record_absence("ended", str(notice))
-                return 1
-            except RunAborted as error:
-                _log.error("%s: %s", planning_run.name, error)
-                self._status_registry.update(
-                    warnings=(*self._status_registry.status.warnings, str(error))
-                )
-                return error.exit_code
-            except VeilgridError as error:
-                _log.error("%s: %s", planning_run.name, error)
-                self._status_registry.update(warnings=(str(error),))
-                code, is_final = error.exit_code, False
-            if is_final or self._stopped.is_set():
-                return code
-            if time.time() + _RETRY_S >= deadline_s:
-                _log.error("%s was not planned", planning_run.name)
-                self._status_registry.record_day_end(is_planned=False)
-                return code
-            self._stopped.wait(_RETRY_S)
-
-    def _attempt(self, planning_run: PlanningRun, end_s: float) -> tuple[int, bool]:
-        """Attempt a planning run; return the exit code, and whether that result is final."""
-        settings, excluded_nodes = self._read_settings(), dict[str, str]()
-        output_folder, inputs, key_warnings = self._output_folder(settings), None, list[str]()
-        self._status_registry.update(
-            day=planning_run.name, state="waiting", left_out={}, warnings=()
-        )
-        if settings.deployment.daily_inputs_port:
-            planning_run, daily_inputs = self._exchange_inputs(settings, planning_run, end_s)
-            inputs, excluded_nodes = daily_inputs.inputs, dict(daily_inputs.excluded)
-            notices, key_warnings = membership_changes(settings, planning_run, inputs)
-            for notice in notices:
-                _log.info("%s: %s", planning_run.name, notice)
-            # Changed keys are logged now, because the next run compares with these inputs even
-            # if they are rejected below.
-            for warning in key_warnings:
-                _log.warning("%s: %s", planning_run.name, warning)
-            announced = announced_deployment(settings, inputs).process
-            if all(entry.node != settings.node for entry in announced):
-                self._skip_as_new_member(planning_run)
-                return 1, True
-            warnings = (*inputs.warnings, *undone_leave_warnings(settings, planning_run))
-            settings = settings_for_run(settings, planning_run, daily_inputs)
+            _log.info("%s", notice)
+            self._registry.record_absence("ended", notice)
+            return PlanResult(1)
+        if request.skip_reason:
+            notice = f"{run.name} is skipped, and the earlier plan stays: {request.skip_reason}"
+            _log.warning("%s", notice)
+            self._registry.record_absence("ended", notice)
+            self._write_result(settings, run, folder, "skipped", request.skip_reason)
+            return PlanResult()
+        if daily_inputs is None:
+            inputs, excluded, warnings = None, {}, tuple(tariff_warnings(settings, run))
         else:
-            warnings = tuple(tariff_warnings(settings, planning_run))
+            inputs, excluded = daily_inputs.inputs, dict(daily_inputs.excluded)
+            if all(entry.node != settings.node for entry in run_deployment(inputs).process):
+                reason = "it joined after gate closure and takes part from the next planning run on"
+                notice = f"this process is not in the plan of {run.name}: {reason}"
+                _log.info("%s", notice)
+                self._registry.record_absence("waiting", notice)
+                self._write_result(settings, run, folder, "left_out", reason)
+                return PlanResult(1)
+            notices, key_warnings = membership_changes(settings, run, inputs)
+            for notice in notices:
+                _log.info("%s: %s", run.name, notice)
+            warnings = (*inputs.warnings, *key_warnings)
+            settings = settings_for_run(settings, run, daily_inputs)
         for warning in warnings:
-            _log.warning("%s: %s", planning_run.name, warning)
-        warnings = (*warnings, *key_warnings)
-        self._status_registry.update(
-            warnings=warnings, left_out=_by_site(settings, excluded_nodes), missing={}
-        )
-        for node, reason in excluded_nodes.items():
-            _log.warning("%s: %s is left out of the plan: %s", planning_run.name, node, reason)
-        if settings.me.node in excluded_nodes:
-            self._status_registry.record_day_end(is_planned=False)
-            self._write_exclusion(planning_run, excluded_nodes[settings.me.node])
-            return 1, True
-        settings = snapshot_at_gate_closure(settings, planning_run, inputs)
-        self._status_registry.update(warnings=(*warnings, *data_warnings(settings)))
-        options = RunOptions(
-            wait_s=self._options.wait_s if self._trial_run_count else max(end_s - time.time(), 1.0),
-            linger_s=self._options.linger_s,
-            keeps_serving=not self._trial_run_count,
-            out=output_folder / planning_run.run_id,
-        )
+            _log.warning("%s: %s", run.name, warning)
+        self._registry.update(warnings=warnings, left_out=_by_site(settings, excluded))
+        for node, reason in excluded.items():
+            _log.warning("%s: %s is left out of the plan: %s", run.name, node, reason)
+        if settings.node in excluded:
+            self._registry.record_day_end(is_planned=False)
+            self._write_result(settings, run, folder, "left_out", excluded[settings.node])
+            return PlanResult(1)
+        settings = snapshot_at_gate_closure(settings, run, inputs, request.typical)
+        self._registry.update(warnings=(*warnings, *data_warnings(settings)))
+        if daily_inputs is not None and daily_inputs.no_joint_plan:
+            return self._plan_alone(settings, run, folder, daily_inputs)
+        is_rehearsal = math.isinf(request.until_s)
+        wait_s = self._options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
         day = DayRunner(
             settings,
-            options,
-            self._status_registry,
-            until_s=end_s,
-            excluded=excluded_nodes,
-            stop=self._stopped,
+            replace(self._options, wait_s=wait_s, keeps_serving=not is_rehearsal, out=folder),
+            self._registry,
+            until_s=request.until_s,
+            excluded=excluded,
+            stop=self.stop,
+            listener=self.listener,
         )
         code = day.run()
         self.result = day.result
         if day.is_stopped:
-            self._stopped.set()
-        return code, code not in (SetupError.exit_code, TransportError.exit_code)
+            self.stop.set()
+        return PlanResult(code, code not in (SetupError.exit_code, TransportError.exit_code))
 
-    def _exchange_inputs(
-        self, settings: Settings, planning_run: PlanningRun, end_s: float
-    ) -> tuple[PlanningRun, DailyInputs]:
-        """Publish or fetch the daily inputs; return them with the run to which they belong."""
-        pause = self._pause_until(end_s)
-        if settings.me.role == "operator":
-            daily_inputs = self._service.publish(
-                planning_run, pause, retries=not self._trial_run_count
-            )
+    def _plan_alone(
+        self, settings: Settings, run: PlanningRun, folder: Path, daily_inputs: DailyInputs
+    ) -> PlanResult:
+        """Plan each site of this process against the tariff, without the others."""
+        notice = f"there is no joint plan, so each site plans alone: {daily_inputs.no_joint_plan}"
+        _log.warning("%s: %s", run.name, notice)
+        self._registry.update(warnings=(*self._registry.status.warnings, notice))
+        sites = standalone_site_plans(settings) if settings.me.role == "site" else []
+        # Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
+        if settings.deployment.service_offset:
+            mark_infeasible(settings)
         else:
-            daily_inputs = fetch_daily_inputs(settings, planning_run, pause)
-        day_ahead_run = preceding_day_ahead_run(settings.deployment, planning_run)
-        if day_ahead_run and daily_inputs.inputs.run_id == day_ahead_run.run_id:
-            _log.info("the community begins with %s, whose gate closed last", day_ahead_run.name)
-            planning_run = day_ahead_run
-            self._status_registry.update(day=planning_run.name)
-        return planning_run, daily_inputs
+            store_plan(settings, sites)
+        self._registry.record_day_end(is_planned=not daily_inputs.is_reused)
+        self._write_result(settings, run, folder, "alone", daily_inputs.no_joint_plan, sites)
+        return PlanResult(Unreachable.exit_code if daily_inputs.is_reused else 0)
 
-    def _skip_as_new_member(self, planning_run: PlanningRun) -> None:
-        """Report that a run's members were fixed before this process joined, which is no fault."""
-        reason = "it joined after gate closure and takes part from the next planning run on"
-        notice = f"this process is not in the plan of {planning_run.name}: {reason}"
-        _log.info("%s", notice)
-        self._status_registry.record_absence("waiting", notice)
-        self._write_exclusion(planning_run, reason)
-
-    def _pause_until(self, end_s: float) -> WaitCallback:
-        """Return a function that waits for the daily inputs until a deadline, and logs why."""
-        if self._trial_run_count:
-            end_s = time.time() + self._options.wait_s
-        logged: set[tuple[int, str]] = set()
-        warn_at_s = time.monotonic() + WAIT_WARNING_S
-
-        def pause(seconds: float, waiting_for: dict[str, str]) -> None:
-            missing = {name: f"{name}: {reason}" for name, reason in waiting_for.items()}
-            self._status_registry.update(missing=missing)
-            level = logging.INFO if time.monotonic() < warn_at_s else logging.WARNING
-            if new_reasons := [text for text in missing.values() if (level, text) not in logged]:
-                logged.update((level, text) for text in new_reasons)
-                _log.log(level, "waiting for the daily inputs: %s", "; ".join(new_reasons))
-            if self._stopped.wait(seconds) or time.time() >= end_s:
-                raise Unreachable(f"there are no daily inputs yet. {'; '.join(missing.values())}")
-
-        return pause
-
-    def _write_exclusion(self, planning_run: PlanningRun, reason: str) -> None:
-        """Write a result file that gives the reason why this process has no plan."""
-        settings = self._read_settings()
-        identity = {"node": settings.me.node, "role": settings.me.role, "day": planning_run.name}
-        self.result = {**identity, "status": "left_out", "reason": reason, "sites": []} | _notices(
-            self._status_registry
-        )
-        path = self._output_folder(settings) / planning_run.run_id / f"{settings.node}.json"
+    def _write_result(
+        self,
+        settings: Settings,
+        run: PlanningRun,
+        folder: Path,
+        status: str,
+        reason: str,
+        sites: Sequence[dict[str, Any]] = (),
+    ) -> None:
+        """Write a result file that gives the reason why this process has no joint plan."""
+        identity = {"node": settings.me.node, "role": settings.me.role, "day": run.name}
+        self.result = {**identity, "status": status, "reason": reason, "sites": _published(sites)}
+        self.result |= _notices(self._registry)
+        path = folder / f"{settings.node}.json"
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
+            folder.mkdir(parents=True, exist_ok=True)
             write_private(path, json.dumps(self.result, indent=1).encode() + b"\n")
         except OSError as error:
             _log.error("%s cannot be written (%s)", path, error.strerror)
 
 
-def _lacks_journals(settings: Settings) -> bool:
-    """Return whether earlier runs are stored without their journals, which backups leave out."""
-    return has_daily_inputs(settings) and not any(settings.journal_path.parent.glob("*.journal"))
+def _published(sites: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Remove the key ``kept``: the solution vector, which only re-planning and control need."""
+    return [{key: value for key, value in site.items() if key != "kept"} for site in sites]
 
 
 def _by_site(settings: Settings, excluded_nodes: dict[str, str]) -> dict[str, str]:
@@ -475,30 +444,52 @@ def _notices(status_registry: StatusRegistry) -> dict[str, Any]:
     }
 
 
-def _time_until(planning_run: PlanningRun) -> str:
-    minutes = math.ceil((planning_run.gate_closure_s - time.time()) / 60)
-    return f"{minutes // 60} h {minutes % 60:02d} min"
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SealedVerdict:
+    """The public outputs of a sealed day that decide whether its plan is carried out.
+
+    Attributes
+    ----------
+    status
+        How the day ended; None if the outcome does not say.
+    certificate
+        The results of the final checks of feasibility and optimality; None if there are none.
+    """
+
+    status: str | None = None
+    certificate: Mapping[str, Any] | None = None
+
+    @classmethod
+    def of(cls, outcome: Any) -> "SealedVerdict":
+        """Read the outcome of any role."""
+        public = getattr(outcome, "public", {})
+        return cls(status=public.get("status"), certificate=public.get("certificate") or None)
+
+    @property
+    def fails_ac_check(self) -> bool:
+        """True if there is a plan, and the AC power flow has not confirmed it."""
+        certificate = self.certificate
+        return certificate is not None and not has_passed_power_flow(
+            certificate.get("electrical", {})
+        )
+
+    @property
+    def is_usable(self) -> bool:
+        """True for a certified plan. A ledger reports ``closed`` only after checking that."""
+        is_certified = self.status == "converged" and self.certificate is not None
+        return (is_certified or self.status == "closed") and not self.fails_ac_check
 
 
 def is_usable_plan(outcome: Any) -> bool:
     """Return whether a day ended with a plan that can be carried out."""
     if isinstance(outcome, DayResult):
         return outcome.status == "converged" and outcome.is_ac_passed
-    return _passes_ac_check(outcome) and _status(outcome) in ("closed", "converged")
-
-
-def _passes_ac_check(outcome: Any) -> bool:
-    """Return whether the plan of a sealed day, if there is one, passes the AC power flow."""
-    # The "certificate" holds the results of the final checks of feasibility and optimality.
-    certificate = getattr(outcome, "public", {}).get("certificate")
-    return not certificate or has_passed_power_flow(certificate.get("electrical", {}))
+    return SealedVerdict.of(outcome).is_usable
 
 
 def _status(outcome: Any) -> str:
-    """Return the public status of a sealed day, or ``closed`` (ended) if it has none."""
-    if outcome is None:
-        return "stopped"
-    return str(getattr(outcome, "public", {}).get("status", "closed"))
+    """Return the public status of a sealed day."""
+    return "stopped" if outcome is None else SealedVerdict.of(outcome).status or "unknown"
 
 
 def _result_json(
@@ -526,5 +517,5 @@ def _log_end(outcome: Any) -> None:
     absent = getattr(outcome, "public", {}).get("unrecorded")
     if absent:
         _log.warning("the ledger has no record of %s", ", ".join(absent))
-    if not _passes_ac_check(outcome):
+    if SealedVerdict.of(outcome).fails_ac_check:
         _log.error("the plan fails the AC power flow and must not be carried out")

@@ -4,6 +4,8 @@ The scheme ``sealed`` plans under MPC. The scheme ``masked`` outsources randomly
 subproblems to untrusted workers.
 """
 
+from collections.abc import Collection
+
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.masked_roles import build_masked_role
 from veilgrid.deploy.node.role import ProcessRole
@@ -13,7 +15,7 @@ from veilgrid.plan.schemes import uses_mpc
 from veilgrid.scenario.folders import open_scenario
 
 
-def build_process_role(settings: Settings) -> ProcessRole:
+def build_process_role(settings: Settings, excluded: Collection[str] = ()) -> ProcessRole:
     """Read the inputs that the process may see, and return its role for the day.
 
     Raises
@@ -24,7 +26,7 @@ def build_process_role(settings: Settings) -> ProcessRole:
         The scheme of the deployment does not use this role, or a file cannot be read.
     """
     if uses_mpc(settings.deployment.scheme):
-        return build_sealed_role(settings)
+        return build_sealed_role(settings, excluded)
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
     return build_masked_role(

@@ -60,8 +60,8 @@ class SealedInputs:
         return self.parameter_file.buses
 
 
-def read_sealed_inputs(settings: Settings) -> SealedInputs:
-    """Read the inputs that this process may see.
+def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedInputs:
+    """Read the inputs that this process may see; a site that plans alone need not have declared.
 
     Raises
     ------
@@ -93,7 +93,7 @@ def read_sealed_inputs(settings: Settings) -> SealedInputs:
         Finding(str(folder), problem, "only your numbers may differ from the public parameters")
         for problem in find_mismatches(scenario, day, settings.me.buses, parameter_file)
     ]
-    if findings:
+    if findings and not is_alone:
         raise InputError(findings)
     day = fix_elapsed_intervals(settings, day, parameter_file.base_mva)
     try:

@@ -9,7 +9,7 @@ sites' payments, and runs in the operator's process.
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from nacl.signing import SigningKey, VerifyKey
@@ -77,13 +77,13 @@ def derive_encryption_key(verify_key: bytes) -> bytes:
     return bytes(VerifyKey(verify_key).to_curve25519_public_key())
 
 
-def _day_config(settings: Settings, inputs: SealedInputs) -> DayConfig:
+def _day_config(settings: Settings, inputs: SealedInputs, excluded: Collection[str]) -> DayConfig:
     """Return the membership of a sealed day, which is the same in every process's files."""
     keys = {entry.node: bytes.fromhex(entry.verify_key) for entry in settings.deployment.process}
     groups, parties = node_by_bus(settings), nodes_with_role(settings, "party")
     node_of_bus = {bus: groups[name] for bus, name in enumerate(inputs.buses)}
     degree = settings.deployment.degree
-    agent = next(iter(nodes_with_role(settings, "operator")), None)
+    agent = next((n for n in nodes_with_role(settings, "operator") if n not in excluded), None)
     return DayConfig(
         session_name(settings, inputs.day),
         tuple(NodeId(name) for name in parties),
@@ -96,11 +96,16 @@ def _day_config(settings: Settings, inputs: SealedInputs) -> DayConfig:
     )
 
 
-def build_sealed_role(settings: Settings) -> ProcessRole:
-    """Return the protocol and the result readers of this process for one day."""
+def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> ProcessRole:
+    """Return the protocol and the result readers of this process for one day.
+
+    If the operator is among the ``excluded`` processes, the day has no settlement agent, and no
+    record on the validators' ledger, which only the operator can write.
+    """
     inputs = read_sealed_inputs(settings)
     check_membership(settings, inputs.buses, SEALED_ROLES, is_flexible=bool(inputs.public.flexible))
-    day_config, ledger = _day_config(settings, inputs), _optional_ledger(settings, inputs)
+    day_config = _day_config(settings, inputs, excluded)
+    ledger = None if day_config.agent is None else _optional_ledger(settings, inputs)
     if settings.me.role == "operator":
         return _operator_role(settings, inputs, day_config, ledger)
     if settings.me.role == "validator":
@@ -169,6 +174,19 @@ def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, An
             price = decode_doubles(outcome.price_p[bus]) / (inputs.interval_hours * base_mva)
             plans[-1]["price"] = [round(float(value), 6) for value in price]
     return plans
+
+
+def standalone_site_plans(settings: Settings) -> list[dict[str, Any]]:
+    """Return the plan with which each local site does best against the tariff on its own."""
+    inputs = read_sealed_inputs(settings, is_alone=True)
+    base_mva, costs = inputs.parameter_file.base_mva, inputs.standalone_costs
+    return [
+        site_plan_json(
+            site, inputs.standalone_plans[bus], base_mva, payment=None, cost_alone=costs[bus]
+        )
+        | {"fallback": True}
+        for bus, site in inputs.sites.items()
+    ]
 
 
 def _is_stop(outcome: Any) -> bool:
