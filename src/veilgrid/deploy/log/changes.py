@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from veilgrid.deploy.deployment_file import POWER_LIMIT_KW, ProcessEntry, validate_deployment
+from veilgrid.deploy.gate_closure import check_schedule
 from veilgrid.deploy.log.records import (
     Change,
     ChangeCharter,
@@ -20,6 +21,7 @@ from veilgrid.deploy.log.records import (
     Rejection,
     Remove,
     ReplaceKey,
+    corrupt_max,
     digest,
     is_run_by_operator,
 )
@@ -70,7 +72,7 @@ def is_day(text: str) -> bool:
 
 def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogState | Rejection:
     charter = change.charter
-    if not _is_well_formed(charter):
+    if not _is_well_formed(charter) or any(check_schedule(charter.deployment, "")):
         return Rejection.INVALID_CHARTER
     named = [(p.node, p.role, p.verify_key) for p in (charter.operator, *charter.parties)]
     if sorted(named) != sorted(state.founders):
@@ -80,7 +82,12 @@ def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogSta
         if isinstance(joined := _join(result, join, approvers, ""), Rejection):
             return joined
         result = joined
-    return _checked(replace(result, founded_day=result.today), "")
+    for join in change.former:
+        if rejection := _check_newcomer(result, join):
+            return rejection
+        former = Membership(join, "", approvers, end_day=date.min.isoformat())
+        result = replace(result, members=result.members | {join.node: former})
+    return _checked(replace(result, founded_day=result.today), result.today)
 
 
 def _change_charter(
@@ -98,7 +105,10 @@ def _change_charter(
     if (old.scheme, old.zone) != (new.scheme, new.zone):
         return Rejection.FIXED_SETTING
     notice_days = state.charter_on(state.today).deployment.notice_days
-    earliest = max(add_days(state.today, notice_days), state.next_open_day, latest.start_day)
+    # A corrupt party can hold the log's time back while another is down, but not t + 1 clocks.
+    clocks = sorted((state.clocks.get(party, 0) for party in state.parties()), reverse=True)
+    today = max(state.today, state.day_at(clocks[corrupt_max(len(clocks))]))
+    earliest = max(add_days(today, notice_days), state.next_open_day, latest.start_day)
     start_day = max(change.start_day, earliest)
     if rejection := _check_successors(state, charter, start_day):
         return rejection
@@ -144,9 +154,7 @@ def _move(state: LogState, move: Move) -> LogState | Rejection:
     return _checked(replace(state, moves=(*state.moves, (state.position, move))), state.today)
 
 
-def _join(
-    state: LogState, join: Join, approvers: tuple[str, ...], first_day: str
-) -> LogState | Rejection:
+def _check_newcomer(state: LogState, join: Join) -> Rejection | None:
     if not (
         _NODE.fullmatch(join.node)
         and not is_run_by_operator(join.node)
@@ -158,8 +166,14 @@ def _join(
     ):
         return Rejection.MALFORMED
     names, keys = _names_and_keys(state)
-    if join.node in names or join.verify_key in keys:
-        return Rejection.NAME_TAKEN
+    return Rejection.NAME_TAKEN if join.node in names or join.verify_key in keys else None
+
+
+def _join(
+    state: LogState, join: Join, approvers: tuple[str, ...], first_day: str
+) -> LogState | Rejection:
+    if rejection := _check_newcomer(state, join):
+        return rejection
     staying = [m.join for m in state.members.values() if not m.end_day or m.end_day > first_day]
     if join.metering_point and any(join.metering_point == m.metering_point for m in staying):
         return Rejection.METER_TAKEN

@@ -78,10 +78,11 @@ class Join(_Value, frozen=True, tag=True):
 
 
 class Found(_Value, frozen=True, tag=True):
-    """The first charter and the first members."""
+    """The first charter, its members, and former members whose bills can still be corrected."""
 
     charter: Charter
     members: tuple[Join, ...]
+    former: tuple[Join, ...] = ()
 
 
 class ChangeCharter(_Value, frozen=True, tag=True):

@@ -144,6 +144,11 @@ class LogState(_Part, frozen=True):
         return bool(self.charters)
 
     @property
+    def zone(self) -> str:
+        """The community's time zone, which never changes."""
+        return self.charters[0].charter.deployment.zone if self.charters else "UTC"
+
+    @property
     def today(self) -> str:
         """The day according to the parties' clocks."""
         return self.day_at(self.time_s)
@@ -155,8 +160,7 @@ class LogState(_Part, frozen=True):
 
     def day_at(self, time_s: float) -> str:
         """Return the community's local date at a time."""
-        zone = self.charters[0].charter.deployment.zone if self.charters else "UTC"
-        return datetime.fromtimestamp(time_s, ZoneInfo(zone)).date().isoformat()
+        return datetime.fromtimestamp(time_s, ZoneInfo(self.zone)).date().isoformat()
 
     def charter_on(self, day: str) -> Charter:
         """Return the charter in force on a day. It is final before `next_open_day`."""

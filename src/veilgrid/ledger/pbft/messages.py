@@ -44,22 +44,27 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     verify_key: bytes
 
 
-class Configuration(msgspec.Struct, frozen=True, tag=True):
-    """The replicas and clients between two membership changes [ledger 8]."""
+class Configuration(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """The replicas and clients between two membership changes [ledger 8].
+
+    With ``corrupt_max``, any number of replicas is allowed. The quorum is then safe against that
+    many Byzantine replicas, and live only while a quorum is running.
+    """
 
     number: int
     replicas: tuple[Member, ...]
     clients: tuple[Member, ...]
+    corrupt_max: int | None = None
 
     @property
     def fault_max(self) -> int:
         """The number of Byzantine replicas that are tolerated."""
-        return (len(self.replicas) - 1) // 3
+        return (len(self.replicas) - 1) // 3 if self.corrupt_max is None else self.corrupt_max
 
     @property
     def quorum(self) -> int:
-        """Any two sets of this size share an honest replica: 2f + 1."""
-        return 2 * self.fault_max + 1
+        """Any two sets of this size share an honest replica: 2f + 1 of 3f + 1."""
+        return (len(self.replicas) + self.fault_max) // 2 + 1
 
     @property
     def backups_needed(self) -> int:
@@ -90,7 +95,8 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         return (
             0 <= self.number < 1 << 30
             and 1 <= len(self.replicas) <= 100
-            and (len(self.replicas) - 1) % 3 == 0
+            and (self.corrupt_max is not None or (len(self.replicas) - 1) % 3 == 0)
+            and 0 <= 2 * self.fault_max < len(self.replicas)
             and len(self.clients) <= 10_000
             and len(set(names)) == len(names)
             and len(set(replica_keys)) == len(replica_keys)
