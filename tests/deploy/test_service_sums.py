@@ -61,7 +61,7 @@ def record_openings(services: SumServices, tamper=lambda _sender, send: send) ->
         return tamper(sender, send)
 
     def slots(party):
-        return services.machines[party].sums._slots
+        return services.machines[party].services["sums"].sums._slots
 
     services.tamper = watch
     return openings
@@ -91,7 +91,7 @@ def test_the_parties_follow_the_cleartext_rule_without_an_operator(party_count: 
         expected = [] if position is None else [pytest.approx(position, abs=1 / SIGNAL_RESOLUTION)]
         assert anna.signals == expected
         assert (position is None) == (slot == 3)
-    assert services.machines["party-2"].sums._group.weights == rule.weights
+    assert services.machines["party-2"].services["sums"].sums._group.weights == rule.weights
     assert rule.weights["emil"] == FADE_S - 2 * 8
 
 
@@ -111,7 +111,7 @@ def test_the_signal_has_noise_and_sites_get_nothing_but_the_position() -> None:
     kw_per_position = 3 * 40 / 13
     noise_kw = kw_per_position * np.array(services.inputs["ben"].signals)
     assert 0.5 < noise_kw.std() < 4.0
-    assert services.machines["operator"].status.sums == {"finished": 6}
+    assert services.machines["operator"].context.status.sums == {"finished": 6}
 
 
 def test_the_signal_does_not_reveal_the_demand_modulo_the_step_of_the_noise() -> None:
@@ -249,7 +249,7 @@ def test_envelopes_need_every_site_but_only_three_parties(tmp_path) -> None:
     scenario = open_scenario(write_community(tmp_path / "street", tables))
     services = SumServices(["home-1", "home-2", "home-3"], timeout_s=4.0)
     services.publish(1, register=PublicParametersFile.of(scenario).encode())
-    run_id, directory = str(DAY + timedelta(1)), services.machines["party-1"].directory
+    run_id, directory = str(DAY + timedelta(1)), services.machines["party-1"].context.directory
     length = envelope_query(directory, run_id, dict.fromkeys(services.sites, 1)).bus_length
     silence(services, "party-4")
     for inputs in services.inputs.values():
@@ -274,29 +274,36 @@ def test_hosted_members_complete_no_group_for_the_envelopes(tmp_path) -> None:
     services.deployment = replace(services.deployment, process=tuple(process))
     services.publish(1, register=PublicParametersFile.of(scenario).encode())
     run_id, party = str(DAY + timedelta(1)), services.machines["party-1"]
-    assert len(party.directory.planned_members(run_id)) == 3
-    assert party.sums._schedule.plan_terms(Slot("envelope", 0, run_id), services.now_s) is None
+    assert len(party.context.directory.planned_members(run_id)) == 3
+    assert (
+        party.services["sums"].sums._schedule.plan_terms(
+            Slot("envelope", 0, run_id), services.now_s
+        )
+        is None
+    )
 
 
 def test_inputs_to_a_plan_without_such_a_slot_cause_one_read_in_a_period(monkeypatch) -> None:
     services = SumServices(NAMES, 3, **QUICK)
-    party, anna = services.machines["party-1"], services.machines["anna"].sums
-    disk, reads = party.settings.disk, []
+    party, anna = services.machines["party-1"], services.machines["anna"].services["sums"].sums
+    disk, reads = party.context.settings.disk, []
     monkeypatch.setattr(disk, "read", lambda name: reads.append(name) or disk.files[name])
     message = anna._submit(Slot("envelope", 0, str(DAY)), "anna", np.zeros(1))
-    party.on_message("anna", message)
+    party.services["sums"].on_message("anna", message)
     count = len(reads)
     for index in (0, 0, 1, 2):
-        party.on_message("anna", replace(message, slot=Slot("envelope", index, str(DAY))))
+        party.services["sums"].on_message(
+            "anna", replace(message, slot=Slot("envelope", index, str(DAY)))
+        )
     assert len(reads) == count > 0
     services.now_s += 8
-    party.on_message("anna", message)
+    party.services["sums"].on_message("anna", message)
     assert len(reads) == 2 * count
 
 
 def test_a_falling_curve_does_not_count(monkeypatch) -> None:
     services = live_services(party_count=3)
-    site = services.machines["emil"].sums
+    site = services.machines["emil"].services["sums"].sums
     falling = offer_mw(16.0, -20.0)
     monkeypatch.setattr(site, "_live_inputs", lambda slot: [site._submit(slot, "emil", falling)])
     services.run(8)
@@ -319,11 +326,11 @@ def test_a_party_that_cannot_store_its_lock_takes_no_part() -> None:
     load_plans(services)
     services.run(8)
     assert (services.inputs["anna"].signals, services.inputs["anna"].sums) == ([], [])
-    assert "cannot be written" in services.machines["party-1"].status.failures["sums"]
+    assert "cannot be written" in services.machines["party-1"].context.status.failures["sums"]
     services.settings["party-1"].disk.is_full = False
     services.run(40)
     assert (len(services.inputs["anna"].signals), services.inputs["anna"].sums) == (5, [TOTAL_KW])
-    assert not services.machines["party-1"].status.failures
+    assert not services.machines["party-1"].context.status.failures
 
 
 def test_the_operators_own_processes_complete_no_group() -> None:
@@ -334,7 +341,7 @@ def test_the_operators_own_processes_complete_no_group() -> None:
     del services.machines["cara"]
     load_plans(services, ["anna", "ben", "site-1"])
     services.run(70)
-    anna, warnings = services.inputs["anna"], services.machines["operator"].status.warnings
+    anna, warnings = services.inputs["anna"], services.machines["operator"].context.status.warnings
     assert (len(anna.signals), anna.sums) == (1, [])
     assert "from 3 site processes, but the parties count 2" in anna.fallback_cause
     assert anna.fallback_cause in warnings["live_sums"]
@@ -349,7 +356,7 @@ def test_a_member_that_leaves_fades_out_and_cannot_submit() -> None:
     services.run(3 * 8)
     before, *after = services.inputs["anna"].signals[-3:]
     assert after == pytest.approx([before] * 2, abs=0.02)
-    assert services.machines["party-1"].sums._group.weights["emil"] < FADE_S
+    assert services.machines["party-1"].services["sums"].sums._group.weights["emil"] < FADE_S
     assert len(services.inputs["emil"].signals) < len(services.inputs["anna"].signals)
 
 
@@ -369,28 +376,31 @@ def test_an_offer_beyond_the_connections_power_does_not_count(monkeypatch) -> No
     emil = services.machines["emil"]
     services.inputs["emil"].offer = offer_mw(900.0)
     services.run(8)
-    assert "exceeds" in emil.status.warnings["power_limit"]
-    monkeypatch.setattr(emil.sums._schedule, "input_bound", lambda *_: 2**34)
+    assert "exceeds" in emil.context.status.warnings["power_limit"]
+    monkeypatch.setattr(emil.services["sums"].sums._schedule, "input_bound", lambda *_: 2**34)
     services.start("operator")
     services.run(8)
     clipped, rejected = services.inputs["anna"].signals
     assert clipped == BUY_POSITION
     assert rejected == pytest.approx(6.5 - 15 * 13 / 160, abs=0.01)
-    assert "emil sent values beyond" in services.machines["operator"].status.warnings["live_sums"]
+    assert (
+        "emil sent values beyond"
+        in services.machines["operator"].context.status.warnings["live_sums"]
+    )
 
 
 def test_a_failing_signal_makes_the_operator_and_the_parties_unhealthy() -> None:
     services = live_services(party_count=3)
     services.start("operator")
     board, operator = StatusRegistry("operator", "operator"), services.machines["operator"]
-    operator.status._publish = board.update
+    operator.context.status._publish = board.update
     silence(services, "party-3")
     services.run(5 * 8)
     assert board.status.is_healthy
     assert services.inputs["anna"].fallback_cause == "the parties do not deliver the signal"
     services.run(9)
     assert not board.status.is_healthy
-    assert "live_sums" in services.machines["party-1"].status.failures
+    assert "live_sums" in services.machines["party-1"].context.status.failures
     metrics = {metric.name: metric.samples for metric in board.collect()}
     (problem,), (failed,) = metrics["veilgrid_service_problem"], metrics["veilgrid_sums"]
     assert problem.labels == {"service": "live_sums", "severity": "failure"}

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
@@ -17,12 +18,15 @@ from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import save_record
+from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.service.controller import Summand
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.service.operator import OperatorService
-from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.site import SiteService
+from veilgrid.deploy.service.operator import operator_machine
+from veilgrid.deploy.service.party import party_machine
+from veilgrid.deploy.service.process import Context
+from veilgrid.deploy.service.site import site_machine
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
 from veilgrid.deploy.state import MemoryDisk
 from veilgrid.grid.horizon import Horizon
@@ -167,7 +171,7 @@ class SumServices:
         for settings in self.settings.values():
             save_record(settings, inputs.run_id, record)
         for machine in self.machines.values():
-            machine.directory.refresh()
+            machine.context.directory.refresh()
 
     def go_live(self) -> None:
         """Let every site offer its demand."""
@@ -177,15 +181,21 @@ class SumServices:
     def start(self, *nodes: str) -> None:
         """Start or restart some processes, which keep only their disks."""
         for node in nodes:
-            common = Directory(self.settings[node]), self.machines.keys, lambda: self.now_s
-            randomness = SeededRandomness(next(self._order))
+            context = Context(
+                directory=Directory(self.settings[node]),
+                log=SimpleNamespace(state=LogState(())),
+                signer=signer_of(node),
+                clock=lambda: self.now_s,
+                connected=self.machines.keys,
+                randomness=SeededRandomness(next(self._order)),
+                status=ServiceStatus(),
+            )
             if node == "operator":
-                self.machines[node] = OperatorService(*common, None)
+                self.machines[node] = operator_machine(context, None)
             elif node in self.parties:
-                self.machines[node] = PartyService(*common, randomness=randomness)
+                self.machines[node] = party_machine(context)
             else:
-                inputs = self.inputs[node]
-                self.machines[node] = SiteService(*common, None, inputs, randomness=randomness)
+                self.machines[node] = site_machine(context, None, self.inputs[node])
             self._schedule(node, TimerFired(START), 0.0)
 
     def run(self, seconds: float) -> None:

@@ -1,18 +1,24 @@
-"""The members and prices of recent days, from the daily inputs that a process has stored.
+"""The processes and settings in force, from the log, and the members and prices of recent days.
 
-The *daily inputs* are the prices and the membership that the community's operator publishes for
-each planning run. Former members remain listed until those inputs are deleted.
+The *daily inputs* are the prices and the membership of a planning run. Each process derives them
+from the log and stores them; those from before the log's founding are kept as they were published.
 
 The operator runs some site processes itself. They hold the vacant buses, which have no member, and
 those of the members that the key ``hosted_members`` lists, who run no process of their own.
 """
 
+import re
 from collections.abc import Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
+from veilgrid.config import load
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import announced_deployment, load_record
+from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.log.folder import settings_on
+from veilgrid.deploy.log.port import Log
+from veilgrid.deploy.log.records import is_run_by_operator
+from veilgrid.deploy.log.view import LogState, add_days
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
 from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.errors import ConfigError, SetupError
@@ -20,6 +26,9 @@ from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.runtime.transport import Peer
 
+__all__ = ["Directory", "RecordedDay", "is_run_by_operator", "member_buses"]
+
+_KEY: Final = re.compile("[0-9a-f]{64}")
 _SERVICE_ROLES: Final = ("operator", "party", "site")
 
 
@@ -38,51 +47,61 @@ def member_buses(deployment: DeploymentFile, node: str, buses: Iterable[str]) ->
     ]
 
 
-def is_run_by_operator(node: str) -> bool:
-    """Return whether the operator runs a site process and holds its keys."""
-    return node.removeprefix("site-").isdecimal()
-
-
 class Directory:
-    """The participants of real-time control and billing, including recent former members.
+    """The participants of real-time control and billing, including former members.
+
+    Without a log, or before its founding, the process's own files apply.
 
     Attributes
     ----------
+    installed, settings
+        The settings in the process's files, and those under the charter in force.
     degree
         The degree of the Shamir sharings. This many colluding parties learn nothing.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        self.settings, processes = settings, settings.deployment.process
-        self.operator = next(NodeId(entry.node) for entry in processes if entry.role == "operator")
-        self.parties = tuple(NodeId(entry.node) for entry in processes if entry.role == "party")
-        self.degree = product_degree(len(self.parties))
+    def __init__(self, settings: Settings, log: Log | None = None) -> None:
+        self.installed, self.settings, self._log = settings, settings, log
         self.days: dict[date, RecordedDay] = {}
         self.entries: dict[str, ProcessEntry] = {}
+        self._state: LogState | None = None
+        self._readers: dict[str, ProcessEntry] = {}
         self._runs: dict[str, RecordedDay | None] = {}
         self._excluded: dict[str, frozenset[str]] = {}
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the daily inputs that have been stored since the last call."""
+        """Follow the log, and read the daily inputs that have been stored since the last call."""
+        state = self._log.state if self._log and self._log.state.is_founded else None
         run_ids = self.settings.state.keys(DAILY_INPUTS)
-        self._runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
-        self.days = {
-            date.fromisoformat(run_id[:10]): run for run_id, run in self._runs.items() if run
-        }
-        processes = self.settings.deployment.process
+        runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
+        if self.entries and state is self._state and runs == self._runs:
+            return
+        self._state, self._runs = state, runs
+        self.days = {date.fromisoformat(run_id[:10]): run for run_id, run in runs.items() if run}
         sites = [site for day in self.days.values() for site in day.sites]
-        non_sites = [entry for entry in processes if entry.role != "site"]
-        self.entries = {entry.node: entry for entry in (*processes, *sites, *non_sites)}
+        if state is None:
+            processes = self.settings.deployment.process
+            current = {entry.node: entry for entry in processes if entry.role != "site"}
+        else:
+            self.settings = settings_on(self.installed, state, state.today)
+            processes, current = self.settings.deployment.process, state.processes()
+            # Yesterday's parties may still have to hand the log over.
+            yesterday = state.deployment_on(add_days(state.today, -1)).process
+            self._readers = state.candidates() | {p.node: p for p in yesterday if p.role == "party"}
+        self.entries = {entry.node: entry for entry in (*processes, *sites)} | current
+        self.operator = next(NodeId(entry.node) for entry in processes if entry.role == "operator")
+        self.parties = tuple(NodeId(entry.node) for entry in processes if entry.role == "party")
+        self.degree = product_degree(len(self.parties))
 
     def _read(self, run_id: str) -> RecordedDay | None:
         try:
             if (daily_inputs := load_record(self.settings, run_id, DailyInputs)) is None:
                 return None
-            processes = announced_deployment(self.settings, daily_inputs.inputs).process
+            processes = load(daily_inputs.inputs.membership_text, DeploymentFile, run_id).process
         except (ConfigError, SetupError):
             return None  # The planning run reports invalid daily inputs.
-        sites = tuple(entry for entry in processes if entry.role == "site")
+        sites = tuple(p for p in processes if p.role == "site" and _KEY.fullmatch(p.verify_key))
         self._excluded[run_id] = frozenset(daily_inputs.excluded)
         return RecordedDay(daily_inputs.inputs, sites, daily_inputs.is_reused)
 
@@ -102,7 +121,10 @@ class Directory:
         """Return the bound on the net demand that a site process may put into a sum."""
         deployment, entry = self.settings.deployment, self.entries.get(node)
         buses = member_buses(deployment, node, entry.buses if entry else ())
-        return max(len(buses), 1) * deployment.member_power_max_kw / 1e3
+        member = self._state.members.get(node) if self._state else None
+        limit_kw = deployment.member_power_max_kw
+        power_kw = min(member.join.power_kw or limit_kw, limit_kw) if member else limit_kw
+        return max(len(buses), 1) * power_kw / 1e3
 
     def verify_key(self, node: str) -> bytes:
         """Return a process's verification key; it is empty if the process is unknown."""
@@ -115,7 +137,7 @@ class Directory:
     def current_sites(self) -> set[str]:
         """Return the site processes of the last two recorded days: today and tomorrow."""
         days = [self.days[day].sites for day in sorted(self.days)[-2:]]
-        entries = [entry for day in days for entry in day] or self.entries.values()
+        entries = [entry for day in days for entry in day] or self.settings.deployment.process
         return {entry.node for entry in entries if entry.role == "site"}
 
     def peers(self) -> list[Peer]:
@@ -129,7 +151,7 @@ class Directory:
                 port=None if entry.role == "site" or entry.port is None else entry.port + offset,
                 verify_key=bytes.fromhex(entry.verify_key),
             )
-            for entry in self.entries.values()
+            for entry in (self._readers | self.entries).values()
             if entry.node != me.node
             and entry.role in _SERVICE_ROLES
             and {entry.role, me.role} != {"site"}

@@ -5,6 +5,7 @@ import hashlib
 import msgspec
 
 from veilgrid.billing import machines
+from veilgrid.deploy.log.messages import LogMessage
 from veilgrid.deploy.service.billing.bill_messages import BillingMessage, BillJob
 from veilgrid.deploy.service.sums.messages import SumMessage
 
@@ -36,7 +37,7 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     statements: dict[str, int] = {}
 
 
-Message = BillingMessage | JobMessage | SiteStatus | SumMessage
+Message = BillingMessage | JobMessage | SiteStatus | SumMessage | LogMessage
 
 
 def job_id(job: Job) -> bytes:

@@ -19,6 +19,7 @@ from veilgrid.machine import (
     Event,
     NodeId,
     Received,
+    Send,
     SetTimer,
     TimerFired,
 )
@@ -30,6 +31,8 @@ WAKE: Final = "wake"
 _DELAY_MIN_S: Final = 0.01
 _OVERDUE_S: Final = 0.2
 _RETRY_S: Final = 5.0
+_OFFLINE_S: Final = 10.0
+"""Messages to a peer that has been offline for longer are dropped, since they would be stale."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,6 +118,7 @@ class ProcessMachine:
         self.context, self.services, self._idle_s = context, dict(services), idle_s
         self._due_s = dict.fromkeys(self.services, math.inf)
         self._failed: set[str] = set()
+        self._seen_s: dict[NodeId, float] = {}
         self._log_state = context.log.state
         self._woken_s, self._timer_s = -math.inf, math.inf
 
@@ -141,8 +145,21 @@ class ProcessMachine:
         if self.context.log.state is not self._log_state:
             effects += self._wake_all()
         if (log := self.services.get("log")) is not None:  # Any service may have submitted.
-            self._due_s["log"] = min(self._due_s["log"], log.due_s())
-        return [*effects, *self._set_timer()]
+            soon_s = self.context.clock() + _DELAY_MIN_S
+            self._due_s["log"] = min(self._due_s["log"], max(log.due_s(), soon_s))
+        return [*self._without_stale(effects), *self._set_timer()]
+
+    def _without_stale(self, effects: list[Effect]) -> list[Effect]:
+        if not effects:
+            return effects
+        now_s = self.context.clock()
+        self._seen_s |= dict.fromkeys(self.context.connected(), now_s)
+        return [
+            effect
+            for effect in effects
+            if not isinstance(effect, Send)
+            or abs(now_s - self._seen_s.get(effect.to, -math.inf)) < _OFFLINE_S
+        ]
 
     def _wake_all(self) -> list[Effect]:
         self._woken_s, self._log_state = self.context.clock(), self.context.log.state
@@ -168,7 +185,8 @@ class ProcessMachine:
             return []
         try:
             effects = handler(service)
-            self._due_s[name] = service.due_s()
+            retry_s = self._due_s[name] if name in self._failed else math.inf
+            self._due_s[name] = min(service.due_s(), retry_s)
         except VeilgridError as error:
             self.context.status.set_failure(name, f"{error}; trying again")
             self._failed.add(name)
@@ -179,10 +197,11 @@ class ProcessMachine:
     def _set_timer(self) -> list[Effect]:
         now_s = self.context.clock()
         due_s = min([min(self._woken_s, now_s) + self._idle_s, *self._due_s.values()])
-        if due_s >= self._timer_s:
+        due_s = max(due_s, now_s)
+        if now_s - _OVERDUE_S <= self._timer_s <= due_s:  # Otherwise the clock may have jumped.
             return []
         self._timer_s = due_s
-        return [SetTimer(WAKE, math.ceil(1e9 * max(due_s - now_s, 0.0)) + 1000)]
+        return [SetTimer(WAKE, math.ceil(1e9 * (due_s - now_s)) + 1000)]
 
 
 def _named(service: str, effect: Effect) -> Effect:
