@@ -2,7 +2,9 @@
 
 from veilgrid.deploy.service.billing.bills import Archive
 from veilgrid.deploy.service.community import common_services
+from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.deploy.service.process import Context, ProcessMachine
+from veilgrid.deploy.service.sums.operator_audit import ReadMeters
 from veilgrid.deploy.service.sums.services import SumWatchService
 
 
@@ -10,10 +12,11 @@ def operator_machine(
     context: Context,
     archive: Archive,  # noqa: ARG001
     idle_s: float = 1.0,
+    read_meters: ReadMeters | None = None,
 ) -> ProcessMachine:
     """Return the machine of the operator."""
     services = {
         **common_services(context),
-        "sums": SumWatchService(context),
+        "sums": SumWatchService(context, read_meters or MeterFolder(context.directory)),
     }
     return ProcessMachine(context, services, idle_s)

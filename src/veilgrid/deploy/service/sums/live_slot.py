@@ -102,6 +102,13 @@ class LiveSlot:
             self._is_over = True
         self.result = self.result or confirmed
 
+    def due_s(self, now_s: float) -> float:
+        """Return the start of the next attempt's window, or the end of the slot."""
+        if self._is_locked or self._is_over or not self._offers.received:
+            return self.end_s
+        starts_s = (self._first_attempt_s + k * self._window_s for k in range(len(self._numbers)))
+        return next((start_s for start_s in starts_s if start_s > now_s), self.end_s)
+
     def on_tick(self, now_s: float) -> list[Effect]:
         """Start the attempt that is due."""
         if now_s < self._first_attempt_s or not self._offers.received:

@@ -1,5 +1,6 @@
 """The slots of an MPC party: open them when inputs arrive, and close them by the clock."""
 
+import math
 from typing import Any
 
 import msgspec
@@ -32,6 +33,11 @@ class PartySums:
         self._recorded: set[Slot] = set()
         self._tried_plans: set[Slot] = set()
         self._tried_index = 0
+
+    def due_s(self) -> float:
+        """Return the next time at which `on_tick` has something to do."""
+        now_s = self._context.clock()
+        return min((state.due_s(now_s) for state in self._slots.values()), default=math.inf)
 
     def on_tick(self) -> list[Effect]:
         """Start the attempts that are due, and close the slots that are over."""

@@ -78,6 +78,13 @@ class PlanSlot:
             self._attempts, self._is_locked = None, True
             self._inputs.received.clear()
 
+    def due_s(self, now_s: float) -> float:
+        """Return the start of the next attempt, or the end of the slot."""
+        if self._attempts is None:
+            return self.end_s
+        next_window_s = (now_s // self._window_s + 1) * self._window_s
+        return min(self._ready_s if self._ready_s > now_s else next_window_s, self.end_s)
+
     def on_tick(self, now_s: float) -> list[Effect]:
         """Start the attempt of the present window, unless its parties are still computing."""
         attempts, attempt = self._attempts, int(now_s // self._window_s)

@@ -120,6 +120,17 @@ class Schedule:
         self.party_keys = {party: directory.verify_key(party) for party in self.parties}
         self.period_s, self.timeout_s = deployment.signal_period_s, deployment.timeout_s
         self.substation_node = deployment.substation_meter
+        self._terms = self._present_terms()
+
+    @property
+    def is_current(self) -> bool:
+        """False once the charter has changed a value that this object has copied."""
+        return self._terms == self._present_terms()
+
+    def _present_terms(self) -> tuple[object, ...]:
+        directory, deployment = self._directory, self._directory.settings.deployment
+        timing = deployment.signal_period_s, deployment.timeout_s
+        return directory.operator, directory.parties, timing, deployment.substation_meter
 
     @property
     def computing_count(self) -> int:

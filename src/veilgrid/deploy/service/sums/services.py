@@ -9,6 +9,7 @@ from veilgrid.deploy.service.process import Context, Service
 from veilgrid.deploy.service.sums.attempts import PartyContext
 from veilgrid.deploy.service.sums.health import SumHealth
 from veilgrid.deploy.service.sums.messages import Reports, Slot, SlotResult, SumMessage
+from veilgrid.deploy.service.sums.operator_audit import OperatorAudit, ReadMeters
 from veilgrid.deploy.service.sums.party_sums import PartySums
 from veilgrid.deploy.service.sums.schedule import Schedule
 from veilgrid.deploy.service.sums.site_sums import SiteSums
@@ -104,20 +105,20 @@ class SiteSumService(Service):
 
 
 class SumWatchService(Service):
-    """Tells the operator's health check how each slot has ended. It has no part in the sums."""
+    """Supplies the readings of the daily audit, and tells the health check how slots have ended."""
 
     messages = SlotResult
     needs_charter = False
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, read_meters: ReadMeters) -> None:
         self._context, self._health = context, SumHealth(context.status)
+        self.audit = OperatorAudit(context.directory, read_meters, context.randomness)
         self._start()
 
     def due_s(self) -> float:
-        """Return the start of the next live slot, while there is a live signal."""
-        return (
-            (self._live_index + 1) * self._schedule.period_s if self._health.is_live else math.inf
-        )
+        """Return the start of the next live slot if there is a signal, or the audit's deadline."""
+        next_slot_s = (self._live_index + 1) * self._schedule.period_s
+        return min(next_slot_s if self._health.is_live else math.inf, self.audit.due_s)
 
     def on_wake(self) -> list[Effect]:
         """Count a slot as failed if too few parties are left to report it."""
@@ -131,12 +132,13 @@ class SumWatchService(Service):
                 needed = schedule.computing_count
                 cause = f"only {count} parties are connected, but {needed} are needed"
                 self._health.record(SlotResult(Slot("live", index), has_failed=True), cause)
-        return []
+        return self.audit.on_tick(self._context.clock())
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Record the end of a slot."""
         if self._reports.confirms(sender, message):
             self._health.record(message)
+            self.audit.on_result(message)
         return []
 
     def _start(self) -> None:

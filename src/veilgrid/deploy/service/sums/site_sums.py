@@ -65,6 +65,11 @@ class SiteSums:
         self._awaited_indices: list[int] = []
         self._plans: dict[Slot, _PendingPlan] = {}
 
+    def due_s(self) -> float:
+        """Return the next time at which `on_tick` has something to send."""
+        next_slot_s = (self._live_index + 1) * self._schedule.period_s
+        return min([next_slot_s, *(plan.next_send_s for plan in self._plans.values())])
+
     def on_tick(self, now_s: float, connected: Collection[NodeId]) -> list[Effect]:
         """Submit the inputs that are due."""
         schedule, messages = self._schedule, list[SlotInput]()
@@ -85,7 +90,9 @@ class SiteSums:
             age_s = now_s - plan.submitted_s
             if abs(age_s) > _PENDING_MAX_S:
                 del self._plans[slot]
-            elif now_s >= plan.next_send_s and parties:
+            elif now_s >= plan.next_send_s and not parties:
+                plan.next_send_s = now_s + _RESEND_FIRST_S
+            elif now_s >= plan.next_send_s:
                 plan.next_send_s = now_s + min(max(age_s, _RESEND_FIRST_S), _RESEND_MAX_S)
                 messages.append(plan.message)
         return [Send(party, message) for message in messages for party in schedule.parties]
