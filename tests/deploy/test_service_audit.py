@@ -51,14 +51,16 @@ class Street(SumServices):
             return {bus: np.full(horizon.interval_count, readings_kw[bus]) for bus in buses}
 
         self.run_slots(slot, 1)
-        directory = self.machines["party-1"].directory
+        directory = self.machines["party-1"].context.directory
         operator = type(directory)(self.settings["operator"])
         for send in OperatorAudit(operator, read, SeededRandomness(slot)).on_tick(self.now_s):
             self.send("operator", send)
         self.run(2.0)
 
     def replaced(self) -> list[str]:
-        return [n for n in NAMES if "counts by a forecast" in str(vars(self.machines[n].status))]
+        return [
+            n for n in NAMES if "counts by a forecast" in str(vars(self.machines[n].context.status))
+        ]
 
 
 def test_a_liar_counts_by_its_forecast_and_late_or_silent_members_keep_their_weight() -> None:
@@ -115,7 +117,7 @@ def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() ->
 
 def test_the_operator_reads_its_meter_files(tmp_path) -> None:
     street = Street()
-    directory = street.machines["party-1"].directory
+    directory = street.machines["party-1"].context.directory
     object.__setattr__(directory.settings, "deployment_path", tmp_path / "deployment.toml")
     (folder := tmp_path / "inputs" / "meters").mkdir(parents=True)
     rows = [f"{DAY}T{hour:02}:00+00:00,ben,2.5,0.5\n" for hour in range(INTERVALS)]

@@ -74,7 +74,7 @@ class Controller:
     def __init__(
         self, settings: Settings, clock: Callable[[], float], status: ServiceStatus | None = None
     ) -> None:
-        self._settings, self._clock, self._status = settings, clock, status or ServiceStatus()
+        self.settings, self._clock, self._status = settings, clock, status or ServiceStatus()
         self.history, self.changed = MeterHistory(settings), threading.Event()
         self.fallback_cause, self._stored_energy = "", StoredEnergyFile(settings)
         self.make_site: _SiteFactory = lambda _bus, period_s, memory: LiveSite(period_s, memory)
@@ -110,7 +110,7 @@ class Controller:
         return self._accept(labels[0] if labels else "", lambda _now_s: samples)
 
     def _accept(self, label: str, parse: Callable[[float], list[Sample]]) -> str:
-        now_s, deployment = self._clock(), self._settings.deployment
+        now_s, deployment = self._clock(), self.settings.deployment
         if (day := self._nearest_day(now_s)) is None or (bus := day.buses.get(label)) is None:
             return "is ignored until the site has a plan"
         try:
@@ -200,7 +200,7 @@ class Controller:
         day = next((day for day in self._days.values() if day.run_id == run_id), None)
         if day is None or day.has_contributed_to_sums or not day.members:
             return None
-        store, base_mva = self._settings.state, day.base_kw / 1e3
+        store, base_mva = self.settings.state, day.base_kw / 1e3
         day.has_contributed_to_sums = True
 
         def on_sum(sums_mw: Floats, contributors: int) -> None:
@@ -233,7 +233,7 @@ class Controller:
         # The positions say how far all sites may widen their import and export limits.
         def on_positions(positions: Floats, _contributors: int) -> None:
             day.envelopes = derive_envelopes(day, positions)
-            save_envelopes(self._settings, day)
+            save_envelopes(self.settings, day)
             _log.info("%s: the operating envelopes have arrived", run_id)
             unsafe_count = int((positions.min(axis=0) < 0.0).sum())
             problem = f"{run_id}: no envelope is safe in {unsafe_count} intervals"
@@ -257,9 +257,9 @@ class Controller:
 
     def _set_schedules(self, day: PlannedDay) -> None:
         if self._memory is None:
-            self._memory = self._settings.state.load(WRITE_BUDGETS, _Memory) or {}
-        period_s = self._settings.deployment.signal_period_s
-        connection_kw = self._settings.deployment.member_power_max_kw
+            self._memory = self.settings.state.load(WRITE_BUDGETS, _Memory) or {}
+        period_s = self.settings.deployment.signal_period_s
+        connection_kw = self.settings.deployment.member_power_max_kw
         for bus in day.sites:
             if (devices := _devices_at(day, bus)) or bus in day.members:
                 # A new policy takes a while, in which readings and offers must not wait.
@@ -302,7 +302,7 @@ class Controller:
                 with self._lock:
                     memory = {bus: site.controller.state() for bus, site in self._sites.items()}
                     self._has_unsaved_writes = False
-                self._settings.state.save(WRITE_BUDGETS, memory)
+                self.settings.state.save(WRITE_BUDGETS, memory)
             if self.history.save_if_due(now_s):
                 self._status.set_warning("disk", "")
         except StateError as error:
@@ -325,7 +325,7 @@ class Controller:
                 self._modes[bus] = site.mode, now_s
                 _log.info("the control mode of %s is now %s", bus, site.mode)
         members = [] if day is None else day.members
-        delay_s = WARNING_DELAY_S + self._settings.deployment.signal_period_s
+        delay_s = WARNING_DELAY_S + self.settings.deployment.signal_period_s
         without_signal = [
             bus
             for bus, (mode, since_s) in self._modes.items()
@@ -374,7 +374,7 @@ class Controller:
     def load_plans(self) -> None:
         """Read the plans that have been stored since the last call."""
         days: dict[tuple[str, float | None], PlannedDay] = {}
-        for key in controlled_runs(self._settings.state):
+        for key in controlled_runs(self.settings.state):
             day = self._days.get(key) or self._load_plan(key[0])
             days |= {key: day} if day.sites else {}
         now_s = self._scanned_s = self._clock()
@@ -384,7 +384,7 @@ class Controller:
         self._days = days
 
     def _load_plan(self, run_id: str) -> PlannedDay:
-        day, store = load_planned_day(self._settings, run_id), self._settings.state
+        day, store = load_planned_day(self.settings, run_id), self.settings.state
         sums = np.array(store.load(PLAN_SUMS, list[list[float]], day.run_id) or [])
         # Earlier releases summed other rows, which today's valuation cannot use.
         day.sums = sums if sums.shape == (DAY_AHEAD_ROWS, _interval_count(day)) else None

@@ -6,7 +6,6 @@ sums*, which add up the sites' real-time flexibility under MPC.
 
 import asyncio
 import contextlib
-import hashlib
 import logging
 import threading
 import time
@@ -21,18 +20,18 @@ from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
+from veilgrid.deploy.log.folder import log_id
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRenderer
 from veilgrid.deploy.service.billing.rules import billing_rules
+from veilgrid.deploy.service.community import open_context
 from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.service.operator import OperatorService
-from veilgrid.deploy.service.party import PartyService
+from veilgrid.deploy.service.operator import operator_machine
+from veilgrid.deploy.service.party import party_machine
 from veilgrid.deploy.service.setpoint_file import SetpointFile
-from veilgrid.deploy.service.site import SiteService
+from veilgrid.deploy.service.site import site_machine
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
@@ -169,19 +168,19 @@ async def _run_jobs(
         from veilgrid.mpc.session.workload import warm_up
 
         warm_up()  # Compiling kernels must not count against the timeout of a sum.
-    directory, peers = Directory(settings), set[NodeId]()
+    peers = set[NodeId]()
 
     def connected() -> set[NodeId]:
         return peers - set(process.missing)
 
-    host: JobHost
+    context = open_context(settings, time.time, connected, status)
+    directory = context.directory
     if controller is not None:
-        host = SiteService(directory, connected, time.time, archive, controller, status)
+        host = site_machine(context, archive, controller)
     elif settings.me.role == "operator":
-        host = OperatorService(directory, connected, time.time, archive, status)
+        host = operator_machine(context, archive)
     else:
-        host = PartyService(directory, connected, time.time, status)
-    digest = hashlib.sha256(b"services" + directory.verify_key(directory.operator)).digest()[:16]
+        host = party_machine(context)
     process = NodeProcess(
         settings.node,
         codec=Codec(Message),
@@ -189,7 +188,7 @@ async def _run_jobs(
         signer=settings.signer(),
         build=lambda _: host,
         on_decide=lambda _: None,
-        run=RunIdentity("live sums and billing", digest),
+        run=RunIdentity("live sums and billing", log_id(settings)[:16]),
     )
     certificate = settings.credentials.certificate
     certificate_pem, known_peers, task = certificate.read_bytes(), None, None
@@ -201,7 +200,6 @@ async def _run_jobs(
         task = asyncio.create_task(process.run(()))
         _log.info("%s is ready for live sums and billing", settings.node)
         while not stopped.is_set() and not task.done():
-            directory.refresh()
             if directory.peers() != known_peers:
                 known_peers = directory.peers()
                 process.update_peers(known_peers)
