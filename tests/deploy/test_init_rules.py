@@ -8,9 +8,11 @@ from click.testing import CliRunner
 from tests.support.community import veilgrid
 from veilgrid.cli.deploy.init import init
 from veilgrid.control.terms import SharingRules
+from veilgrid.deploy.daily.sources import read_inputs_file
 from veilgrid.deploy.service.billing.rules import billing_rules, sharing_rules
 from veilgrid.deploy.settings import read_deployment
 from veilgrid.errors import InputError
+from veilgrid.scenario.folders import open_scenario
 
 
 @pytest.fixture
@@ -44,6 +46,31 @@ def test_the_options_reach_the_bill_and_the_control(run_init):
     assert (deployment.hosted_members, warnings) == (("home-2",), [])
 
 
+def test_no_settings_file_has_to_be_edited(run_init, tmp_path):
+    (tmp_path / "table.csv").write_text("member,share\nhome-1,2\nhome-2,1\n")
+    deployment, _ = run_init(
+        *("--community-price", "mean", "--membership-fee", "2 EUR", "--vat", 19),
+        *("--billing-period", "week", "--billing-wait", 0, "--members", tmp_path / "table.csv"),
+        *("--prices", "p.csv", "--surcharge", "18 ct/kWh", "--price-unit", "EUR/MWh"),
+        *("--price-factor", 0.5, "--replan", "06:00", "--replan", "14:00", "--notice-days", 0),
+    )
+    rules, buy = billing_rules(deployment), read_inputs_file(tmp_path / "dso" / "inputs.toml").buy
+    assert (rules["membership_fee"], rules["vat_percent"]) == (2, 19)
+    assert (deployment.billing_period, deployment.billing_wait_hours) == ("week", 0)
+    assert (deployment.replans, deployment.notice_days) == (("06:00", "14:00"), 0)
+    assert (buy.surcharge_per_kwh, buy.factor, buy.unit) == (0.18, 0.5, "EUR/MWh")
+    assert (tmp_path / "dso" / "members.csv").read_text().endswith("home-2,1\n")
+
+
+def test_a_community_can_be_set_up_without_devices(run_init, tmp_path):
+    (tmp_path / "street" / "devices.csv").write_text("device,bus,kind\n")
+    for name in ("available_kw.csv", "heat_kw.csv"):
+        (tmp_path / "street" / name).unlink(missing_ok=True)
+    assert not open_scenario(tmp_path / "street").devices
+    run_init("--community-price", "dynamic", "--prices", "fixed")
+    assert read_inputs_file(tmp_path / "dso" / "inputs.toml").buy.fixed
+
+
 @pytest.mark.parametrize(
     ("price", "fee", "losers"),
     [("mean", "40 ct/kWh", "the community loses"), ("1 ct/kWh", "", "members who supply")],
@@ -53,8 +80,14 @@ def test_a_warning_says_who_loses(run_init, price, fee, losers):
 
 
 def test_rules_that_cannot_apply_are_rejected(run_init, tmp_path):
+    (tmp_path / "table.csv").write_text("member,share\nhome-1,much\n")
     for options, problem in (
         (("--key", "static"), "--key: needs --community-price"),
+        (("--surcharge", "1 ct/kWh"), "--surcharge: needs a file or URL"),
+        (("--prices", "p.csv", "--surcharge", "0.18"), "--surcharge"),
+        (("--join-approvals", 2), "only 1 organisation"),
+        (("--replan", "noon"), "is not a time of day"),
+        (("--community-price", "mean", "--members", tmp_path / "table.csv"), "column share"),
         (("--community-price", "cheap"), "dynamic or mean"),
         (("--community-price", "mean", "--hosted", "station"), "is not a customer's bus"),
     ):

@@ -188,7 +188,7 @@ def test_the_operators_first_commands_work_as_the_manual_has_them(
     *commands, last = re.findall(r"^    veilgrid (.*)$", page.split("\n## ")[1], re.MULTILINE)
     output = "".join(veilgrid(*shlex.split(command)) for command in commands)
     assert (len(commands), last, output.count("--invitation")) == (3, "up dso", 3)
-    assert "set surcharge_per_kwh, net of VAT" in output
+    assert "need --surcharge, net of VAT" in output
     assert "new certificates for coop-party, " in veilgrid("key", "rotate", "dso")
     printed_keys = re.findall("[0-9a-f]{32}", veilgrid("join", "third", "dso/bundles/third.bundle"))
     assert json.loads(veilgrid("key", "show", "third", "--json"))["sound"]

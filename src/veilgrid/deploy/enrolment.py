@@ -50,6 +50,8 @@ REQUEST_SUFFIX: Final = ".request"
 BUNDLE_SUFFIX: Final = ".bundle"
 REQUESTS_FOLDER: Final = "requests"
 BUNDLES_FOLDER: Final = "bundles"
+HOST_SEED_FILE: Final = "vacant-buses.key"
+"""The private half of `SigningRequest.host_key`, in ``keys/``."""
 _DOMAIN: Final = "join/1"
 _BUNDLE_BYTES_MAX: Final = 256 << 20
 _ARCHIVE_ERRORS: Final = (
@@ -92,11 +94,23 @@ class RequestedProcess(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SigningRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """An organisation's request to join. It holds no secret."""
+    """An organisation's request to join. It holds no secret.
+
+    ``host_key`` is the public key with which a succeeding operator runs the vacant buses.
+    """
 
     format: int
     organisation: str
     processes: tuple[RequestedProcess, ...]
+    host_key: str = ""
+
+    def entries(self, *, names_organisation: bool = True) -> list[ProcessEntry]:
+        """Return the requested entries; a request cannot claim to be of another organisation."""
+        name = self.organisation if names_organisation else ""
+        return [
+            msgspec.structs.replace(entry, organisation="" if entry.role == "site" else name)
+            for entry in (process.entry for process in self.processes)
+        ]
 
 
 def make_request(
@@ -157,7 +171,13 @@ def make_request(
         )
         proof = signer.sign(_DOMAIN, csr).hex()
         processes.append(RequestedProcess(entry=entry, request=csr.decode(), proof=proof))
-    request = SigningRequest(format=FORMAT, organisation=organisation, processes=tuple(processes))
+    host_key = ""
+    if "operator" in roles:
+        save_signer(signer := fresh_signer(), keys / HOST_SEED_FILE)
+        host_key = signer.verify_key.hex()
+    request = SigningRequest(
+        format=FORMAT, organisation=organisation, processes=tuple(processes), host_key=host_key
+    )
     path = folder / f"{organisation}{REQUEST_SUFFIX}"
     write_public(path, encode_request(request))
     return path

@@ -15,6 +15,8 @@ from veilgrid.files import PRIVATE_FOLDER, atomic_folder, write_file
 PORT_MAX: Final = 65_535
 STATUS_PORT_OFFSET: Final = 1000
 """The offset of a process's port for health and metrics from its own port."""
+FIXED_TARIFF: Final = "fixed"
+"""Stands for the scenario's tariff where a source of prices is expected."""
 
 T = TypeVar("T")
 
@@ -60,6 +62,8 @@ def entry_text(entry: ProcessEntry) -> str:
     if entry.port is not None:
         lines += [f"host = {toml_string(entry.host)}", f"port = {entry.port}"]
     lines.append(f"verify_key = {toml_string(entry.verify_key)}")
+    if entry.organisation:
+        lines.append(f"organisation = {toml_string(entry.organisation)}")
     if entry.buses:
         lines.append(f"buses = {json.dumps(entry.buses, ensure_ascii=False)}")
     if entry.source_port is not None:
@@ -93,6 +97,28 @@ def node_text(file: NodeFile) -> str:
         # "sealed" says whether the secret keys are encrypted at rest under that root key.
         lines.append(f"sealed = {'true' if file.sealed else 'false'}")
     return "\n".join(lines) + "\n"
+
+
+def inputs_text(
+    prices: str, factor: float = 1.0, surcharge_per_kwh: float = 0.0, unit: str = ""
+) -> str:
+    """Return a new ``inputs.toml`` that takes the purchase price from a file or URL."""
+    buy = ["fixed = true"]
+    if prices != FIXED_TARIFF:
+        is_file = prices and not prices.startswith(("http://", "https://"))
+        buy = [
+            f"source = {toml_string(str(Path(prices).absolute()) if is_file else prices)}",
+            *([f"unit = {toml_string(unit)}"] if unit else []),
+            "# Plans and bills use factor * published price + surcharge_per_kwh, net of VAT.",
+            f"factor = {factor}",
+            f"surcharge_per_kwh = {surcharge_per_kwh}",
+        ]
+    lines = [
+        "# Where each day's prices and network limit come from; see docs/operator.md.",
+        *("retry_minutes = 30", "", "[buy]", *buy, ""),
+        *("[sell]", "fixed = true  # the scenario's feed-in tariff", ""),
+    ]
+    return "\n".join(lines)
 
 
 def readme_text(

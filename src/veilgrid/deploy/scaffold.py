@@ -34,7 +34,12 @@ from veilgrid.deploy.folder_files import (
 )
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import SITES_FOLDER, write_template
-from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, write_public_scenario
+from veilgrid.deploy.members.rules import MEMBERS_FILE, check_rules
+from veilgrid.deploy.next_day import (
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+    write_public_scenario,
+)
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DAILY_INPUTS_PORT_OFFSET,
@@ -48,12 +53,14 @@ from veilgrid.deploy.settings import (
     Role,
     check_cometbft_ports,
     check_role_counts,
+    read_deployment,
     read_settings,
 )
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, make_folder
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.plan.schemes import MPC_SCHEME, get_scheme
+from veilgrid.scenario.folders import open_scenario
 
 _SOFTWARE_ROOT_PATH: Final = "keys/software.root"
 
@@ -93,6 +100,8 @@ class DeploymentSpec:
     services
         The keys of ``deployment.toml`` that turn real-time control and billing on, with their
         values.
+    rules, contracts
+        Further keys of that file, and the contents of ``members.csv``.
     gate_closure_time
         The local time of the daily gate closure; if empty, one day is planned.
     zone, ledger
@@ -115,6 +124,8 @@ class DeploymentSpec:
     requests: tuple[Path, ...] = ()
     inputs_text: str = ""
     services: Mapping[str, object] = field(default_factory=dict)
+    rules: Mapping[str, object] = field(default_factory=dict)
+    contracts: bytes = b""
     gate_closure_time: str = ""
     zone: str = "UTC"
     ledger: Ledger = "embedded"
@@ -280,6 +291,7 @@ def _write_files(
             host=process.host,
             port=process.port,
             buses=process.buses,
+            organisation=spec.name if spec.inputs_text and process.role != "site" else "",
         )
         for process in _local_entries(spec, requests)
     ]
@@ -287,7 +299,8 @@ def _write_files(
     for path in spec.requests:
         (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
         write_public(folder / REQUESTS_FOLDER / path.name, path.read_bytes())
-    processes += [requested.entry for request in requests for requested in request.processes]
+    for request in requests:
+        processes += request.entries(names_organisation=bool(spec.inputs_text))
     keys.certify(requests, spec.valid_days)
     write_new(folder / DEPLOYMENT_FILE, _deployment_text(spec, processes))
     write_new(folder / POLICY_FILE, _policy_text(spec, provider))
@@ -305,6 +318,12 @@ def _write_files(
         write_public(folder / PUBLIC_PARAMETERS_FILE, spec.encoded_parameters)
     if spec.inputs_text and spec.scenario_files_for is not None:
         write_public_scenario(folder, spec.scenario_files_for(()), spec.inputs_text)
+    if spec.contracts:
+        write_public(folder / MEMBERS_FILE, spec.contracts)
+    if spec.inputs_text:
+        horizon = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).horizon
+        tables = {MEMBERS_FILE: spec.contracts}
+        check_rules(read_deployment(folder / DEPLOYMENT_FILE), tables, horizon)
     if spec.services:
         make_folder(folder / METER_FILES_FOLDER, mode=PRIVATE_FOLDER)
     write_private(
@@ -380,7 +399,8 @@ def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) ->
         lines.append(
             f"bulletin_port = {spec.base_port + DAILY_INPUTS_PORT_OFFSET}  # daily inputs, renewals"
         )
-    lines += [f"{key} = {json.dumps(v, ensure_ascii=False)}" for key, v in spec.services.items()]
+    rules = {**spec.rules, **spec.services}
+    lines += [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in rules.items()]
     if parties:
         lines.append(f"degree = {(parties - 1) // 2}  # this many parties together learn nothing")
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(process) for process in processes)

@@ -14,6 +14,8 @@ and ``remarks`` are warnings about the input.
 import json
 import os
 from collections import Counter
+from collections.abc import Collection
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
@@ -21,10 +23,10 @@ import click
 from click.core import ParameterSource
 
 from veilgrid.billing.sharing import SharingKey
+from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.daily.sources import inputs_text
-from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
+from veilgrid.deploy.deployment_file import PARTIES_MAX, POWER_LIMIT_KW
 from veilgrid.deploy.enrolment import (
     BUNDLE_SUFFIX,
     BUNDLES_FOLDER,
@@ -32,6 +34,7 @@ from veilgrid.deploy.enrolment import (
     read_request,
     write_bundles,
 )
+from veilgrid.deploy.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, NextDay, write_next_day
@@ -40,7 +43,6 @@ from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     COMETBFT_PORT_OFFSET,
     DEPLOYMENT_FILE,
-    INPUTS_FILE,
     LEDGERS,
     SCHEMES,
     SERVICE_OFFSET,
@@ -49,12 +51,15 @@ from veilgrid.deploy.settings import (
     Role,
 )
 from veilgrid.errors import Finding, InputError
+from veilgrid.grid.devices import Generator
 from veilgrid.pki import VALID_DAYS
 from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
 _RECOMMENDED_PARTIES = 4
+_COMMUNITY_OPTIONS = ("prices", "community_price", "join_approvals", "notice_days")
+_PRICE_OPTIONS = ("surcharge", "price_factor", "price_unit")
 _MASKED_WARNING = (
     "warning: the default scheme, masked, does not keep schedules private (docs/privacy.md). "
     "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
@@ -125,7 +130,44 @@ _MASKED_WARNING = (
     help="Plan every day; bids for the next day close at this local time, e.g. 12:00.",
 )
 @click.option("--zone", default="UTC", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
-@click.option("--prices", default="", help="File or URL with each day's prices; needs --closes.")
+@click.option(
+    "--replan",
+    "replans",
+    multiple=True,
+    metavar="TIME",
+    help="Local time at which the rest of the day is planned again; may be repeated.",
+)
+@click.option(
+    "--prices",
+    default="",
+    help="File or URL with each day's prices, or `fixed` for the scenario's tariff; "
+    "needs --closes.",
+)
+@click.option(
+    "--surcharge",
+    default="",
+    metavar="PRICE",
+    help='Margin, network fees and levies on top of --prices, net of VAT, such as "18 ct/kWh".',
+)
+@click.option(
+    "--price-factor",
+    default=1.0,
+    type=click.FloatRange(0, min_open=True),
+    help="Factor on --prices, such as 0.840336 for a source that includes 19 % VAT. Default: 1.",
+)
+@click.option(
+    "--price-unit", default="", help="Unit of --prices if the source states none, such as EUR/kWh."
+)
+@click.option(
+    "--join-approvals",
+    type=click.IntRange(1, PARTIES_MAX),
+    help="Number of organisations that confirm each new household; 2 are recommended. Default: 1.",
+)
+@click.option(
+    "--notice-days",
+    type=click.IntRange(0, 365),
+    help="Days between the approval of a change of rules and its start. Default: 14.",
+)
 @click.option(
     "--community-price",
     default="",
@@ -138,6 +180,37 @@ _MASKED_WARNING = (
     default="",
     metavar="PRICE",
     help='Fee on shared energy, which its receiver pays, such as "3 ct/kWh".',
+)
+@click.option(
+    "--membership-fee",
+    default="",
+    metavar="AMOUNT",
+    help='Fee per member and calendar month, such as "2 EUR".',
+)
+@click.option(
+    "--vat",
+    "vat_percent",
+    type=click.FloatRange(0, 100),
+    metavar="PERCENT",
+    help="VAT on all charges. Default: 0.",
+)
+@click.option(
+    "--billing-period",
+    type=click.Choice(["month", "week", "day"]),
+    help="Period that one bill covers. Default: month.",
+)
+@click.option(
+    "--billing-wait",
+    "billing_wait_hours",
+    type=click.FloatRange(0, 720),
+    metavar="HOURS",
+    help="Time between the end of a period and its bill, for late readings. Default: 48.",
+)
+@click.option(
+    "--members",
+    "contracts",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Table of the members' shares and contracts, as for `veilgrid bill`.",
 )
 @click.option(
     "--key",
@@ -197,7 +270,13 @@ def init(
     requests: tuple[Path, ...],
     closes: str,
     zone: str,
+    replans: tuple[str, ...],
     prices: str,
+    surcharge: str,
+    price_factor: float,
+    price_unit: str,
+    join_approvals: int | None,
+    notice_days: int | None,
     community_price: str,
     next_day: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
@@ -245,11 +324,13 @@ def init(
             counts[role] - len([entry for entry in requested if entry.role == role]), 0
         )
     has_daily_inputs = bool(closes and uses_mpc(scheme) and counts["operator"])
-    if (prices or community_price) and not has_daily_inputs:
-        problem = "needs --closes, the scheme sealed, and the operator on this host"
-        raise InputError([Finding("--prices" if prices else "--community-price", problem)])
+    _reject_unused_options(context, has_daily_inputs=has_daily_inputs)
     services = _services(context, loaded, community_price, rules, requested)
     warnings += print_warnings(_price_warnings(loaded, services))
+    surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
+    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit)
+    optional = {"replans": replans or None, "join_approvals": join_approvals}
+    optional |= {"notice_days": notice_days}
     spec = scaffold.DeploymentSpec(
         name=name or folder.absolute().name,
         scenario=_scenario_reference(scenario, folder),
@@ -262,11 +343,15 @@ def init(
         is_software_accepted=not production and not requests,
         software_root=software_root,
         is_sealed=seal,  # Secret keys are encrypted at rest.
-        encoded_parameters=_public_parameters(loaded) if uses_mpc(scheme) else b"",
+        encoded_parameters=_public_parameters(loaded, has_daily_inputs)
+        if uses_mpc(scheme)
+        else b"",
         scenario_files_for=lambda buses: loaded.own_part(buses).files(),
         requests=requests,
-        inputs_text=inputs_text(prices) if has_daily_inputs else "",
+        inputs_text=sources if has_daily_inputs else "",
         services=services,
+        rules={key: value for key, value in optional.items() if value is not None},
+        contracts=rules["contracts"].read_bytes() if rules["contracts"] else b"",
         gate_closure_time=closes,
         zone=zone,
         ledger=ledger,
@@ -283,10 +368,10 @@ def init(
         click.echo(json.dumps(_summary(folder, spec, processes) | {"remarks": warnings}))
     else:
         _show(folder, spec, processes)
-        if prices and community_price:
+        if community_price and prices not in ("", FIXED_TARIFF) and not surcharge:
             click.echo(
-                "plans and bills use the prices of --prices unchanged; if they are wholesale "
-                f"prices, set surcharge_per_kwh, net of VAT, in {folder / INPUTS_FILE}"
+                "plans and bills add nothing to the prices of --prices; wholesale prices need "
+                "--surcharge, net of VAT"
             )
         if uses_mpc(scheme):
             _warn_small_groups(loaded)
@@ -311,10 +396,11 @@ def _next_day(
     loaded = open_scenario(scenario)
     warnings = print_warnings(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)  # This is the scheme, not the encryption of keys.
+    is_daily = bool(prices or before.daily_inputs_port)
     day = NextDay(
         scenario=_scenario_reference(scenario, folder),
         buses=tuple(str(site.name) for site in loaded.day().sites),
-        encoded_parameters=_public_parameters(loaded) if is_sealed else b"",
+        encoded_parameters=_public_parameters(loaded, is_daily) if is_sealed else b"",
         scenario_files_for=(lambda buses: loaded.own_part(buses).files()) if is_sealed else None,
         inputs_text=inputs_text(prices) if prices else "",
     )
@@ -352,6 +438,23 @@ def _given_options(context: click.Context) -> dict[str, str]:
     }
 
 
+def _reject_unused_options(context: click.Context, *, has_daily_inputs: bool) -> None:
+    if not has_daily_inputs:
+        need = "--closes, the scheme sealed, and the operator on this host"
+        _reject_options(context, _COMMUNITY_OPTIONS, need)
+    if not context.params["closes"]:
+        _reject_options(context, ("replans",), "--closes")
+    if context.params["prices"] in ("", FIXED_TARIFF):
+        _reject_options(context, _PRICE_OPTIONS, "a file or URL in --prices")
+
+
+def _reject_options(context: click.Context, names: Collection[str], need: str) -> None:
+    """Reject those of the named parameters that are given, because they would have no effect."""
+    given = _given_options(context)
+    if unused := [given[name] for name in names if name in given and context.params[name] != ""]:
+        raise InputError(Finding(option, f"needs {need}") for option in unused)
+
+
 def _services(
     context: click.Context,
     scenario: Scenario,
@@ -365,8 +468,7 @@ def _services(
     customers whose sites run on the operator's host.
     """
     if not price:
-        if given := [option for name, option in _given_options(context).items() if name in rules]:
-            raise InputError(Finding(option, "needs --community-price") for option in given)
+        _reject_options(context, rules, "--community-price")
         return {}
     taken = {bus for entry in requested for bus in entry.buses}
     customers = [str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"]
@@ -375,15 +477,17 @@ def _services(
         advice = f"choose from {', '.join(vacant)}" if vacant else ""
         problem = "is not a customer's bus without a process of its own"
         raise InputError(Finding(f"--hosted {bus}", problem, advice) for bus in unknown)
-    optional = ("network_fee", "sharing_key", "shared_only", "member_power_max_kw")
+    texts_and_flags = ("network_fee", "membership_fee", "sharing_key", "shared_only")
+    numbers = ("vat_percent", "member_power_max_kw", "billing_wait_hours")
     return {
         "service_offset": SERVICE_OFFSET,
         "community_price": price,
         "currency": scenario.currency,
-        "billing_period": "month",
+        "billing_period": rules["billing_period"] or "month",
         "separate_directions": True,
         "hosted_members": list(dict.fromkeys(rules["hosted"])) or ([] if requested else customers),
-        **{key: rules[key] for key in optional if rules[key]},
+        **{key: rules[key] for key in texts_and_flags if rules[key]},
+        **{key: rules[key] for key in numbers if rules[key] is not None},
         **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),
     }
 
@@ -393,7 +497,6 @@ def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Findin
     if not services:
         return []
     from veilgrid.billing.rates import price_warnings
-    from veilgrid.billing.terms_input import parse_amount, parse_community_price
 
     currency = scenario.currency
     price, rule = parse_community_price(services["community_price"], currency)
@@ -408,9 +511,13 @@ def _default_scheme(*, needs_sealed: bool) -> str:
     return "masked"
 
 
-def _public_parameters(loaded: Scenario) -> bytes:
+def _public_parameters(loaded: Scenario, has_daily_inputs: bool) -> bytes:
     from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
+    if has_daily_inputs and not loaded.day().flexible:
+        # Each run has its own parameters and takes only the scale of costs from these.
+        stand_in = Generator(name="stand-in", bus=loaded.network.buses[-1].name, p_max_mw=1e-3)
+        loaded = replace(loaded, devices=(*loaded.devices, stand_in))
     return PublicParametersFile.of(loaded).encode()
 
 

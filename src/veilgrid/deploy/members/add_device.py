@@ -36,7 +36,7 @@ def add_device(folder: Path, cells: Mapping[str, str]) -> tuple[Finding, ...]:
         raise InputError([Finding(str(folder), problem, advice)]) from None
     if without_unit := list(_missing_units(cells)):
         raise InputError(without_unit)
-    lines = _with_row(lines, cells)
+    lines = with_row(lines, cells)
     content = "\n".join([*lines, ""]).encode()
     try:
         warnings = Scenario.from_files(
@@ -77,7 +77,7 @@ def _in_kilo(column: str) -> str:
     return re.sub(r"_m(w|wh|va)$", r"_k\1", column)
 
 
-def _with_row(lines: list[str], cells: Mapping[str, str]) -> list[str]:
+def with_row(lines: list[str], cells: Mapping[str, str]) -> list[str]:
     """Return the lines of a table with another row, and with the columns that the row needs."""
     rows = [k for k, line in enumerate(lines) if line.lstrip("\ufeff \t")[:1] not in ("", "#")]
     if not rows:

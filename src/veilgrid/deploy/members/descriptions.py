@@ -1,0 +1,223 @@
+"""Describe a community's charter and its changes for those who approve them or are bound by them.
+
+Each description is derived from the very record that is approved, and omits no difference.
+"""
+
+import difflib
+import json
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
+from veilgrid.deploy.log.changes import enact
+from veilgrid.deploy.log.records import (
+    Change,
+    ChangeCharter,
+    Charter,
+    Found,
+    Join,
+    Move,
+    Rejection,
+    Remove,
+    ReplaceKey,
+)
+from veilgrid.deploy.log.view import LogState
+
+_HEX_DIGITS: Final = 32
+_RISKS: Final = {
+    "hosted_members": "with invented readings of a hosted member, the operator can probe the "
+    "readings of others; check that each listed bus is a real member",
+    "partial_meter_files": "the operator can probe the readings of members outside the files",
+    "substation_meter": "this process can steer the live signal and learn more from it",
+    "members.csv": "a row that holds for only a short time can reveal single readings",
+    "attested": "without attestation, nobody checks which program the others run",
+}
+_SAFER_WHEN_HIGHER: Final = (
+    *("degree", "min_group_size", "signal_noise_kw", "signal_period_s"),
+    *("join_approvals", "notice_days"),
+)
+
+
+class Description(msgspec.Struct, frozen=True, kw_only=True):
+    """A pending change, or an approved one that has not started.
+
+    Attributes
+    ----------
+    id
+        Identifies a pending change; empty for an approved one.
+    kind
+        One of ``join``, ``restore``, ``remove``, ``move``, ``charter`` and ``founding``.
+    start
+        The first day of a charter or a member; for a pending change, if it is approved today.
+    """
+
+    id: str
+    kind: str
+    title: str
+    details: tuple[str, ...]
+    start: str
+    approved_by: tuple[str, ...]
+    approvals_missing: int = 0
+
+
+def fingerprint(verify_key: str) -> str:
+    """Return the part of a public key that people compare."""
+    return verify_key[:_HEX_DIGITS]
+
+
+def change_id(key: bytes) -> str:
+    """Return the ID of a change, which is too long for a proposer to find two with the same."""
+    return key.hex()[:_HEX_DIGITS]
+
+
+def rules_of(deployment: DeploymentFile) -> dict[str, Any]:
+    """Return the settings of a charter by their keys in ``deployment.toml``."""
+    rules: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(deployment))
+    return {key: value for key, value in rules.items() if key != "process"}
+
+
+def pending_changes(state: LogState) -> list[Description]:
+    """Return the changes that wait for approvals, oldest first."""
+    descriptions = []
+    for key, proposal in state.proposals.items():
+        count, needed = state.approvals(proposal)
+        kind, title, details = _describe(state, proposal.change)
+        result, start = enact(state, proposal.change, ()), ""
+        if isinstance(result, Rejection):
+            details.append(f"warning: it is no longer possible: {result}")
+        elif isinstance(proposal.change, ChangeCharter):
+            start = result.charters[-1].start_day
+        elif isinstance(proposal.change, Join):
+            start = result.next_open_day
+            start = max(start, result.members[proposal.change.node].first_day)
+        descriptions.append(
+            Description(
+                id=change_id(key),
+                kind=kind,
+                title=_printable(title),
+                details=tuple(map(_printable, details)),
+                start=start,
+                approved_by=proposal.approvers,
+                approvals_missing=max(needed - count, 0),
+            )
+        )
+    return descriptions
+
+
+def upcoming_changes(state: LogState, day: str) -> list[Description]:
+    """Return the approved charters that start after a day, each compared with its predecessor."""
+    return [
+        Description(
+            id="",
+            kind="charter",
+            title=_printable(_charter_title(before.charter, item.charter)),
+            details=tuple(map(_printable, differences(before.charter, item.charter))),
+            start=item.start_day,
+            approved_by=item.approvers,
+        )
+        for before, item in zip(state.charters, state.charters[1:], strict=False)
+        if item.start_day > day
+    ]
+
+
+def trust_notice(state: LogState, day: str) -> str:
+    """Return whom members have to trust for the list of members, if that is a single party."""
+    charter = state.charter_on(day)
+    if charter.deployment.join_approvals > 1:
+        return ""
+    names = {entry.organisation or entry.node for entry in (charter.operator, *charter.parties)}
+    return _printable(
+        f"One approval admits a member, so you trust each of {', '.join(sorted(names))} not to "
+        "invent members, among whom your data would no longer be hidden."
+    )
+
+
+def differences(old: Charter, new: Charter) -> Iterator[str]:
+    """Yield a line for each difference between two charters, and one for each risk."""
+    for _, lines in _differences_by_subject(old, new):
+        yield from lines
+
+
+def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, list[str]]]:
+    old_rules, new_rules = rules_of(old.deployment), rules_of(new.deployment)
+    for key, value in new_rules.items():
+        if value != (before := old_rules[key]):
+            line = f"{key}: {_json(before)} -> {_json(value)}"
+            is_lowered = key in _SAFER_WHEN_HIGHER and (value or 0) < (before or 0)
+            risk = "a lower value protects the members less" if is_lowered else _RISKS.get(key)
+            yield line, [line, *([f"warning: {risk}"] if risk else [])]
+    old_entries, new_entries = old.deployment.process, new.deployment.process
+    if old_entries != new_entries:
+        lines = [f"removed: {_process(entry)}" for entry in old_entries if entry not in new_entries]
+        lines += [f"added: {_process(entry)}" for entry in new_entries if entry not in old_entries]
+        yield "parties or operator", lines or ["the order of the processes changes"]
+    if old.buses != new.buses:
+        lines = [f"removed: bus {bus}" for bus in old.buses if bus not in new.buses]
+        lines += [f"added: bus {bus}" for bus in new.buses if bus not in old.buses]
+        yield "buses", lines or ["the order of the buses changes"]
+    for name in sorted(old.files.keys() | new.files.keys()):
+        if old.files.get(name) != new.files.get(name):
+            risks = [f"warning: {_RISKS[name]}"] if name in _RISKS else []
+            yield name, [*_file_differences(name, old.files.get(name), new.files.get(name)), *risks]
+
+
+def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[str]:
+    try:
+        before, after = ((content or b"").decode().splitlines() for content in (old, new))
+    except UnicodeDecodeError:
+        return [f"{name} is {'removed' if new is None else 'replaced; it is not UTF-8 text'}"]
+    edits = list(difflib.unified_diff(before, after, n=0, lineterm=""))[2:]
+    verb = "is added" if old is None else "is removed" if new is None else "changes"
+    return [f"{name} {verb}:", *(f"  {line}" for line in edits if not line.startswith("@@"))]
+
+
+def _charter_title(old: Charter, new: Charter) -> str:
+    return "; ".join(subject for subject, _ in _differences_by_subject(old, new)) or "no change"
+
+
+def _describe(state: LogState, change: Change) -> tuple[str, str, list[str]]:
+    match change:
+        case Join():
+            largest_kw = state.charters[-1].charter.deployment.member_power_max_kw
+            power = f"{change.power_kw or largest_kw:g} kW"
+            details = [
+                f"name: {change.name or change.node}",
+                f"bus: {', '.join(change.buses)}",
+                f"metering point: {change.metering_point or 'not stated'}",
+                f"connection power: {power if change.power_kw else f'not stated, so {power}'}",
+                f"key: {fingerprint(change.verify_key)}",
+            ]
+            if change.node in state.members:
+                details.append("warning: this key gets the account of a former member")
+            return "join", f"{change.node} joins", details
+        case ReplaceKey(node, key):
+            risk = "warning: this key can read the member's statements; ask the member for its key"
+            return "restore", f"{node} gets a new key", [f"key: {fingerprint(key)}", risk]
+        case Remove(node):
+            return "remove", f"{node} is removed", []
+        case Move(node, host, port):
+            return "move", f"{node} moves to {host}:{port}", []
+        case ChangeCharter(charter):
+            old = state.charters[-1].charter
+            return "charter", _charter_title(old, charter), list(differences(old, charter))
+        case Found():
+            return "founding", "the community is founded", []
+
+
+def _process(entry: ProcessEntry) -> str:
+    parts = [f"{entry.role} {entry.node}"]
+    parts += [f"of {entry.organisation}"] if entry.organisation else []
+    parts += [f"at {entry.host}:{entry.port}"] if entry.port else []
+    parts += [f"for {', '.join(entry.buses)}"] if entry.buses else []
+    return f"{' '.join(parts)} with the key {fingerprint(entry.verify_key)}"
+
+
+def _json(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _printable(text: str) -> str:
+    """Escape control characters, with which a proposer could hide a line on a terminal."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)

@@ -1,0 +1,63 @@
+"""Parse, validate and compare a community's rules, which are the keys of ``deployment.toml``."""
+
+from collections.abc import Mapping
+from typing import Any, Final, TypeVar, get_origin
+
+import msgspec
+
+from veilgrid.billing.inputs.members import read_contracts, read_shares
+from veilgrid.deploy.deployment_file import DeploymentFile, validate_deployment
+from veilgrid.deploy.service.billing.rules import billing_rules
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.tables.reader import Diagnostics, suggest_name
+
+MEMBERS_FILE: Final = "members.csv"
+SHARES_FILE: Final = "shares.csv"
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+def with_values(record: T, texts: Mapping[str, str], prefix: str = "") -> T:
+    """Return a record with values from the command line; commas separate the items of a list.
+
+    Raises
+    ------
+    InputError
+        Lists each key that is unknown, after ``prefix``, and each value of the wrong type.
+    """
+    fields = {field.encode_name: field for field in msgspec.structs.fields(record)}
+    values, findings = dict[str, Any](), []
+    for key, text in texts.items():
+        if (field := fields.get(key)) is None:
+            advice = suggest_name(key, fields) or "`veilgrid charter show` lists the rules"
+            findings.append(Finding(prefix + key, "is not a rule", advice))
+            continue
+        items = [item.strip() for item in text.split(",") if item.strip()]
+        try:
+            given = items if get_origin(field.type) is tuple else text
+            values[field.name] = msgspec.convert(given, field.type, strict=False)
+        except msgspec.ValidationError as error:
+            findings.append(Finding(prefix + key, f"cannot be {text!r}", str(error)))
+    if findings:
+        raise InputError(findings)
+    return msgspec.structs.replace(record, **values)
+
+
+def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon: Horizon) -> None:
+    """Reject rules or tables of contracts, by file name, with which no bill could be computed."""
+    validate_deployment(deployment, "the rules")
+    parties = [entry for entry in deployment.process if entry.role == "party"]
+    count = len({entry.organisation or entry.node for entry in parties})
+    if deployment.join_approvals > count:
+        problem = f"is {deployment.join_approvals}, but only {count} organisation(s) run a party"
+        advice = "lower it, or have more organisations join with --role party"
+        raise InputError([Finding("join_approvals", problem, advice)])
+    if not deployment.community_price:
+        return
+    rules, diagnostics = billing_rules(deployment), Diagnostics()
+    if content := tables.get(MEMBERS_FILE):
+        file = InputFile(MEMBERS_FILE, content)
+        read_contracts(file, horizon, rules["key"], diagnostics, rules["currency"])
+    if content := tables.get(SHARES_FILE):
+        read_shares(InputFile(SHARES_FILE, content), diagnostics)
