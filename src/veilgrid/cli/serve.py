@@ -106,11 +106,11 @@ def serve(
         return _serve_statements(deployment or folder, host, port, hosts, as_json=as_json)
     monitor = None if deployment is None else ProcessMonitor(deployment)
     token_text = (
-        secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
+        secrets.token_urlsafe(32) if token_file is None else read_or_create_token(token_file)
     )
     token = Token(Secret(token_text))
-    with _listen(host, port) as listener:
-        url = _url_of(host, listener)
+    with listen(host, port) as listener:
+        url = url_of(host, listener)
         is_exposed = not is_loopback(host)
         planning = PlanningSettings(token=token, schemes=tuple(SCHEMES), command=job_command)
         feed = EventFeed()
@@ -139,7 +139,7 @@ def serve(
                 )
             click.echo("Press Ctrl-C to stop.")
         sys.stdout.flush()
-        _run_server(app, listener, feed)
+        run_server(app, listener, feed)
     return 0
 
 
@@ -150,8 +150,8 @@ def _serve_statements(
     from veilgrid.web.statement_links import create_statement_app
 
     app = create_statement_app(operator_settings(folder), hosts)
-    with _listen(host, port) as listener:
-        url = _url_of(host, listener)
+    with listen(host, port) as listener:
+        url = url_of(host, listener)
         click.echo(json.dumps({"url": url}) if as_json else f"statements: {url}")
         if not is_loopback(host):
             click.echo(
@@ -160,11 +160,12 @@ def _serve_statements(
                 err=True,
             )
         sys.stdout.flush()
-        _run_server(app, listener, EventFeed())
+        run_server(app, listener, EventFeed())
     return 0
 
 
-def _url_of(host: str, listener: socket.socket) -> str:
+def url_of(host: str, listener: socket.socket) -> str:
+    """Return the address under which a browser reaches a listening socket."""
     url_host = f"[{host}]" if ":" in host else host
     return f"http://{url_host}:{listener.getsockname()[1]}/"
 
@@ -175,7 +176,7 @@ def job_command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:
     return (sys.executable, "-m", module, str(scenario), scheme, str(target))
 
 
-def _run_server(app: object, listener: socket.socket, feed: EventFeed) -> None:
+def run_server(app: object, listener: socket.socket, feed: EventFeed) -> None:
     """Serve until a signal arrives, then close the event streams so that shutdown is prompt."""
     import uvicorn
 
@@ -202,7 +203,7 @@ def _run_server(app: object, listener: socket.socket, feed: EventFeed) -> None:
         return
 
 
-def _listen(host: str, port: int) -> socket.socket:
+def listen(host: str, port: int) -> socket.socket:
     """Return a bound socket.
 
     Raises
@@ -224,7 +225,7 @@ def _listen(host: str, port: int) -> socket.socket:
     return listener
 
 
-def _read_or_create_token(file: Path) -> str:
+def read_or_create_token(file: Path) -> str:
     """Read the token file, or create one that only this user can read.
 
     Raises

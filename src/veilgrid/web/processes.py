@@ -9,7 +9,7 @@ long-running group of MPC parties. An organisation with its own keys joins by a 
 """
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -37,6 +37,8 @@ from veilgrid.web.model import AwaitedPeer, Process, Processes
 
 POLL_INTERVAL_S: Final = 3.0
 CONCURRENT_POLLS: Final = 16
+HealthSource = Callable[[str], object]
+"""Returns the health of a process by its name, as its endpoint would, or raises ``SetupError``."""
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -94,10 +96,10 @@ class _MonitoredProcess:
     since_s: float = 0.0
     waiting_since_s: dict[str, float] = field(default_factory=dict)
 
-    def poll(self) -> None:
+    def poll(self, health_of: HealthSource | None, clock: Callable[[], float]) -> None:
         """Poll the process's health endpoint once."""
         try:
-            _, health = query_health(self.address)
+            health = health_of(self.entry.node) if health_of else query_health(self.address)[1]
             status = msgspec.convert(health, _Status)
         except SetupError as error:
             self.is_responding, self.problem = False, str(error)
@@ -108,7 +110,7 @@ class _MonitoredProcess:
         if status.node != self.entry.node:
             self.is_responding, self.problem = False, f"{status.node} answers on {self.address}"
             return
-        now = time.time()
+        now = clock()
         if self.status is None or (status.state, status.day) != (
             self.status.state,
             self.status.day,
@@ -123,6 +125,8 @@ class _MonitoredProcess:
 class ProcessMonitor:
     """Monitor the processes that a deployment folder lists.
 
+    ``health_of`` takes the place of the health endpoints, for processes that are simulated.
+
     Raises
     ------
     InputError
@@ -131,7 +135,13 @@ class ProcessMonitor:
         A file cannot be read.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        health_of: HealthSource | None = None,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._health_of, self._clock = health_of, clock
         if not (folder / DEPLOYMENT_FILE).is_file():
             advice = "create one with `veilgrid init` or `veilgrid join`"
             raise InputError([Finding(str(folder), "is not a deployment folder", advice)])
@@ -149,17 +159,17 @@ class ProcessMonitor:
                 organisations.get(
                     entry.node, folder.resolve().name if entry.node in local_nodes else ""
                 ),
-                addresses.get(entry.node, ""),
+                entry.node if health_of else addresses.get(entry.node, ""),
             )
             for entry in deployment.process
         ]
-        self._started_s = time.time()
+        self._started_s = clock()
 
     def poll(self) -> None:
         """Poll every process once, several at a time."""
         polled = [watched for watched in self._monitored if watched.address]
         with ThreadPoolExecutor(CONCURRENT_POLLS, "veilgrid-health") as pool:
-            list(pool.map(_MonitoredProcess.poll, polled))
+            list(pool.map(lambda process: process.poll(self._health_of, self._clock), polled))
 
     def host_files(self, now_s: float) -> HostFiles:
         """Return the files of the local processes, with the membership as it is now."""
@@ -169,7 +179,7 @@ class ProcessMonitor:
         """Return the status of all processes at the last poll."""
         return Processes(
             deployment=self._name,
-            now=self._format_time(time.time()),
+            now=self._format_time(self._clock()),
             watched_since=self._format_time(self._started_s),
             processes=[self._process(watched) for watched in self._monitored],
         )
