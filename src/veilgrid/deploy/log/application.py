@@ -34,6 +34,7 @@ _PROPOSALS_MAX: Final = 256
 _CHARTER_PROPOSALS_MAX: Final = 4
 _SLOT_LENGTH_MAX: Final = 80
 _TIME_MAX_S: Final = 2**36
+_PLANNING_KINDS: Final = ("run", "prices", "limit")
 
 
 def apply(state: LogState, sender: str, entry: Entry) -> tuple[LogState, Rejection | None]:
@@ -165,7 +166,9 @@ def _check_topic(state: LogState, sender: str, topic: Topic) -> Rejection | None
     if not is_day(topic.day) or len(topic.slot) > _SLOT_LENGTH_MAX:
         return Rejection.MALFORMED
     rules, today = TOPIC_RULES[topic.kind], state.today
-    if not add_days(today, -rules.days_back) <= topic.day <= add_days(today, rules.days_ahead):
+    # A rehearsal plans one day after the other, ahead of the clock.
+    latest = max(today, state.planned_day) if topic.kind in _PLANNING_KINDS else today
+    if not add_days(today, -rules.days_back) <= topic.day <= add_days(latest, rules.days_ahead):
         return Rejection.OUT_OF_RANGE
     if topic.kind == "run":
         if topic.slot not in ("", *state.charter_on(topic.day).deployment.replans):
@@ -199,7 +202,7 @@ def _close(state: LogState, topic: TopicState, party: str) -> LogState:
     topic = replace(topic, closers=tuple(p for p in parties if p == party or p in topic.closers))
     if len(topic.closers) >= quorum(len(parties)):
         topic = replace(topic, closed_at=state.position)
-        if topic.topic.kind == "run":
+        if topic.topic.kind in ("run", "limit"):
             state = replace(state, planned_day=max(state.planned_day, topic.topic.day))
     return _with_topic(state, topic)
 

@@ -120,7 +120,7 @@ class LogState(_Part, frozen=True):
     founded_day
         The day of the founding. Earlier days are known only from stored daily inputs.
     planned_day
-        The last day for which a planning run has been closed.
+        The last day for which a planning run or its limit has been closed.
     proposals
         The pending changes by their digest.
     """

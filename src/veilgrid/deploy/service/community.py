@@ -49,7 +49,7 @@ def common_services(context: Context) -> dict[str, Service]:
     services: dict[str, Service] = {}
     if isinstance(context.log, LogHost):
         services["log"] = _LogService(context.log, context.status)
-        if context.settings.me.role != "site":
+        if context.settings.me.role in ("operator", "party"):
             services["founding"] = Founding(context)
     return services | {"directory": _DirectoryService(context)}
 

@@ -29,7 +29,6 @@ from veilgrid.runtime.transport import Peer
 __all__ = ["Directory", "RecordedDay", "is_run_by_operator", "member_buses"]
 
 _KEY: Final = re.compile("[0-9a-f]{64}")
-_SERVICE_ROLES: Final = ("operator", "party", "site")
 
 
 class RecordedDay(NamedTuple):
@@ -141,18 +140,17 @@ class Directory:
         return {entry.node for entry in entries if entry.role == "site"}
 
     def peers(self) -> list[Peer]:
-        """Return this process's peers for the services; sites do not connect to each other."""
-        me, offset = self.settings.me, self.settings.deployment.service_offset
+        """Return the peers: everybody has a link to each party, and each site to the operator."""
+        me = self.settings.me
         return [
             Peer(
                 node=NodeId(entry.node),
                 role=entry.role,
                 host=entry.host,
-                port=None if entry.role == "site" or entry.port is None else entry.port + offset,
+                port=entry.port if entry.role in ("operator", "party") else None,
                 verify_key=bytes.fromhex(entry.verify_key),
             )
             for entry in (self._readers | self.entries).values()
             if entry.node != me.node
-            and entry.role in _SERVICE_ROLES
-            and {entry.role, me.role} != {"site"}
+            and ("party" in (roles := {entry.role, me.role}) or roles == {"operator", "site"})
         ]

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
 from veilgrid.deploy.log.records import (
     Approve,
     Charter,
@@ -21,7 +22,7 @@ from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.process import Context, Service
-from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
+from veilgrid.deploy.settings import INPUTS_FILE, DeploymentFile, ProcessEntry, Settings
 from veilgrid.errors import SetupError
 from veilgrid.machine import Effect
 from veilgrid.scenario.folders import open_scenario
@@ -44,6 +45,7 @@ def founding_record(settings: Settings) -> Found:
     public = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files()
     files = {f"{PUBLIC_SCENARIO_FOLDER}/{name}": content for name, content in public.items()}
     files[PUBLIC_PARAMETERS_FILE] = settings.read_public_parameters()
+    files[INPUTS_FILE] = charter_inputs(read_inputs_file(folder / INPUTS_FILE))
     sites = [entry for entry in deployment.process if entry.role == "site"]
     buses = tuple(bus for entry in sites for bus in entry.buses)
     keys = {entry.verify_key for entry in deployment.process}

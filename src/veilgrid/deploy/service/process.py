@@ -122,6 +122,10 @@ class ProcessMachine:
         self._log_state = context.log.state
         self._woken_s, self._timer_s = -math.inf, math.inf
 
+    def add(self, name: str, service: Service) -> None:
+        """Add a service before the first event."""
+        self.services[name], self._due_s[name] = service, math.inf
+
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         effects: list[Effect] = []
