@@ -46,7 +46,7 @@ def test_files_of_earlier_releases_are_read_and_kinds_in_one_folder_stay_apart(h
         f"billing/{DAY}.json": b"{}",
         "billing/status.json": b"{}",
         "billing/.part-0123": b"",
-        "last-billing-run": b"1780000000.25",
+        "last-live-slot": b"1780000000.25",
         "replaced-run": b"2026-06-01-1400",
     }.items():
         host.overwrite(name, content)
@@ -55,7 +55,7 @@ def test_files_of_earlier_releases_are_read_and_kinds_in_one_folder_stay_apart(h
     assert store.keys(state.PLAN_ENVELOPES) == ["2026-06-02"]
     assert store.keys(state.METER_HISTORY) == []
     assert store.load(state.PLAN_SUMS, list[list[float]], DAY) == [[1.5]]
-    assert store.load(state.LAST_BILLING_RUN, float) == 1780000000.25
+    assert store.load(state.LAST_SLOT, float, "live") == 1780000000.25
     assert store.load(state.REPLACED_RUN, bytes) == b"2026-06-01-1400"
 
 
@@ -77,10 +77,10 @@ def test_damaged_history_is_kept_aside_and_recording_continues(
 def test_damage_is_ignored_or_raised_as_the_table_says(host: Host) -> None:
     host.overwrite(f"sums/{DAY}.json", b"")
     assert host.store.load(state.PLAN_SUMS, list[float], DAY) is None
-    host.overwrite("last-billing-run", b"")
+    host.overwrite("last-live-slot", b"")
     for _ in range(2):
-        with pytest.raises(StateError, match=r"last-billing-run cannot be read .*restore it"):
-            host.store.load(state.LAST_BILLING_RUN, float)
+        with pytest.raises(StateError, match=r"last-live-slot cannot be read .*restore it"):
+            host.store.load(state.LAST_SLOT, float, "live")
 
 
 def test_a_failing_disk_raises_a_state_error() -> None:
@@ -105,7 +105,7 @@ def test_a_power_cut_loses_only_what_may_be_lost() -> None:
 
 
 def test_pruning_follows_the_table(host: Host) -> None:
-    kept = {f"billing/{DAY}.json", "last-billing-run", "audit.jsonl"}
+    kept = {f"billing/{DAY}.json", "last-live-slot", "audit.jsonl"}
     history = {f"meters/{DAY}.json", f"meters/{DAY}.json.damaged-1", f"data/{DAY}/buses.csv"}
     inputs = {f"bulletins/{DAY}/bulletin.msgpack"}
     for name in (*kept, *history, *inputs, f"{DAY}.journal"):

@@ -139,7 +139,7 @@ def close_period(
         If the period overlaps another closed period, or a correction leaves out a billed member.
     """
     folder = archive / bill.terms.period()
-    _check_overlap(bill.terms, archive, folder)
+    check_overlap(bill.terms, archive, folder)
     if folder.exists():
         closed = load_period(folder)
         if _is_unchanged(closed.bill, bill):
@@ -229,7 +229,8 @@ def _span(terms: BillingTerms) -> list[datetime]:
     ]
 
 
-def _check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> None:
+def check_overlap(terms: BillingTerms, archive: Path, period_folder: Path) -> None:
+    """Raise an `InputError` if another closed period shares an interval with some terms."""
     start, end = _span(terms)
     for path in sorted(archive.glob(f"[0-9]*/{TERMS_FILE}")):
         other_start, other_end = _span(load_terms(path))

@@ -17,6 +17,7 @@ from veilgrid.billing import protocol
 from veilgrid.billing.protocol import PaddedOutput
 from veilgrid.billing.rounding import energy_cents
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.errors import RunAborted
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, concatenate
 from veilgrid.mpc.field.fields import bytes_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
@@ -54,16 +55,27 @@ class HeldOutput(msgspec.Struct, frozen=True):
 
 
 def compute_held(
-    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, is_enough: Callable[[set[str]], bool]
+    mpc: Engine,
+    terms: BillingTerms,
+    mailbox: Mailbox,
+    is_enough: Callable[[set[str]], bool],
+    required: Collection[str] = (),
 ) -> MpcCoroutine[tuple[list[HeldOutput], list[list[bytes]]]]:
     """Return each member's output, and this party's seeds of its pad.
 
     The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
     rejects the set of members with valid readings.
+
+    Raises
+    ------
+    RunAborted
+        The parties cannot read the submission of a ``required`` connection.
     """
     rejected = {c.name: "missing" for c in terms.connections() if c.name not in mailbox.clients}
     limits = dict.fromkeys(mailbox.clients, protocol.input_limit(terms))
     inputs = yield from protocol.accept_inputs(mpc, mailbox, limits, rejected)
+    if any(rejected.get(name) == "unreadable" for name in required):
+        raise RunAborted("these parties cannot read an input to an earlier bill")
     shared, values, reasons = yield from protocol.compute_outputs(mpc, terms, inputs, rejected)
     if not is_enough({m.name for m, why in zip(terms.members, reasons, strict=True) if not why}):
         yield from mpc.verify_and_agree()

@@ -1,13 +1,32 @@
-"""The billing messages that the operator sends to the MPC parties and the site processes."""
+"""The records and messages of billing in a deployment."""
 
-from typing import Annotated
+import hashlib
+from typing import Annotated, Final
 
 import msgspec
 
-from veilgrid.billing.statements import Statement
+from veilgrid import mpc
+from veilgrid.billing.held import HeldOutput
 from veilgrid.billing.terms import BillingTerms, Connection
+from veilgrid.errors import Finding
+from veilgrid.machine import NodeId
+from veilgrid.mpc.session.threshold import product_degree
 
+SLOT_COUNT: Final = 3
+"""A period has one bill and at most two corrections."""
 _Energy = Annotated[int, msgspec.Meta(ge=0, le=10**12)] | None
+
+
+class BillSlot(msgspec.Struct, frozen=True, order=True, array_like=True):
+    """One of a period's occasions for a bill. ``label`` is the period's first day."""
+
+    label: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{4}-[0-9]{2}-[0-9]{2}\Z")]
+    index: Annotated[int, msgspec.Meta(ge=0, lt=SLOT_COUNT)]
+
+    @property
+    def key(self) -> str:
+        """The slot's name in the state folder."""
+        return f"{self.label}_{self.index}"
 
 
 class Account(msgspec.Struct, frozen=True):
@@ -17,38 +36,44 @@ class Account(msgspec.Struct, frozen=True):
     bus: str
 
 
-class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The announcement of a billing run.
+class BillJob(msgspec.Struct, frozen=True, kw_only=True):
+    """The public inputs of a slot.
 
     Attributes
     ----------
-    issued_s : seconds since 1970
-        The time of the announcement.
-    terms
-        The public inputs of the bill: time axis, members, prices and fees.
     accounts
-        The account of each member of the community, by name.
-    listed
-        The first interval and the end of each membership according to the daily inputs, where a
-        contract has shortened it in the terms.
-    supplied
-        The members whose readings the operator submits in this run, from the grid operator's files.
+        The account of each member of the terms, by name.
+    parties
+        The parties, in the order of ``terms.party_keys``.
+    allows_partial_files
+        The setting ``partial_meter_files``.
+    estimated_days
+        The days whose final prices a later slot uses, if the log has them by then.
+    warnings
+        The assumptions in the terms, such as estimated prices.
     """
 
-    issued_s: float
     terms: BillingTerms
     accounts: dict[str, Account]
-    listed: dict[str, tuple[int, int]] = {}
-    supplied: tuple[str, ...] = ()
+    parties: tuple[NodeId, ...] = ()
+    operator: str = ""
+    allows_partial_files: bool = False
+    estimated_days: tuple[str, ...] = ()
+    warnings: tuple[Finding, ...] = ()
 
-    def of_period(self) -> "BillJob":
-        """Return the part that is the same in all runs of the period."""
-        return msgspec.structs.replace(self, issued_s=0.0, supplied=())
+    @property
+    def degree(self) -> int:
+        """The number of parties that may be corrupt."""
+        return product_degree(len(self.parties))
 
-    def reporting_nodes(self) -> set[str]:
-        """Return the site processes that submit readings themselves."""
-        supplied = set(self.supplied)
-        return {account.node for name, account in self.accounts.items() if name not in supplied}
+    def members_of(self, node: str) -> list[str]:
+        """Return the members whose account a site process holds."""
+        return [name for name, account in self.accounts.items() if account.node == node]
+
+    def connections_of(self, *members: str) -> list[str]:
+        """Return the names of some members' connections."""
+        terms, wanted = self.terms, set(members)
+        return [c.name for c in terms.connections() if terms.members[c.member].name in wanted]
 
     def meter_name(self, connection: Connection) -> str:
         """Return the name of a connection's meter in files: its contract's, or else its bus."""
@@ -72,16 +97,129 @@ class SuppliedMeter(msgspec.Struct, frozen=True):
     substitutes: tuple[int, ...] = ()
 
 
-class StatementDelivery(msgspec.Struct, frozen=True, tag="Delivery"):
-    """The statements of one site process from one revision of a bill.
+class Claims(msgspec.Struct, frozen=True, kw_only=True):
+    """What a process states about its input.
 
-    ``readings`` are those from the grid operator's files that were used for them, by connection.
+    Attributes
+    ----------
+    members
+        The members whose readings it contains.
+    spare
+        Those of them for which the operator's readings count only if their site has none.
+    earlier_count, earlier_estimates, is_changed
+        For a period that was closed before the log began: the number of its bills, the members
+        that the last one estimated, and whether these readings differ from the billed ones.
     """
 
-    job: BillJob
-    statements: tuple[Statement, ...]
+    members: tuple[str, ...] = ()
+    spare: tuple[str, ...] = ()
+    earlier_count: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
+    earlier_estimates: tuple[str, ...] = ()
+    is_changed: bool = True
+
+
+class InputHeader(msgspec.Struct, frozen=True):
+    """The public part of a process's input to a slot; ``digest`` is that of its `InputBody`."""
+
+    slot: BillSlot
+    node: NodeId
+    verify_key: bytes
+    claims: Claims
+    digest: bytes
+
+
+class InputBody(msgspec.Struct, frozen=True):
+    """The secret-shared readings of some connections, and the operator's encrypted notes."""
+
+    submissions: tuple[mpc.Submission, ...]
+    notes: dict[str, bytes]
+
+
+class BillInput(msgspec.Struct, frozen=True, tag=True):
+    """An input, from its author or from a party that passes it on."""
+
+    header: InputHeader
+    body: InputBody
+
+
+class BillReceipt(msgspec.Struct, frozen=True, tag=True):
+    """A party's signature of a header, which says that it has stored the input."""
+
+    slot: BillSlot
+    signature: bytes
+
+
+class CertifiedInput(msgspec.Struct, frozen=True):
+    """What the log orders: a header, and the receipts of the parties by name."""
+
+    header: InputHeader
+    receipts: dict[str, bytes]
+
+
+class BillInputRequest(msgspec.Struct, frozen=True, tag=True):
+    """A party's request for an ordered input that it lacks."""
+
+    slot: BillSlot
+    node: NodeId
+
+
+class SlotBill(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a slot, or the part of it that concerns one recipient.
+
+    Attributes
+    ----------
+    previous
+        The period's slot whose result this one corrects.
+    revision
+        0 for the first bill of a period, and then the number of the correction.
+    supplied
+        The members that were billed from the operator's input.
+    notes
+        The operator's notes, by recipient.
+    """
+
+    slot: BillSlot
+    previous: BillSlot | None
     revision: int
-    readings: dict[str, SuppliedMeter] = {}
+    job: BillJob
+    outputs: dict[str, HeldOutput]
+    supplied: tuple[str, ...]
+    notes: dict[str, bytes]
 
 
-BillingMessage = BillJob | StatementDelivery
+class BillRequest(msgspec.Struct, frozen=True, tag=True):
+    """A request for the result of a slot; without a slot, for a `BillIndex`."""
+
+    slot: BillSlot | None = None
+
+
+class BillIndex(msgspec.Struct, frozen=True, tag=True):
+    """The slots of which a party holds a result for the recipient."""
+
+    slots: tuple[BillSlot, ...]
+
+
+class BillDelivery(msgspec.Struct, frozen=True, tag=True):
+    """A recipient's part of a result, with the party's signature and seeds for each member."""
+
+    bill: SlotBill
+    signatures: dict[str, bytes]
+    seeds: dict[str, list[bytes]]
+
+
+class BillRound(msgspec.Struct, frozen=True, tag=True):
+    """A message between the parties of one attempt."""
+
+    slot: BillSlot
+    attempt: int
+    message: mpc.Message
+
+
+BillingMessage = (
+    BillInput | BillReceipt | BillInputRequest | BillRequest | BillIndex | BillDelivery | BillRound
+)
+
+
+def digest_of(value: object) -> bytes:
+    """Return the SHA-256 digest of a value's encoding."""
+    return hashlib.sha256(msgspec.msgpack.encode(value)).digest()

@@ -1,185 +1,146 @@
-"""Billing in a site process: submit the readings of a period, and store its statements.
+"""Billing in a site process: submit the readings of a period, and write its statements."""
 
-A *round* is one attempt at an MPC job, and a bill's *terms* are its public inputs.
-"""
-
-import itertools
+import dataclasses
 import logging
-import math
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
 
+import numpy as np
 from msgspec.structs import replace
 
-from veilgrid.billing.machines import member_machine
-from veilgrid.deploy.service.billing.bill_limit import ROUNDS_PER_RUN_MAX, count_round, next_run_s
-from veilgrid.deploy.service.billing.bill_messages import BillJob, StatementDelivery
-from veilgrid.deploy.service.billing.bills import (
-    Archive,
-    PeriodRecord,
-    PeriodRecords,
-    check_delivery,
+from veilgrid.billing.statements import Bill, Statement
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.billing.verification import check_readings
+from veilgrid.deploy.service.billing.bill_client import (
+    BillingClient,
+    Draft,
+    SentInput,
+    readings_digest,
 )
-from veilgrid.deploy.service.billing.periods import ended_periods, period_of_terms
-from veilgrid.deploy.service.billing.site_readings import (
-    has_complete_readings,
-    load_local_readings,
-    readings_version,
-)
-from veilgrid.deploy.service.billing.supplied import supply_rejection_reason, with_supplied_keys
-from veilgrid.deploy.service.billing.terms_check import site_rejection_reason
-from veilgrid.deploy.service.jobs import JobHost
-from veilgrid.deploy.service.messages import SiteStatus
-from veilgrid.deploy.state import StateError
-from veilgrid.errors import SetupError, VeilgridError
-from veilgrid.machine import Effect, NodeId
-from veilgrid.secret import SystemRandomness
+from veilgrid.deploy.service.billing.bill_messages import BillJob, Claims
+from veilgrid.deploy.service.billing.bills import READINGS_SUFFIX, BillStore, CollectedBill
+from veilgrid.deploy.service.billing.site_readings import load_local_readings, read_own_meters
+from veilgrid.deploy.service.billing.slots import SlotState
+from veilgrid.deploy.service.billing.supplied import energies_kwh, supplied_series
+from veilgrid.deploy.service.process import Context
+from veilgrid.deploy.state import BILLS_SENT
+from veilgrid.errors import Finding
 from veilgrid.tables.reader import Diagnostics
 
-_SCAN_INTERVAL_S: Final = 5.0
+_DEVIATION_MAX: Final = 0.05
+"""A member is warned if the supplied readings differ from its own by this part of their energy."""
 _log = logging.getLogger("veilgrid.node")
 
 
-class SiteBilling:
-    """Takes part in the operator's billing runs on a site's `JobHost`.
+class SiteBilling(BillingClient):
+    """A site process's part in the slots. ``save_history`` stores its latest live readings."""
 
-    ``save_history`` writes the recorded meter readings to disk, where a run reads them.
-    """
+    def __init__(
+        self, context: Context, archive: BillStore, save_history: Callable[[], None]
+    ) -> None:
+        super().__init__(context, archive)
+        self._save_history = save_history
 
-    def __init__(self, host: JobHost, archive: Archive, save_history: Callable[[], None]) -> None:
-        self._host, self._archive, self._save_history = host, archive, save_history
-        self._records = PeriodRecords(host.settings)
-        self._reading_versions: dict[str, float] = {}
-        self._complete_periods: tuple[str, ...] = ()
-        self._last_scan_s = -math.inf
-
-    def readiness(self) -> SiteStatus:
-        """Return which readings and statements this process has."""
-        now_s, directory = self._host.clock(), self._host.directory
-        if abs(now_s - self._last_scan_s) >= _SCAN_INTERVAL_S:
-            self._last_scan_s = now_s
-            periods = ended_periods(directory, now_s)
-            self._reading_versions = {
-                period.label: readings_version(directory, period, now_s) for period in periods
-            }
-            self._complete_periods = tuple(
-                period.label
-                for period in periods
-                if has_complete_readings(directory, period, now_s)
-            )
-        records = self._records.by_label
-        return SiteStatus(
-            readings=self._reading_versions,
-            complete=self._complete_periods,
-            statements={
-                label: records[label].stored_revisions if label in records else 0
-                for label in self._reading_versions
-            },
-        )
-
-    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        """Handle a billing run or a statement, and ignore other messages."""
-        try:
-            if isinstance(message, StatementDelivery) and sender == self._host.directory.operator:
-                self._on_delivery(message)
-            elif isinstance(message, BillJob) and self._host.accepts(sender, message):
-                return self._on_bill(message)
-        except (VeilgridError, OSError) as error:
-            self._host.status.set_failure("billing", str(error))
-        return []
-
-    def _accept_terms(self, job: BillJob) -> tuple[str, PeriodRecord]:
-        """Return the label and the record of a period, whose first valid terms are final.
-
-        Raises
-        ------
-        SetupError
-            The terms are not acceptable.
-        """
-        label = period_of_terms(self._host.settings.deployment, job.terms).label
-        record, undated_job = self._records.by_label.get(label), job.of_period()
-        problem = (
-            site_rejection_reason(self._host.directory, job, self._host.clock())
-            if record is None
-            else ""
-        )
-        if record is not None and record.job != undated_job:
-            problem = "they differ from those of the first run"
-        others = (other.job for key, other in self._records.by_label.items() if key != label)
-        if record is None and any(_overlap(job, other) for other in others):
-            problem = problem or "they overlap a period that has been billed"
-        if problem:
-            raise SetupError(
-                f"the billing terms of the period from {label} are rejected: {problem}"
-            )
-        if record is None:
-            self._records.save(label, PeriodRecord(undated_job))
-        return label, self._records.by_label[label]
-
-    def _on_bill(self, job: BillJob) -> list[Effect]:
-        label, record = self._accept_terms(job)
-        if all(
-            period.label != label
-            for period in ended_periods(self._host.directory, self._host.clock())
-        ):
-            raise SetupError(f"the period from {label} is too old to be billed again")
-        settings = self._host.settings
-        if problem := supply_rejection_reason(settings.deployment, job, settings.node):
-            raise SetupError(
-                f"the operator's run for the period from {label} is rejected: {problem}"
-            )
-        if self._host.clock() < next_run_s(record):
-            raise SetupError(
-                f"the operator asks again for the readings of the period from {label}, which were "
-                f"submitted {record.round_count} times; this is rejected for now, because repeated "
-                "bills can reveal single readings"
-            )
+    def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
+        """Return the readings, unless they are billed already or would lose some that are."""
+        job, diagnostics = state.job, Diagnostics()
+        if (claims := self.earlier_claims(state, closed)) is None:
+            return Draft(Claims(earlier_count=len(closed)))
         self._save_history()
-        diagnostics = Diagnostics()
-        readings = load_local_readings(self._host.directory, job, diagnostics)
-        for finding in diagnostics.errors:
-            _log.error("readings are left out of the bill: %s", finding)
-        round_numbers = itertools.count(1)
+        readings = load_local_readings(self.context.settings, job, diagnostics)
+        problems = [f"readings are left out of the bill: {error}" for error in diagnostics.errors]
+        members = [m for m in job.members_of(self.me) if _of_member(job, m, readings)]
+        carried = state.headers.get(self.me)
+        supplied = state.billed.supplied if state.billed else ()
+        billed = [
+            statement
+            for statement in (closed[-1].statements if closed else ())
+            if statement.member in (*members, *(carried.claims.members if carried else ()))
+            and statement.member not in supplied
+        ]
+        is_worse = any(_has_more_gaps(job, statement, readings) for statement in billed)
+        if is_worse and readings:
+            problems.append("the readings have more gaps than the billed ones, which stay in force")
+        self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
+        if is_worse or not readings:
+            return Draft(claims) if claims.earlier_count and not carried else None
+        sent = self.context.state.load(BILLS_SENT, SentInput, carried.slot.key) if carried else None
+        if sent is not None and sent.input.header == carried:
+            is_changed = sent.readings != readings_digest(state, readings)
+        else:
+            is_changed = not closed or any(_differences(job, s, readings) for s in billed)
+        if carried and carried.claims.members and not is_changed:
+            return None
+        return Draft(replace(claims, members=tuple(members), is_changed=is_changed), readings)
 
-        def admit_round() -> bool:
-            if next(round_numbers) > ROUNDS_PER_RUN_MAX:
-                return False
-            try:
-                count_round(self._records, label, self._host.clock())
-            except StateError as error:
-                self._host.status.set_failure("billing", f"the round cannot be recorded: {error}")
-                return False
-            _log.info("submitting the readings of the period from %s", label)
-            return True
-
-        machine = member_machine(
-            job.terms,
-            with_supplied_keys(self._host.roster(job), job),
-            readings,
-            signer=self._host.signer,
-            randomness=SystemRandomness(),
-            admit_round=admit_round,
-        )
-        return self._host.start(job, machine)
-
-    def _on_delivery(self, delivery: StatementDelivery) -> None:
-        """Store the next revision of the statements if the parties have signed their totals."""
-        terms, (label, record) = delivery.job.terms, self._accept_terms(delivery.job)
-        if delivery.revision != record.stored_revisions:
+    def _store(self, collected: CollectedBill) -> None:
+        terms = collected.bill.job.terms
+        if collected.is_among(closed := self.archive.revisions(terms)):
             return
-        warnings = check_delivery(self._host.directory, self._archive, delivery)
-        folder = self._archive.store(delivery, warnings)
-        self._host.status.set_warning(f"statement_{label}", "; ".join(map(str, warnings)))
-        self._records.save(label, replace(record, stored_revisions=record.stored_revisions + 1))
-        self._host.status.set_failure("billing", "")
-        _log.info("the statement of %s is in %s", terms.period(), folder)
+        bill = collected.make_bill(closed, collected.note.addresses)
+        warnings = [*self._check(collected, bill), *self._deviations(collected)]
+        bill = dataclasses.replace(bill, remarks=(*warnings, *bill.remarks))
+        self.archive.add(bill, collected.supplied_meters(), is_whole=False)
+        label = collected.bill.slot.label
+        self.status.set_warning(f"statement_{label}", "; ".join(map(str, warnings)))
+        _log.info("the statement of %s is stored", terms.period())
+
+    def _check(self, collected: CollectedBill, bill: Bill) -> Iterator[Finding]:
+        """Compare each statement with the readings that it should follow from."""
+        job = collected.bill.job
+        own = load_local_readings(self.context.settings, job, Diagnostics())
+        supplied = supplied_series(job.terms, collected.supplied_meters())
+        for statement in bill.statements:
+            where, member = f"statement {statement.number}", statement.member
+            if member in collected.bill.supplied:
+                if not _of_member(job, member, supplied) or _differences(job, statement, supplied):
+                    problem = "is billed from the operator's readings, but none came that give it"
+                    yield Finding(where, problem, "ask the operator for them before you pay")
+            elif _of_member(job, member, own) and (problems := _differences(job, statement, own)):
+                problem = (
+                    "is an estimate, but you have readings" if statement.missing else problems[0]
+                )
+                yield Finding(where, problem, "keep this process running for the next correction")
+
+    def _deviations(self, collected: CollectedBill) -> Iterator[Finding]:
+        """Compare the supplied readings with the member's own, interval by interval."""
+        job, supplied = collected.bill.job, collected.supplied_meters()
+        own = read_own_meters(self.context.settings, job, Diagnostics()) if supplied else {}
+        for name in sorted(own.keys() & supplied.keys()):
+            net_kwh, supplied_kwh = (
+                kwh[0] - kwh[1] for kwh in (own[name].kwh, energies_kwh(supplied[name]))
+            )
+            deviation_kwh = np.abs(net_kwh - supplied_kwh)
+            total_kwh = np.abs(net_kwh)[~np.isnan(deviation_kwh)].sum()
+            if np.nansum(deviation_kwh) > _DEVIATION_MAX * max(total_kwh, 1.0):
+                worst = job.terms.horizon.local_time(int(np.nanargmax(deviation_kwh)))
+                yield Finding(
+                    f"readings of {name}",
+                    "are billed from the grid operator's file, which differs from your own "
+                    f"readings by {np.nansum(deviation_kwh):.3f} kWh in all, and most at "
+                    f"{worst:%Y-%m-%d %H:%M}",
+                    f"compare the table *{READINGS_SUFFIX} with your grid operator's data",
+                )
 
 
-def _overlap(first: BillJob, second: BillJob) -> bool:
-    """Return whether two bills share an interval, whose readings would then count for both."""
-    horizons = first.terms.horizon, second.terms.horizon
-    latest_start_s = max(horizon.local_time(0).timestamp() for horizon in horizons)
-    return all(
-        latest_start_s < horizon.local_time(horizon.interval_count).timestamp()
-        for horizon in horizons
+def _of_member(
+    job: BillJob, member: str, series: Mapping[str, MeterSeries]
+) -> dict[str, MeterSeries]:
+    return {name: series[name] for name in job.connections_of(member) if name in series}
+
+
+def _differences(
+    job: BillJob, statement: Statement, series: Mapping[str, MeterSeries]
+) -> list[str]:
+    """Return how a statement's metered energy differs from some readings."""
+    return check_readings(statement, job.terms, _of_member(job, statement.member, series))
+
+
+def _has_more_gaps(job: BillJob, statement: Statement, series: Mapping[str, MeterSeries]) -> bool:
+    terms, own = job.terms, job.connections_of(statement.member)
+    count = sum(
+        series[c.name].estimated_intervals if c.name in series else int(is_billed.sum())
+        for c, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True)
+        if c.name in own
     )
+    return count > statement.totals.estimated_intervals

@@ -1,4 +1,4 @@
-"""The members' shares and contracts, from the tables beside ``deployment.toml``.
+"""The members' shares and contracts, from the tables in the charter.
 
 ``members.csv`` is the table of members of ``veilgrid bill``, and ``shares.csv`` a shorter form with
 shares only. Both name a member by its bus. A *share* here is a member's weight in the allocation of
@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 
 from veilgrid.billing.inputs.members import Contracts, read_contracts, read_shares
 from veilgrid.billing.terms import Assignment, Member
+from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
 from veilgrid.deploy.service.billing.rules import billing_rules
-from veilgrid.deploy.settings import DeploymentFile, Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
@@ -30,7 +30,7 @@ DEFAULT_ROW: Final = "others"
 
 
 def load_contracts(
-    settings: Settings, horizon: Horizon, diagnostics: Diagnostics
+    charter: Charter, horizon: Horizon, diagnostics: Diagnostics
 ) -> Contracts | None:
     """Return what ``members.csv`` says about a horizon; None without that file.
 
@@ -39,28 +39,22 @@ def load_contracts(
     InputError
         The table is invalid, or there is also a table of shares.
     """
-    path = settings.deployment_path.with_name(MEMBERS_FILE)
-    if not path.exists():
+    if MEMBERS_FILE not in charter.files:
         return None
-    if settings.deployment_path.with_name(SHARES_FILE).exists():
+    if SHARES_FILE in charter.files:
         advice = f"move the shares into {MEMBERS_FILE}"
         raise InputError([Finding(SHARES_FILE, f"cannot be used beside {MEMBERS_FILE}", advice)])
-    rules, file = billing_rules(settings.deployment), InputFile(MEMBERS_FILE, path.read_bytes())
+    rules, file = (
+        billing_rules(charter.deployment),
+        InputFile(MEMBERS_FILE, charter.files[MEMBERS_FILE]),
+    )
     return read_contracts(file, horizon, rules["key"], diagnostics, rules["currency"])
 
 
-def deployment_during(settings: Settings, horizon: Horizon) -> DeploymentFile:
-    """Return the deployment without the hosted members whose rows all lie outside a horizon."""
-    deployment, contracts = settings.deployment, load_contracts(settings, horizon, Diagnostics())
-    absent = contracts.absent if contracts else ()
-    hosted = tuple(bus for bus in deployment.hosted_members if bus not in absent)
-    return replace(deployment, hosted_members=hosted)
+def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> BillJob:
+    """Return a job with the members' shares and contracts from the charter's tables.
 
-
-def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -> BillJob:
-    """Return a job with the members' shares and contracts from this host's tables.
-
-    A contract applies only within the membership that the daily inputs give.
+    A contract applies only within the membership that the log gives.
 
     Raises
     ------
@@ -68,8 +62,8 @@ def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -
         A table is invalid, or has rows for a member but none within its membership.
     """
     terms = job.terms
-    if (contracts := load_contracts(settings, terms.horizon, diagnostics)) is None:
-        shares = read_member_shares(settings, job.accounts, diagnostics)
+    if (contracts := load_contracts(charter, terms.horizon, diagnostics)) is None:
+        shares = read_member_shares(charter, job.accounts, diagnostics)
         members = tuple(replace(member, share=shares[member.name]) for member in terms.members)
         return replace(job, terms=replace(terms, members=members))
     by_name = {member.name: member for member in contracts.members}
@@ -97,12 +91,7 @@ def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -
     job = replace(
         job, terms=replace(terms, members=tuple(applied), share_total=contracts.whole_share)
     )
-    shortened = {
-        old.name: (old.first, old.end)
-        for old, new in zip(terms.members, applied, strict=True)
-        if (old.first, old.end) != (new.first, new.end)
-    }
-    _check_meters(job := replace(job, listed=shortened))
+    _check_meters(job)
     producers = [
         c.name for c in job.terms.connections() if contracts.is_producer.get(job.meter_name(c))
     ]
@@ -110,22 +99,22 @@ def with_contracts(settings: Settings, job: BillJob, diagnostics: Diagnostics) -
 
 
 def read_member_shares(
-    settings: Settings, accounts: Mapping[str, Account], diagnostics: Diagnostics
+    charter: Charter, accounts: Mapping[str, Account], diagnostics: Diagnostics
 ) -> dict[str, float]:
-    """Return each member's share by this host's copy of the table; without one, all are equal.
+    """Return each member's share by the charter's table; without one, all are equal.
 
     Raises
     ------
     InputError
         The table is invalid, or gives no member a share.
     """
-    path, equal_shares = settings.deployment_path.parent / SHARES_FILE, dict.fromkeys(accounts, 1.0)
-    if not path.exists():
+    equal_shares = dict.fromkeys(accounts, 1.0)
+    if SHARES_FILE not in charter.files:
         return equal_shares
-    if settings.deployment.sharing_key == "pro-rata":
+    if charter.deployment.sharing_key == "pro-rata":
         diagnostics.add_warning(SHARES_FILE, "is not used by the pro-rata key", "set sharing_key")
         return equal_shares
-    by_bus = read_shares(InputFile(SHARES_FILE, path.read_bytes()), diagnostics)
+    by_bus = read_shares(InputFile(SHARES_FILE, charter.files[SHARES_FILE]), diagnostics)
     buses = {account.bus for account in accounts.values()}
     for name in sorted(by_bus.keys() - buses - {DEFAULT_ROW}):
         problem = f"{name} is not a member in this period, so the row is not used"

@@ -6,11 +6,12 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid.deploy.log.folder import read_state
 from veilgrid.deploy.service.billing.contracts import load_contracts
 from veilgrid.deploy.service.billing.meter_files import MeterFiles
 from veilgrid.deploy.service.directory import is_run_by_operator, member_buses
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import InputError
+from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.tables.reader import Diagnostics
@@ -34,9 +35,11 @@ def hosted_net_demand(settings: Settings, past: Horizon) -> dict[str, Floats]:
     horizon = replace(past, start=start.isoformat(), interval_count=(_EARLIER_SPANS + 1) * count)
     files = MeterFiles(settings, past.time_zone)
     files.refresh(modified_since_s=start.timestamp())  # An older file cannot have these readings.
+    if not files.version:
+        return {}
     try:
         spans = _meter_spans(settings, buses, horizon)
-    except (InputError, OSError) as error:
+    except VeilgridError as error:
         _log.warning("the meter files are not used for forecasts: %s", error)
         return {}
     names = {name for own in spans.values() for name, _, _ in own}
@@ -65,7 +68,8 @@ def _meter_spans(
     settings: Settings, buses: list[str], horizon: Horizon
 ) -> dict[str, list[tuple[str, int, int]]]:
     """Return the name, the first interval and the end of each meter, by bus."""
-    contracts = load_contracts(settings, horizon, Diagnostics())
+    log, day = read_state(settings), horizon.local_time(horizon.interval_count).date()
+    contracts = load_contracts(log.charter_on(str(day)), horizon, Diagnostics()) if log else None
     rows = {member.name: member.assignments for member in contracts.members} if contracts else {}
     return {
         bus: [(row.meter, row.first, row.end) for row in rows.get(bus, ())]

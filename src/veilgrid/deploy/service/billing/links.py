@@ -18,10 +18,10 @@ from veilgrid.billing.archive import TERMS_FILE, load_revisions
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.deploy.node.supervise import local_node_files
-from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, PeriodRecords
+from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, PeriodRecord
 from veilgrid.deploy.service.directory import is_run_by_operator
 from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.deploy.state import STATEMENT_LINKS
+from veilgrid.deploy.state import PERIOD_RECORDS, STATEMENT_LINKS
 from veilgrid.errors import Finding, InputError
 
 _TOKEN_BYTES: Final = 32
@@ -115,7 +115,9 @@ def linked_statements(settings: Settings, link: Link) -> Iterator[LinkedStatemen
     Those of a member that has had the same bus with a process of its own are not among them.
     """
     archive = archive_folder(settings)
-    for _, record in sorted(PeriodRecords(settings).by_label.items(), reverse=True):
+    for label in reversed(settings.state.keys(PERIOD_RECORDS)):
+        if (record := settings.state.load(PERIOD_RECORDS, PeriodRecord, label)) is None:
+            continue
         job, terms = record.job, record.job.terms
         members = {
             member.name

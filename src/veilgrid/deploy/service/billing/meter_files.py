@@ -6,7 +6,7 @@ a reading of the same meter, direction and time, the one that was modified later
 
 import logging
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -22,7 +22,6 @@ from veilgrid.scenario.meters.files import is_meter_file
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, Quality
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
-from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Diagnostics, format_names
 
 _ROWS: Final = {"import": [0], "export": [1], "net": [0, 1]}
@@ -62,11 +61,10 @@ class _Stamp(NamedTuple):
 
 @dataclass
 class _Survey:
-    """The span of a file in seconds since 1970 and the names of its meters, or else its errors."""
+    """The span of a file in seconds since 1970, or else its errors."""
 
     start_s: float = 0.0
     end_s: float = 0.0
-    names: set[str] = field(default_factory=set)
     errors: tuple[Finding, ...] = ()
 
 
@@ -113,10 +111,6 @@ class MeterFiles:
         """Return the names of the files that cannot hold readings, such as letters and pictures."""
         names = (stamp.path.name for stamp in self._stamps)
         return [name for name in names if name != SETTINGS_FILE and not is_meter_file(name)]
-
-    def has_meter(self, name: str) -> bool:
-        """Return whether any file, of whichever period, has a meter."""
-        return any(fold_name(name) in survey.names for _, survey in self._files())
 
     def files_before(self, time_s: float) -> list[str]:
         """Return the names of the files that have readings before a time."""
@@ -192,8 +186,7 @@ class MeterFiles:
                 format_names(data.meters),
                 *(time.isoformat(" ", "minutes") for time in (start, end)),
             )
-        names = {fold_name(name) for m in data.meters.values() for name in (m.name, *m.aliases)}
-        return _Survey(start.timestamp(), end.timestamp(), names)
+        return _Survey(start.timestamp(), end.timestamp())
 
     def _read(
         self, path: Path, diagnostics: Diagnostics, horizon: Horizon | None, names: Collection[str]

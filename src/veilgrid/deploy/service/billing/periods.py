@@ -1,210 +1,284 @@
-"""Billing periods of a deployment, and their terms as they follow from a host's own files.
+"""Billing periods, the times of their slots, and their terms as they follow from the log.
 
-The terms are the public inputs of a bill: time axis, members, prices and fees. The operator, the
-parties and the sites all derive them with `build_job` from the daily inputs that they have stored.
+The terms are the public inputs of a bill: time axis, members, prices and fees.
 """
 
 import dataclasses
+import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from datetime import date, datetime, timedelta
+from collections.abc import Iterator, Sequence
+from datetime import date, datetime, time, timedelta
+from itertools import pairwise
 from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
-from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
-from veilgrid.deploy.service.billing.contracts import deployment_during, with_contracts
+from veilgrid.deploy.daily.prices import PRICES, day_terms, prices_of
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.log.records import Charter
+from veilgrid.deploy.log.view import LogState, add_days
+from veilgrid.deploy.service.billing.bill_messages import SLOT_COUNT, Account, BillJob
+from veilgrid.deploy.service.billing.contracts import (
+    MEMBERS_FILE,
+    SHARES_FILE,
+    load_contracts,
+    with_contracts,
+)
 from veilgrid.deploy.service.billing.rules import billing_rules
-from veilgrid.deploy.service.directory import Directory, RecordedDay, member_buses
-from veilgrid.deploy.settings import DeploymentFile, ProcessEntry
+from veilgrid.deploy.service.directory import Directory, member_buses
+from veilgrid.deploy.service.meters import HOLD_S
+from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.deploy.state import BILLING_RETENTION_DAYS
-from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.machine import NodeId
 from veilgrid.tables.reader import Diagnostics
 
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
+_CORRECTION_DAYS: Final = {"month": (30, 90), "week": (14, 60), "day": (7, 45)}
+"""The days after a period's end on which it can be corrected."""
 _MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
+_ESTIMATED: Final = "has estimated prices"
 
 
 class Period(NamedTuple):
-    """The days ``first <= day < end``. Its label is that of its first day."""
+    """The days ``first <= day < end``, and the settings that apply to them."""
 
     first: date
     end: date
+    deployment: DeploymentFile
 
     @property
     def label(self) -> str:
-        """The name of the period in messages and in the state folder."""
+        """The name of the period in the log and in the state folder."""
         return self.first.isoformat()
+
+    @property
+    def start_s(self) -> float:
+        """The period's start, in seconds since 1970."""
+        return datetime.combine(self.first, time(), ZoneInfo(self.deployment.zone)).timestamp()
 
     def days(self) -> list[date]:
         """Return the days of the period."""
         return [self.first + timedelta(n) for n in range((self.end - self.first).days)]
 
+    def due_s(self, index: int) -> float:
+        """Return the time at which a slot opens; infinite if there is no such slot."""
+        if index >= SLOT_COUNT:
+            return math.inf
+        deployment = self.deployment
+        wait = timedelta(seconds=max(3600 * deployment.billing_wait_hours, HOLD_S))
+        days = (0, *_CORRECTION_DAYS[deployment.billing_period])[index]
+        end = datetime.combine(self.end, time(), ZoneInfo(deployment.zone))
+        return (end + max(timedelta(days), wait + timedelta(index))).timestamp()
 
-class BilledDay(NamedTuple):
-    """A day's intervals, its buying and selling prices in currency/kWh, and its members."""
+
+class _Prices(NamedTuple):
+    """A day's intervals, its buying and selling prices in currency/MWh, and any doubt."""
 
     horizon: Horizon
-    prices: Floats
-    accounts: list[Account]
+    values: Floats
+    problem: str = ""
 
 
 def period_of(deployment: DeploymentFile, day: date) -> Period:
-    """Return the billing period that contains a day: its month, its week from Monday, or itself."""
+    """Return a day's calendar period: its month, its week from Monday, or the day itself."""
     if deployment.billing_period == "month":
         first = day.replace(day=1)
-        return Period(first, (first + timedelta(31)).replace(day=1))
+        return Period(first, (first + timedelta(31)).replace(day=1), deployment)
     if deployment.billing_period == "week":
         monday = day - timedelta(day.weekday())
-        return Period(monday, monday + timedelta(7))
-    return Period(day, day + timedelta(1))
+        return Period(monday, monday + timedelta(7), deployment)
+    return Period(day, day + timedelta(1), deployment)
 
 
-def period_of_terms(deployment: DeploymentFile, terms: BillingTerms) -> Period:
-    """Return the period in which some terms begin.
+def recent_periods(log: LogState, today: date) -> Iterator[Period]:
+    """Yield the periods that can still be billed, oldest first, and the present one.
 
-    Raises
-    ------
-    SetupError
-        Their start or time zone is invalid.
+    A change of the billing rules or of the contracts ends a period.
     """
+    rules = {item.start_day: _rules_of(item.charter) for item in log.charters}
+    changes = [new for old, new in pairwise(rules) if rules[old] != rules[new]]
+    starts = [date.min, *map(date.fromisoformat, changes)]
+    day = today - timedelta(BILLING_RETENTION_DAYS)
+    while day <= today:
+        first = max(start for start in starts if start <= day)
+        whole = period_of(log.charter_on(str(day)).deployment, day)
+        first, day = max(whole.first, first), min([whole.end, *(s for s in starts if s > day)])
+        deployment = log.charter_on(str(day - timedelta(1))).deployment
+        if deployment.community_price:
+            yield Period(first, day, deployment)
+
+
+def _rules_of(charter: Charter) -> object:
+    deployment, tables = charter.deployment, map(charter.files.get, (MEMBERS_FILE, SHARES_FILE))
     try:
-        return period_of(deployment, terms.horizon.local_time(0).date())
-    except (ValueError, KeyError, OverflowError, OSError) as error:
-        raise SetupError(f"the time axis of the billing terms is invalid: {error}") from None
+        rules: object = deployment.community_price and billing_rules(deployment)
+    except InputError as error:  # Only the periods under this charter fail.
+        rules = str(error)
+    return rules, deployment.billing_period, *tables
 
 
-def ended_periods(directory: Directory, now_s: float) -> list[Period]:
-    """Return the periods that have ended since the first stored day, oldest first."""
-    if not directory.days:
-        return []
-    deployment, first = directory.settings.deployment, min(directory.days)
-    today = datetime.fromtimestamp(now_s, directory.days[first].inputs.horizon.zone).date()
-    days = Period(first, min(today, max(directory.days) + timedelta(BILLING_RETENTION_DAYS))).days()
-    periods = {period_of(deployment, day) for day in days}
-    return sorted(period for period in periods if period.end <= today)
+def first_billed_day(log: LogState, directory: Directory, today: date) -> date:
+    """Return the first day with a plan, or a later one if earlier days may have been deleted."""
+    first = min(directory.days, default=date.max)
+    founded = date.fromisoformat(log.founded_day)
+    if first < founded and (today - first).days >= BILLING_RETENTION_DAYS - 1:
+        return period_of(log.charters[0].charter.deployment, first).end
+    return min(first, founded + timedelta(1))
 
 
 def make_bill_job(
-    directory: Directory, period: Period, diagnostics: Diagnostics | None = None
+    log: LogState, directory: Directory, period: Period, previous: BillJob | None = None
 ) -> BillJob:
-    """Return the terms of a period, with the prices and members that were published each day.
+    """Return the terms of a period's next slot; ``previous`` are those of the slot before.
 
-    A day that the operator has missed gets those of an earlier day. ``diagnostics`` receives a
-    warning for it, and the warnings about the table of shares.
+    Days before the founding of the log come from the stored daily inputs. A correction keeps the
+    terms, except for prices that have become final and for replaced parties.
 
     Raises
     ------
     InputError
-        Prices are missing for more than a week, there is no member, or the shares are invalid.
+        Prices are missing for more than a week, there is no member, or a table is invalid.
     """
-    diagnostics = diagnostics or Diagnostics()
-    where = f"billing period from {period.label}"
-    recorded = [
-        directory.days.get(day) or _substitute_day(directory, day, diagnostics)
-        for day in period.days()
-        if min(directory.days, default=date.max) <= day <= max(directory.days, default=date.min)
-    ]
-    if not recorded:
+    job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
+    charter = log.charter_on(log.today)
+    keys = {NodeId(party.node): bytes.fromhex(party.verify_key) for party in charter.parties}
+    parties = list(keys)
+    if len(job.parties) == len(keys):
+        # A new party takes the place of a former one, and so its shares of the stored inputs.
+        newcomers = (party for party in keys if party not in job.parties)
+        parties = [party if party in keys else next(newcomers) for party in job.parties]
+    terms = replace(job.terms, party_keys=tuple(keys[party] for party in parties))
+    return replace(job, terms=terms, parties=tuple(parties), operator=charter.operator.node)
+
+
+def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
+    where, diagnostics = f"billing period from {period.label}", Diagnostics()
+    start = first_billed_day(log, directory, date.fromisoformat(log.today))
+    days = {day: _prices_of(log, directory, day) for day in period.days() if day >= start}
+    if not days:
         raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
-    horizon = _joined_horizon(recorded[0].inputs.horizon, recorded[-1].inputs.horizon)
-    deployment = deployment_during(directory.settings, horizon)
-    job = build_job(directory, [billed_day(deployment, day) for day in recorded])
-    return with_contracts(directory.settings, job, diagnostics)
-
-
-def billed_day(deployment: DeploymentFile, recorded: RecordedDay) -> BilledDay:
-    """Return what a day's published inputs contribute to a bill."""
-    prices = np.array([recorded.inputs.buy, recorded.inputs.sell]) / 1e3
-    accounts = billed_accounts(deployment, recorded.sites)
-    return BilledDay(recorded.inputs.horizon, prices.round(PRICE_DECIMALS), accounts)
-
-
-def billed_accounts(deployment: DeploymentFile, sites: Iterable[ProcessEntry]) -> list[Account]:
-    """Return the billed buses. The operator's own site processes also hold the vacant ones."""
-    return [
-        Account(site.node, bus)
-        for site in sites
-        for bus in member_buses(deployment, site.node, site.buses)
-    ]
-
-
-def build_job(directory: Directory, days: Sequence[BilledDay]) -> BillJob:
-    """Return the terms of consecutive days, with equal shares and no individual contracts.
-
-    A membership lasts from the first to the last day that lists its account.
-
-    Raises
-    ------
-    InputError
-        The days leave a gap, or list no member.
-    """
-    horizon = _joined_horizon(days[0].horizon, days[-1].horizon)
-    where = f"billing period from {horizon.local_time(0).date()}"
-    prices, spans = np.full((2, horizon.interval_count), np.nan), dict[Account, tuple[int, int]]()
-    for day in days:
-        start = interval_at(horizon, day.horizon)
-        end = start + day.horizon.interval_count
-        if day.horizon.interval_minutes != horizon.interval_minutes or end > len(prices[0]):
-            raise InputError(
-                [Finding(where, "has days of different time axes", _MANUAL_BILLING_ADVICE)]
-            )
-        prices[:, start:end] = day.prices
-        for account in day.accounts:
-            spans[account] = spans.get(account, (start, end))[0], end
-    if np.isnan(prices).any():
-        when = horizon.local_time(int(np.isnan(prices[0]).argmax()))
-        problem = f"has no published prices for {when:%Y-%m-%d %H:%M}"
+    first, last = days[min(days)].horizon, days[max(days)].horizon
+    horizon = dataclasses.replace(
+        first, interval_count=interval_at(first, last) + last.interval_count
+    )
+    prices = np.concatenate([day.values for day in days.values()], axis=1)
+    if prices.shape[1] != horizon.interval_count or first.local_time(0).time() != time():
+        problem = "has days of different time axes, or days that do not begin at midnight"
         raise InputError([Finding(where, problem, _MANUAL_BILLING_ADVICE)])
+    charter = log.charter_on(str(max(days)))
+    contracts = load_contracts(charter, horizon, Diagnostics())
+    spans, latest = list[tuple[Account, int, int]](), dict[str, int]()
+    for day, (axis, _, problem) in days.items():
+        if problem:
+            diagnostics.add_warning(str(day), problem)
+        end = (begin := interval_at(horizon, axis)) + axis.interval_count
+        for account in _accounts_on(log, directory, day, contracts.absent if contracts else ()):
+            row = latest.get(account.bus)
+            if row is not None and spans[row][0] == account:
+                spans[row] = account, spans[row][1], end
+            else:
+                latest[account.bus] = len(spans)
+                spans.append((account, begin, end))
     if not spans:
         raise InputError([Finding(where, "has no members", "see hosted_members")])
-    owner_counts = Counter(account.bus for account in spans)
-    accounts = {
-        account.bus
-        if owner_counts[account.bus] == 1
-        else f"{account.bus} ({account.node})": account
-        for account in spans
-    }
+    accounts = _by_name([account for account, _, _ in spans])
+    buy, sell = _per_kwh(prices)
     terms = BillingTerms(
         horizon=horizon,
-        members=tuple(Member(name, 1.0, *spans[account]) for name, account in accounts.items()),
-        buy=tuple(prices[0].tolist()),
-        sell=tuple(prices[1].tolist()),
-        party_keys=tuple(map(directory.verify_key, directory.parties)),
-        **billing_rules(directory.settings.deployment),
+        members=tuple(Member(name, 1.0, *s[1:]) for name, s in zip(accounts, spans, strict=True)),
+        buy=buy,
+        sell=sell,
+        **billing_rules(charter.deployment),
     )
-    return BillJob(issued_s=0.0, terms=terms, accounts=accounts)
+    is_partial = charter.deployment.partial_meter_files
+    job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
+    job = with_contracts(charter, job, diagnostics)
+    late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
+    return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
 
 
-def _joined_horizon(first: Horizon, last: Horizon) -> Horizon:
-    return Horizon(
-        start=first.start,
-        interval_minutes=first.interval_minutes,
-        interval_count=interval_at(first, last) + last.interval_count,
-        time_zone=first.time_zone,
-    )
+def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:
+    """Name each account after its bus, and after its process too if the bus has changed hands."""
+    owner_counts, named = Counter(account.bus for account in accounts), dict[str, Account]()
+    for row, account in enumerate(accounts):
+        name = account.bus + f" ({account.node})" * (owner_counts[account.bus] > 1)
+        named[f"{name} {accounts[:row].count(account) + 1}" if name in named else name] = account
+    return named
 
 
-def _substitute_day(directory: Directory, day: date, diagnostics: Diagnostics) -> RecordedDay:
-    """Return the last published day before a missed one, moved to its date."""
-    earlier = max(published for published in directory.days if published < day)
+def _accounts_on(
+    log: LogState, directory: Directory, day: date, absent: Sequence[str]
+) -> list[Account]:
+    """Return a day's billed buses. The operator's own site processes also hold the vacant ones."""
+    deployment = log.deployment_on(str(day))
+    sites = [entry for entry in deployment.process if entry.role == "site"]
+    if str(day) <= log.founded_day and (earlier := [d for d in directory.days if d <= day]):
+        sites = list(directory.days[max(earlier)].sites)
+    hosted = tuple(bus for bus in deployment.hosted_members if bus not in absent)
+    deployment = replace(deployment, hosted_members=hosted)
+    return [
+        Account(s.node, bus) for s in sites for bus in member_buses(deployment, s.node, s.buses)
+    ]
+
+
+def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
+    """Return a day's prices from the log; before that, those of its plan or of an earlier one."""
+    if str(day) >= log.founded_day:
+        prices = _logged_prices(log, day)
+        if (
+            not prices.problem
+            or day not in directory.days
+            or str(day) > add_days(log.founded_day, 1)
+        ):
+            return prices
+    earlier = max((known for known in directory.days if known <= day), default=date.min)
     if (day - earlier).days > MISSED_DAYS_MAX:
         problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
         raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
-    diagnostics.add_warning(
-        str(day), f"has no published prices, so the prices and members of {earlier} apply"
+    inputs = directory.days[earlier].inputs
+    values = np.array([inputs.buy, inputs.sell])
+    if earlier == day:
+        return _Prices(inputs.horizon, values, _ESTIMATED * any(inputs.estimated.values()))
+    horizon = horizon_on(inputs.horizon, str(day), log.charter_on(str(day)).deployment.zone)
+    problem = f"has no published prices, so the prices and members of {earlier} apply"
+    return _Prices(horizon, values[:, source_intervals(inputs.horizon, horizon)], problem)
+
+
+def _logged_prices(log: LogState, day: date) -> _Prices:
+    series = [prices_of(log, PlanningRun(0.0, str(day)), quantity) for quantity in PRICES]
+    problem = _ESTIMATED * any(own.estimated for own in series)
+    return _Prices(day_terms(log, str(day)).horizon, np.array([s.values for s in series]), problem)
+
+
+def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
+    """Replace the estimated prices of some terms by those that the log has decided since."""
+    buy, sell, final = list(job.terms.buy), list(job.terms.sell), []
+    for day in job.estimated_days:
+        start = interval_at(job.terms.horizon, day_terms(log, day).horizon)
+        series = [prices_of(log, PlanningRun(0.0, day), quantity) for quantity in PRICES]
+        known = _per_kwh(np.array([own.values for own in series]))
+        for prices, values, own in zip((buy, sell), known, series, strict=True):
+            for interval in set(range(len(values))).difference(own.estimated):
+                prices[start + interval] = values[interval]
+        final += [] if any(own.estimated for own in series) else [day]
+    return replace(
+        job,
+        terms=replace(job.terms, buy=tuple(buy), sell=tuple(sell)),
+        estimated_days=tuple(day for day in job.estimated_days if day not in final),
+        warnings=tuple(warning for warning in job.warnings if warning.where not in final),
     )
-    inputs, sites, _ = directory.days[earlier]
-    horizon = horizon_on(inputs.horizon, str(day), directory.settings.deployment.zone)
-    intervals = source_intervals(inputs.horizon, horizon)
-    buy, sell = (tuple(np.take(prices, intervals).tolist()) for prices in (inputs.buy, inputs.sell))
-    return RecordedDay(replace(inputs, horizon=horizon, buy=buy, sell=sell), sites)
+
+
+def _per_kwh(prices: Floats) -> list[tuple[float, ...]]:
+    return [tuple(row) for row in (prices / 1e3).round(PRICE_DECIMALS).tolist()]
 
 
 def interval_at(horizon: Horizon, other: Horizon) -> int:
@@ -213,8 +287,10 @@ def interval_at(horizon: Horizon, other: Horizon) -> int:
     return round(seconds) // (60 * horizon.interval_minutes)
 
 
-def day_horizon(horizon: Horizon, day: date) -> Horizon:
-    """Return the intervals of one day of a period."""
+def day_horizons(horizon: Horizon) -> dict[date, Horizon]:
+    """Return the intervals of each day of a period."""
+    first, end = (horizon.local_time(t).date() for t in (0, horizon.interval_count))
     count = 1440 // horizon.interval_minutes
     standard_day = dataclasses.replace(horizon, interval_count=count, time_zone="")
-    return horizon_on(standard_day, day.isoformat(), horizon.time_zone)
+    days = (first + timedelta(n) for n in range((end - first).days))
+    return {day: horizon_on(standard_day, str(day), horizon.time_zone) for day in days}

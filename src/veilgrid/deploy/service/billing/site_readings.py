@@ -1,9 +1,6 @@
-"""A site process's own readings of a billing period: its daily files and its recorded history.
+"""A site process's own readings of a billing period: its daily files and its recorded history."""
 
-The *version* of a process's readings is the time of their last change.
-"""
-
-from datetime import date, datetime, time
+from datetime import date
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -12,17 +9,10 @@ from numpy.typing import NDArray
 
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.service.billing.bill_messages import BillJob
-from veilgrid.deploy.service.billing.periods import (
-    Period,
-    day_horizon,
-    interval_at,
-    period_of_terms,
-)
+from veilgrid.deploy.service.billing.periods import day_horizons, interval_at
 from veilgrid.deploy.service.billing.supplied import fill_directions
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.meters import GRID_TABLE, HOLD_S, INTERPOLATED_TABLE, MeterHistory
+from veilgrid.deploy.service.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import METER_HISTORY
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -45,45 +35,17 @@ class OwnReadings(NamedTuple):
     is_estimate: NDArray[np.bool_]
 
 
-def readings_version(directory: Directory, period: Period, now_s: float) -> float:
-    """Return when a site process's readings of a period last changed; 0 if it has none."""
-    settings, days = directory.settings, period.days()
-    modified_times = [
-        path.stat().st_mtime for day in days for path in _reading_files(settings, day)
-    ]
-    is_recorded = _is_history_final(directory, period, now_s) and any(
-        settings.state.exists(METER_HISTORY, str(day)) for day in days
-    )
-    return max(modified_times, default=float(is_recorded))
-
-
-def has_complete_readings(directory: Directory, period: Period, now_s: float) -> bool:
-    """Return whether the readings of a period's last day are available.
-
-    If the member has supplied a file for an earlier day, recorded live readings do not suffice.
-    """
-    settings, (*earlier, last) = directory.settings, period.days()
-    if _reading_files(settings, last):
-        return True
-    return (
-        not any(_reading_files(settings, day) for day in earlier)
-        and _is_history_final(directory, period, now_s)
-        and settings.state.exists(METER_HISTORY, str(last))
-    )
-
-
 def load_local_readings(
-    directory: Directory, job: BillJob, diagnostics: Diagnostics
+    settings: Settings, job: BillJob, diagnostics: Diagnostics
 ) -> dict[str, MeterSeries]:
     """Return the readings that this process submits, by connection, with estimates in their gaps.
 
-    A connection without any readings is left out, and so are those that the operator supplies.
+    A connection without any readings is left out.
     """
     terms, series = job.terms, dict[str, MeterSeries]()
-    own = read_own_meters(directory.settings, job, diagnostics)
+    own = read_own_meters(settings, job, diagnostics)
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
-        is_supplied = terms.members[connection.member].name in job.supplied
-        if connection.name in own and not is_supplied:
+        if connection.name in own:
             filled = fill_directions(terms, *own[connection.name], is_billed)
             series |= {} if filled is None else {connection.name: filled}
     return series
@@ -114,11 +76,8 @@ def read_own_meters(
         readings[connection.name] = OwnReadings(
             np.maximum([net_kwh, -net_kwh], 0.0), interpolated > _INTERPOLATED_MAX
         )
-    for day in period_of_terms(settings.deployment, terms).days():
-        horizon = day_horizon(terms.horizon, day)
+    for day, horizon in day_horizons(terms.horizon).items():
         start = interval_at(terms.horizon, horizon)
-        if not 0 <= start <= count - horizon.interval_count:
-            continue
         try:
             meters = _read_day(_reading_files(settings, day), names, horizon, terms.power_max_kw)
         except InputError as error:
@@ -130,13 +89,6 @@ def read_own_meters(
             readings[name].kwh[:, start + known] = meter.import_kwh[known], meter.export_kwh[known]
             readings[name].is_estimate[start + known] = meter.quality[known] == Quality.ESTIMATED
     return readings
-
-
-def _is_history_final(directory: Directory, period: Period, now_s: float) -> bool:
-    """Return whether the live readings that cover a period's last minutes have had time to come."""
-    zone = directory.days[max(directory.days)].inputs.horizon.zone
-    end = datetime.combine(period.end, time(), zone)
-    return now_s >= end.timestamp() + HOLD_S
 
 
 def _reading_files(settings: Settings, day: date) -> list[Path]:

@@ -1,37 +1,33 @@
 """Billing with the readings that the operator *supplies* from the grid operator's files.
 
 Whoever chooses the input of one account can probe the other members' readings through their totals
-(see `bill_limit`), and nobody can check that a file is the grid operator's. Three rules follow.
+in each slot, and nobody can check that a file is the grid operator's. Three rules follow.
 
 1. A member's readings of a period are either all supplied or all its own. If its own readings
    filled the gaps of a file, its totals would reveal them.
 2. The operator supplies the readings of a member that has its own process only if it supplies those
-   of all such members, so that the run has no secret input. A site process that is asked for its
-   readings enforces that, unless its own ``deployment.toml`` sets ``partial_meter_files``.
+   of all such members, so that the run has no secret input. The parties enforce that, unless the
+   charter sets ``partial_meter_files``.
 3. Each statement comes with the supplied readings from which it was computed.
 """
 
 import csv
-import hashlib
 import io
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Final
 
-import msgspec
 import numpy as np
-from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from veilgrid.billing.machines import Roster
 from veilgrid.billing.readings import fill_gaps
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO, MeterSeries
-from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.service.billing.bill_messages import BillJob, SuppliedMeter
 from veilgrid.deploy.service.billing.meter_files import FileReadings, MeterFiles, UnusedReadings
+from veilgrid.deploy.service.billing.slots import exposed_members
 from veilgrid.deploy.service.directory import is_run_by_operator
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
@@ -49,13 +45,16 @@ class Supply:
     ----------
     members, meters
         The members whose readings are supplied, and these readings by connection.
-    incomplete
-        The members that occur in the files, but whose readings do not reach the period's end yet.
+    spare
+        The hosted members for which the files count only if their site process has no readings.
+    is_changed
+        Whether the readings differ from those of the bill in force.
     """
 
     members: tuple[str, ...] = ()
     meters: dict[str, SuppliedMeter] = field(default_factory=dict)
-    incomplete: tuple[str, ...] = ()
+    spare: tuple[str, ...] = ()
+    is_changed: bool = False
     warnings: tuple[Finding, ...] = ()
 
     @property
@@ -63,20 +62,8 @@ class Supply:
         """The warnings that name readings which are not billed."""
         return [warning for warning in self.warnings if isinstance(warning, UnusedReadings)]
 
-    @cached_property
-    def version(self) -> float:
-        """A positive number that changes with the readings."""
-        digest = hashlib.sha256(msgspec.msgpack.encode(self.meters)).digest()
-        return 1.0 + int.from_bytes(digest[:6])
 
-
-def plan_supply(
-    deployment: DeploymentFile,
-    job: BillJob,
-    files: MeterFiles,
-    billed: Mapping[str, SuppliedMeter],
-    nodes_with_readings: frozenset[str],
-) -> Supply:
+def plan_supply(job: BillJob, files: MeterFiles, billed: Mapping[str, SuppliedMeter]) -> Supply:
     """Decide whose readings of a period come from the files.
 
     ``billed`` are the supplied readings of the bill in force. They stay until a file replaces them,
@@ -92,15 +79,12 @@ def plan_supply(
     read = files.read(terms.horizon, [*map(job.meter_name, connections)], diagnostics)
     meters: dict[str, dict[str, SuppliedMeter]] = {}
     unbilled: dict[str, NDArray[np.bool_]] = {}
-    coverage, incomplete = dict[str, float](), dict[str, None]()
+    coverage: dict[str, float] = {}
     for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
         member, name = terms.members[connection.member].name, job.meter_name(connection)
         meter = _merge(billed.get(connection.name), read.get(name), is_billed)
         is_known = ~_gaps(meter)[is_billed]
         coverage[member] = min(coverage.get(member, 1.0), float(is_known.mean()))
-        has_last_day = is_known[-(720 // terms.horizon.interval_minutes) :].any()
-        if files.has_meter(name) and not (has_last_day and is_known.mean() >= _COVERAGE_MIN):
-            incomplete[member] = None
         if is_known.any():
             meters.setdefault(member, {})[connection.name] = meter
             _check_power(terms, name, meter, diagnostics)
@@ -111,54 +95,25 @@ def plan_supply(
     if outside := [name for name, is_unbilled in unbilled.items() if is_unbilled.any()]:
         problem = f"the readings of {format_names(outside)} outside the membership are not billed"
         diagnostics.add_warning(METER_FILES_FOLDER, problem)
-    chosen = [
-        member
-        for member, own in meters.items()
-        if coverage[member] >= _COVERAGE_MIN
-        or own.keys() & billed.keys()
-        or (
-            is_run_by_operator(node := job.accounts[member].node)
-            and node not in nodes_with_readings
-        )
-    ]
+    short = [member for member in meters if coverage[member] < _COVERAGE_MIN]
+    spare = tuple(member for member in short if is_run_by_operator(job.accounts[member].node))
+    chosen = [member for member in meters if member in spare or member not in short]
     _warn_of_unused(
         [member for member in meters if member not in chosen],
         f"they cover less than {100 * _COVERAGE_MIN:g} % of the period",
-        "a correction follows when the rest arrives",
+        "the next correction uses them if the rest has arrived",
         diagnostics,
     )
-    if exposed := _exposed_members(deployment, replace(job, supplied=tuple(chosen))):
+    if exposed := exposed_members(job, chosen):
         _warn_of_unused(
             [member for member in chosen if not is_run_by_operator(job.accounts[member].node)],
             f"the files lack {format_names(exposed)}, whose readings could be probed through them",
-            "add the missing readings, or have all members set partial_meter_files = true",
+            "add the missing readings, or set partial_meter_files = true in the charter",
             diagnostics,
         )
         chosen = [member for member in chosen if is_run_by_operator(job.accounts[member].node)]
     used = {name: meter for member in chosen for name, meter in meters[member].items()}
-    return Supply(tuple(chosen), used, tuple(incomplete), tuple(diagnostics.warnings))
-
-
-def supply_rejection_reason(deployment: DeploymentFile, job: BillJob, node: str) -> str:
-    """Return why a site process must not submit its readings beside the supplied ones, if so."""
-    if not set(job.supplied) <= job.accounts.keys():
-        return "it supplies readings of an account that does not exist"
-    if any(job.accounts[member].node == node for member in _exposed_members(deployment, job)):
-        return (
-            "it replaces the readings of other members that have their own process, which would "
-            "let it probe yours; that needs partial_meter_files in deployment.toml"
-        )
-    return ""
-
-
-def with_supplied_keys(roster: Roster, job: BillJob) -> Roster:
-    """Return the roster in which only the operator may submit the supplied members' readings."""
-    reporting = job.reporting_nodes()
-    return replace(
-        roster,
-        member_nodes=tuple(node for node in roster.member_nodes if node in reporting),
-        member_keys=roster.member_keys | dict.fromkeys(job.supplied, roster.operator_key),
-    )
+    return Supply(tuple(chosen), used, spare, used != billed, tuple(diagnostics.warnings))
 
 
 def energies_kwh(meter: SuppliedMeter) -> Floats:
@@ -222,14 +177,6 @@ def _estimates(meter: SuppliedMeter) -> NDArray[np.bool_]:
 
 def _gaps(meter: SuppliedMeter) -> NDArray[np.bool_]:
     return np.asarray(np.isnan(energies_kwh(meter)).any(axis=0))
-
-
-def _exposed_members(deployment: DeploymentFile, job: BillJob) -> list[str]:
-    """Return the members whose secret readings would meet those supplied for their peers."""
-    own_process = [name for name, a in job.accounts.items() if not is_run_by_operator(a.node)]
-    if deployment.partial_meter_files or set(job.supplied).isdisjoint(own_process):
-        return []
-    return [member for member in own_process if member not in job.supplied]
 
 
 def _merge(

@@ -7,12 +7,10 @@ from veilgrid.deploy.service.billing.bill_messages import BillJob, SuppliedMeter
 from veilgrid.deploy.service.billing.meter_files import MeterFiles
 from veilgrid.deploy.service.billing.periods import Period
 from veilgrid.deploy.service.billing.supplied import Supply, plan_supply
-from veilgrid.deploy.service.directory import Directory, is_run_by_operator
-from veilgrid.deploy.service.messages import SiteStatus
 from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import SUPPLIED_READINGS
 from veilgrid.errors import InputError
-from veilgrid.machine import NodeId
 from veilgrid.tables.reader import format_names
 
 _log = logging.getLogger("veilgrid.node")
@@ -21,10 +19,10 @@ _log = logging.getLogger("veilgrid.node")
 class SupplyMonitor:
     """Plans the supply of each period again whenever the files change."""
 
-    def __init__(self, directory: Directory, status: ServiceStatus) -> None:
-        self._directory, self._settings, self._status = directory, directory.settings, status
-        self._files: MeterFiles | None = None
-        self._planned: dict[str, tuple[object, Supply | InputError]] = {}
+    def __init__(self, settings: Settings, status: ServiceStatus) -> None:
+        self._state, self._status = settings.state, status
+        self._files = MeterFiles(settings, settings.deployment.zone)
+        self._planned: dict[str, tuple[int, Supply | InputError]] = {}
         self._logged_version = 0
 
     def refresh(self, periods: Sequence[Period]) -> bool:
@@ -32,10 +30,7 @@ class SupplyMonitor:
 
         ``periods`` are those that can be billed or corrected.
         """
-        if not self._directory.days:
-            return True
-        first_day = self._directory.days[min(self._directory.days)].inputs.horizon
-        files = self._files = self._files or MeterFiles(self._settings, first_day.time_zone)
+        files = self._files
         files.refresh()
         if files.is_changing:
             return False
@@ -47,47 +42,41 @@ class SupplyMonitor:
             unused[f"these are not read as meter files: {format_names(skipped)}"] = None
         self._status.set_failure("meter_files", "; ".join(map(str, files.errors())))
         self._status.set_warning("meter_files", "; ".join(unused))
-        if self._logged_version != files.version:
-            self._logged_version, start = files.version, first_day.local_time(0)
-            if names := files.files_before(start.timestamp()):
-                _log.warning(
-                    "the readings before %s in %s are too old to be billed or corrected here; "
-                    "`veilgrid bill` can do that",
-                    start.date(),
-                    format_names(names),
-                )
+        old = files.files_before(periods[0].start_s) if periods else []
+        if old and self._logged_version != files.version:
+            self._logged_version = files.version
+            _log.warning(
+                "the readings before %s in %s are too old to be billed or corrected here; "
+                "`veilgrid bill` can do that",
+                periods[0].first,
+                format_names(old),
+            )
         return True
 
-    def of(self, label: str, job: BillJob, sites: Mapping[NodeId, SiteStatus]) -> Supply:
-        """Return the readings of a period that come from the files.
+    def of(self, label: str, job: BillJob) -> Supply | None:
+        """Return the readings of a period that come from the files; None while these change.
 
         Raises
         ------
         InputError
-            A file is invalid. It may hold readings of this period, so no run must start.
+            A file is invalid. It may hold readings of this period, so none is supplied.
         """
-        if (files := self._files) is None:
-            return Supply()
+        if (files := self._files).is_changing:
+            return None
         if errors := files.errors():
             raise InputError(errors)
-        hosts = frozenset(
-            node
-            for node, site in sites.items()
-            if is_run_by_operator(node) and site.readings.get(label)
-        )
-        key = files.version, hosts, job
-        if label not in self._planned or self._planned[label][0] != key:
-            billed = self._settings.state.load(SUPPLIED_READINGS, dict[str, SuppliedMeter], label)
+        if label not in self._planned or self._planned[label][0] != files.version:
+            billed = self._state.load(SUPPLIED_READINGS, dict[str, SuppliedMeter], label)
             try:
-                supply = plan_supply(self._settings.deployment, job, files, billed or {}, hosts)
-                self._planned[label] = key, supply
+                self._planned[label] = files.version, plan_supply(job, files, billed or {})
             except InputError as error:
-                self._planned[label] = key, error
+                self._planned[label] = files.version, error
         if isinstance(result := self._planned[label][1], InputError):
             raise InputError(result.findings)
         return result
 
-    def mark_billed(self, label: str, supply: Supply) -> None:
-        """Store the supplied readings of a period's latest run, even if it changed no statement."""
-        if supply.meters:
-            self._settings.state.save(SUPPLIED_READINGS, supply.meters, label)
+    def mark_billed(self, label: str, meters: Mapping[str, SuppliedMeter]) -> None:
+        """Store the supplied readings of a period's latest bill."""
+        if meters:
+            self._state.save(SUPPLIED_READINGS, meters, label)
+        self._planned.pop(label, None)

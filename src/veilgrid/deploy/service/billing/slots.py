@@ -1,0 +1,327 @@
+"""The slots of each billing period, as every process reads them from the log.
+
+1. When a slot is due, the parties vote for its terms.
+2. Sites and the operator send their inputs to the parties, and submit the header to the log with
+   the receipts of ``n - t`` parties. An honest party therefore holds each ordered input.
+3. The parties close the slot. A process's last ordered input stays in force for later slots, so
+   nobody can leave a member out of a correction.
+4. If an input or a price has changed, the parties compute, and vote for the digest of one result.
+"""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import date
+from functools import cached_property
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.billing.protocol import GROUP_SIZE_MIN
+from veilgrid.deploy.log.records import Topic
+from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.service.billing.bill_messages import (
+    SLOT_COUNT,
+    BillingMessage,
+    BillJob,
+    BillSlot,
+    CertifiedInput,
+    InputHeader,
+    digest_of,
+)
+from veilgrid.deploy.service.billing.periods import Period, first_billed_day, recent_periods
+from veilgrid.deploy.service.directory import is_run_by_operator
+from veilgrid.deploy.service.process import Context, Service
+from veilgrid.machine import Effect, NodeId
+from veilgrid.signature import verify
+from veilgrid.tables.reader import format_names
+
+RECEIPT_DOMAIN: Final = "billing/1/receipt"
+NO_RESULT: Final = b""
+"""The parties' vote if too few inputs are valid."""
+SAME_TERMS: Final = b""
+"""The parties' vote if a slot has the terms of the one before."""
+_WINDOW_PATIENCES: Final = 60
+"""A slot that may close takes inputs for this many times ``patience_s``."""
+
+
+def terms_topic(slot: BillSlot) -> Topic:
+    """Return the topic that decides a slot's `BillJob`."""
+    return Topic("terms", slot.label, str(slot.index))
+
+
+def bill_topic(slot: BillSlot) -> Topic:
+    """Return the topic that orders a slot's inputs and decides the digest of its result."""
+    return Topic("bill", slot.label, str(slot.index))
+
+
+def session_of(slot: BillSlot) -> bytes:
+    """Return the session of a period's submissions, which count in its later slots too."""
+    return f"bill {slot.label}".encode()
+
+
+def is_group_large_enough(job: BillJob, members: Collection[str]) -> bool:
+    """Return whether enough members have readings. Hosted ones cannot hide the others."""
+    own = [name for name, account in job.accounts.items() if not is_run_by_operator(account.node)]
+    return all(
+        sum(name in members for name in group) >= min(GROUP_SIZE_MIN, len(group))
+        for group in (own, job.accounts)
+    )
+
+
+def exposed_members(job: BillJob, supplied: Collection[str]) -> list[str]:
+    """Return the members whose secret readings would meet those supplied for their peers."""
+    own = [name for name, account in job.accounts.items() if not is_run_by_operator(account.node)]
+    if job.allows_partial_files or set(supplied).isdisjoint(own):
+        return []
+    return [member for member in own if member not in supplied]
+
+
+@dataclass(frozen=True, kw_only=True)
+class SlotState:
+    """A slot whose terms have been decided.
+
+    Attributes
+    ----------
+    headers
+        The input in force of each process, from this slot or an earlier one.
+    submitters
+        The processes whose submission to this slot is in the log, valid or not.
+    result
+        The digest of the result, or `NO_RESULT`; None while it is undecided.
+    tried, billed
+        The period's last earlier slot that was computed, and the last that has a result.
+    may_predate_log
+        Whether an earlier release may have billed the period.
+    """
+
+    slot: BillSlot
+    job: BillJob
+    headers: dict[str, InputHeader]
+    submitters: frozenset[str]
+    is_closed: bool
+    result: bytes | None
+    tried: "SlotState | None"
+    billed: "SlotState | None"
+    may_predate_log: bool
+
+    @cached_property
+    def sources(self) -> dict[str, InputHeader]:
+        """The input from which each member is billed. The others are estimated."""
+        supply, sources = self.headers.get(self.job.operator), {}
+        supplied = set(supply.claims.members if supply else ())
+        is_partial = bool(exposed_members(self.job, supplied))
+        for name, account in self.job.accounts.items():
+            is_hosted, own = is_run_by_operator(account.node), self.headers.get(account.node)
+            if own and name in own.claims.members:
+                sources[name] = own
+            if supply and name in supplied and (is_hosted or not is_partial):
+                is_spare = is_hosted and name in supply.claims.spare and name in sources
+                sources[name] = sources[name] if is_spare else supply
+        return sources
+
+    @property
+    def supplied(self) -> tuple[str, ...]:
+        """The members that are billed from the operator's input."""
+        return tuple(name for name, h in self.sources.items() if h.node == self.job.operator)
+
+    @property
+    def revision(self) -> int:
+        """The number of the period's earlier bills."""
+        if self.billed:
+            return self.billed.revision + 1
+        counts = (header.claims.earlier_count for header in self.headers.values())
+        return max(counts, default=0) if self.may_predate_log else 0
+
+    @cached_property
+    def lost(self) -> list[str]:
+        """The members that were billed from readings, but have none in force."""
+        if not self.revision:
+            return []
+        absent = [name for name in self.job.accounts if name not in self.sources]
+        if self.billed:
+            return [name for name in absent if name in self.billed.sources]
+        return [name for name in absent if not self._was_estimated(name)]
+
+    def _was_estimated(self, member: str) -> bool:
+        node = self.job.accounts[member].node
+        witnesses = map(
+            self.headers.get, (node, self.job.operator) if is_run_by_operator(node) else (node,)
+        )
+        return any(header and member in header.claims.earlier_estimates for header in witnesses)
+
+    @cached_property
+    def is_changed(self) -> bool:
+        """Whether a computation can have another result than the last one."""
+        if self.tried is None:
+            return not self.revision or any(h.claims.is_changed for h in self.sources.values())
+        old, new = (replace(state.job.terms, party_keys=()) for state in (self.tried, self))
+        return old != new or self.sources != self.tried.sources
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether a first bill has the operator's input and readings of all members."""
+        if self.revision or self.job.operator not in self.submitters or self.absent_nodes():
+            return False
+        spare = self.headers[self.job.operator].claims.spare if self.supplied else ()
+        return all(
+            self.job.accounts[m].node in self.submitters for m in self.supplied if m in spare
+        )
+
+    @property
+    def may_close(self) -> bool:
+        """False while a first bill has too few inputs. It then waits for more."""
+        return bool(self.revision or self.slot.index) or is_group_large_enough(
+            self.job, self.sources
+        )
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the slot has a result, or needs none."""
+        is_skipped = bool(self.lost) or not self.is_changed
+        return self.result is not None or (self.is_closed and is_skipped)
+
+    @property
+    def is_billed(self) -> bool:
+        """Whether the slot has a result with statements."""
+        return bool(self.result)
+
+    @property
+    def problem(self) -> str:
+        """Why a finished slot has no result although one is needed; otherwise empty."""
+        if self.result == NO_RESULT:
+            return f"there is no result, as fewer than {GROUP_SIZE_MIN} members have valid readings"
+        if self.result is None and self.lost and self.is_changed:
+            return f"the correction lacks the billed readings of {format_names(self.lost)}"
+        return ""
+
+    def absent_nodes(self) -> list[str]:
+        """Return the site processes of the members without readings."""
+        return sorted({a.node for name, a in self.job.accounts.items() if name not in self.sources})
+
+
+def read_slots(log: LogState, period: Period) -> list[SlotState]:
+    """Return the slots of a period that have been opened."""
+    states: list[SlotState] = []
+    for slot in (BillSlot(period.label, index) for index in range(SLOT_COUNT)):
+        if (encoded := log.decided(terms_topic(slot))) is None:
+            break
+        last, topic = states[-1] if states else None, log.topic(bill_topic(slot))
+        job = (
+            last.job
+            if last and encoded == SAME_TERMS
+            else msgspec.msgpack.decode(encoded, type=BillJob)
+        )
+        headers = dict(last.headers) if last and len(last.job.parties) == len(job.parties) else {}
+        for node, payload in topic.submissions.items():
+            if header := _certified_header(slot, job, node, payload):
+                headers[node] = header
+        state = SlotState(
+            slot=slot,
+            job=job,
+            headers=dict(sorted(headers.items())),
+            submitters=frozenset(topic.submissions),
+            is_closed=topic.is_closed,
+            result=log.decided(topic.topic),
+            tried=last and (last if last.result is not None else last.tried),
+            billed=last and (last if last.is_billed else last.billed),
+            may_predate_log=str(period.end) <= log.founded_day,
+        )
+        states.append(state)
+    return states
+
+
+def _certified_header(
+    slot: BillSlot, job: BillJob, node: str, payload: bytes
+) -> InputHeader | None:
+    try:
+        certified = msgspec.msgpack.decode(payload, type=CertifiedInput)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    header, digest = certified.header, digest_of(certified.header)
+    count = sum(
+        verify(key, RECEIPT_DOMAIN, digest, certified.receipts.get(party, b""))
+        for party, key in zip(job.parties, job.terms.party_keys, strict=True)
+    )
+    is_valid = (header.slot, header.node) == (slot, node) and count >= len(job.parties) - job.degree
+    return header if is_valid else None
+
+
+class BillingService(Service):
+    """The base of the three roles. It calls `_advance` only when that may have something to do."""
+
+    messages = BillingMessage
+    idle_patiences = 60
+
+    def __init__(self, context: Context) -> None:
+        self.context, self.directory, self.status = context, context.directory, context.status
+        self.me = NodeId(context.settings.node)
+        self._due_s, self._advanced_s = math.inf, -math.inf
+        self._seen: object = None
+        self._slots: dict[str, tuple[object, list[SlotState]]] = {}
+
+    @property
+    def patience_s(self) -> float:
+        """The time after which a message is sent again."""
+        return max(self.context.settings.deployment.timeout_s, 1.0)
+
+    @property
+    def window_s(self) -> float:
+        """The time for which a slot takes inputs."""
+        return _WINDOW_PATIENCES * self.patience_s
+
+    def due_s(self) -> float:
+        """Return the earliest time that `wake_at` has been given."""
+        return self._due_s
+
+    def wake_at(self, time_s: float) -> None:
+        """Have `_advance` called again at a time."""
+        self._due_s = min(self._due_s, time_s)
+
+    def on_wake(self) -> list[Effect]:
+        """Advance at a deadline, after news about bills or parties, and now and then."""
+        log, connected, now_s = (
+            self.context.log.state,
+            self.context.connected(),
+            self.context.clock(),
+        )
+        seen = (
+            [*log.topics_of("bill"), *log.topics_of("terms")],
+            (len(log.decisions), log.today),
+            [party in connected for party in self.directory.parties],
+        )
+        idle_end_s = min(self._due_s, self._advanced_s + self.idle_patiences * self.patience_s)
+        if seen == self._seen and self._advanced_s <= now_s < idle_end_s:
+            return []
+        self._seen = None
+        effects = self.advance()
+        self._seen = seen
+        return effects
+
+    def advance(self) -> list[Effect]:
+        """Do what is due now."""
+        log, now_s = self.context.log.state, self.context.clock()
+        self._due_s, self._advanced_s, periods = math.inf, now_s, []
+        today = date.fromisoformat(log.day_at(now_s))
+        first, known, self._slots = first_billed_day(log, self.directory, today), self._slots, {}
+        for period in recent_periods(log, today):
+            slots = [BillSlot(period.label, index) for index in range(SLOT_COUNT)]
+            keys = [topic(slot).key for slot in slots for topic in (terms_topic, bill_topic)]
+            facts = [(log.topics.get(key), log.decisions.get(key)) for key in keys]
+            old_facts, states = known.get(period.label, (None, []))
+            states = states if facts == old_facts else read_slots(log, period)
+            self._slots[period.label] = facts, states
+            if period.end > today:
+                self.wake_at(max(period.due_s(0), now_s + 1))
+            elif states or period.end > first:
+                periods.append((period, states))
+        return self._advance(periods, now_s)
+
+    def slot_state(self, slot: BillSlot) -> SlotState | None:
+        """Return what the log said about a slot at the last `advance`."""
+        _, states = self._slots.get(slot.label, (None, []))
+        return states[slot.index] if slot.index < len(states) else None
+
+    def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
+        raise NotImplementedError
