@@ -75,6 +75,7 @@ class StateKind:
 
 _SET_ASIDE, _IGNORE, _FAIL = OnDamage.SET_ASIDE, OnDamage.IGNORE, OnDamage.FAIL
 _RUN_DAYS, _HISTORY_DAYS = JOURNAL_RETENTION_DAYS, HISTORY_RETENTION_DAYS
+_SLOT_DAYS: Final = BILLING_RETENTION_DAYS + 10
 
 # Planning. The first three have writers of their own, and are listed only for their retention.
 JOURNALS: Final = StateKind("{}.journal", _FAIL, _RUN_DAYS, "bytes")
@@ -110,7 +111,11 @@ IMPORTED_HISTORY: Final = StateKind("imported-history.json", _SET_ASIDE)
 PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)
 SUPPLIED_READINGS: Final = StateKind("supplied/{}.msgpack", _FAIL, _HISTORY_DAYS, "msgpack")
 BILLING_STATUS: Final = StateKind("billing/status.json", _IGNORE, is_flushed=False)
-LAST_BILLING_RUN: Final = StateKind("last-billing-run", _FAIL)
+BILLS_SENT: Final = StateKind("bills/sent/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
+BILLS_COLLECTED: Final = StateKind("bills/collected.json", _SET_ASIDE)
+BILL_INPUTS: Final = StateKind("bills/inputs/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
+BILL_ATTEMPTS: Final = StateKind("bills/attempts/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
+BILL_RESULTS: Final = StateKind("bills/results/{}.msgpack", _SET_ASIDE, encoding="msgpack")
 STATEMENT_LINKS: Final = StateKind("statement-links.json", _FAIL)
 
 KINDS: Final = tuple(value for value in list(globals().values()) if isinstance(value, StateKind))

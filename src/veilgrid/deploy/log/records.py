@@ -142,7 +142,7 @@ class Leave(_Value, frozen=True, tag=True):
     """The end of the sender's membership, from the next day that has not been planned."""
 
 
-TopicKind = Literal["run", "prices", "limit", "bill", "flex", "activation"]
+TopicKind = Literal["run", "prices", "limit", "terms", "bill", "flex", "activation"]
 
 
 class Topic(_Value, frozen=True):
@@ -194,7 +194,8 @@ TOPIC_RULES: Final[dict[TopicKind, TopicRules]] = {
     "run": TopicRules(("site", "operator"), 3, 2, 100, 256_000),
     "prices": TopicRules(("operator",), 200, 2, 4, 32_000, is_permanent=True),
     "limit": TopicRules(("operator", "party"), 3, 2, 100, 16_000),
-    "bill": TopicRules(("site", "operator"), 200, 0, 8, 4_000, is_permanent=True),
+    "terms": TopicRules((), 140, 0, 3, 950_000),
+    "bill": TopicRules(("site", "operator"), 140, 0, 3, 64_000),
     "flex": TopicRules(("operator", "party"), 200, 7, 24, 4_000),
     "activation": TopicRules(("site", "operator", "party"), 200, 7, 24, 4_000, is_permanent=True),
 }

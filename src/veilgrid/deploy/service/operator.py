@@ -1,6 +1,7 @@
 """The machine of the operator, which starts no computation and only collects results."""
 
-from veilgrid.deploy.service.billing.bills import Archive
+from veilgrid.deploy.service.billing.bill_operator import OperatorBilling
+from veilgrid.deploy.service.billing.bills import BillStore
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.deploy.service.process import Context, ProcessMachine
@@ -10,7 +11,7 @@ from veilgrid.deploy.service.sums.services import SumWatchService
 
 def operator_machine(
     context: Context,
-    archive: Archive,  # noqa: ARG001
+    archive: BillStore,
     idle_s: float = 1.0,
     read_meters: ReadMeters | None = None,
 ) -> ProcessMachine:
@@ -18,5 +19,6 @@ def operator_machine(
     services = {
         **common_services(context),
         "sums": SumWatchService(context, read_meters or MeterFolder(context.directory)),
+        "bills": OperatorBilling(context, archive),
     }
     return ProcessMachine(context, services, idle_s)

@@ -1,5 +1,6 @@
 """The machine of an MPC party, which replicates the log and computes sums and bills on shares."""
 
+from veilgrid.deploy.service.billing.bill_party import PartyBilling
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.sums.services import PartySumService
@@ -10,5 +11,6 @@ def party_machine(context: Context, idle_s: float = 1.0) -> ProcessMachine:
     services = {
         **common_services(context),
         "sums": PartySumService(context),
+        "bills": PartyBilling(context),
     }
     return ProcessMachine(context, services, idle_s)

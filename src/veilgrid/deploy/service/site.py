@@ -1,6 +1,7 @@
 """The machine of a site process, which submits secret-shared inputs and receives the results."""
 
-from veilgrid.deploy.service.billing.bills import Archive
+from veilgrid.deploy.service.billing.bill_site import SiteBilling
+from veilgrid.deploy.service.billing.bills import BillStore
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.process import Context, ProcessMachine
@@ -9,7 +10,7 @@ from veilgrid.deploy.service.sums.services import SiteSumService
 
 def site_machine(
     context: Context,
-    archive: Archive,  # noqa: ARG001
+    archive: BillStore,
     controller: Controller,
     idle_s: float = 1.0,
 ) -> ProcessMachine:
@@ -17,5 +18,6 @@ def site_machine(
     services = {
         **common_services(context),
         "sums": SiteSumService(context, controller),
+        "bills": SiteBilling(context, archive, lambda: controller.history.save()),
     }
     return ProcessMachine(context, services, idle_s)
