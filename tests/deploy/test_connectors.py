@@ -41,6 +41,7 @@ from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.runner import running_services
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import HandshakeFailed, InputError, SetupError, TransportError
 from veilgrid.scenario.folders import open_scenario
 
@@ -138,7 +139,7 @@ def test_one_command_connects_a_new_member_and_shows_the_token_nowhere(member, h
     assert "controls the devices" in output
     assert "soc sensor.level, commands: power, watchdog automation." in output
     settings = settings_of(member)
-    with running_services(settings, member / "plans", lambda *_: {}):
+    with running_services(settings, member / "plans", lambda *_: {}, ServiceStatus()):
         deadline = time.monotonic() + 60
         while load_report(settings) is None and time.monotonic() < deadline:
             time.sleep(0.05)

@@ -13,7 +13,7 @@ for name in (
     "veilgrid.cli.deploy.node",
     "veilgrid.cli.run",
     "veilgrid.deploy.local.resume",
-    "veilgrid.deploy.node.main",
+    "veilgrid.deploy.node.daily",
     "veilgrid.deploy.preflight",
 ):
     importlib.import_module(name)

@@ -82,7 +82,7 @@ def node(
         advice = "leave it out, or set the time of gate closure as `closes` in deployment.toml"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-    from veilgrid.deploy.node.main import DailyRunner, DayRunner, RunOptions
+    from veilgrid.deploy.node.main import DayRunner, Planner, RunOptions
     from veilgrid.deploy.preflight import check_files
 
     for warning in check_files(settings, time.time()):
@@ -103,22 +103,16 @@ def node(
                 stack.enter_context(StatusServer(status_registry, settings.file.status))
             except SetupError as error:
                 _log.error("%s; planning continues without the status server", error)
-        if settings.deployment.service_offset or settings.file.mqtt or settings.file.http:
-            from veilgrid.deploy.service.runner import running_services
+        if settings.deployment.gate_closure_time:
+            from veilgrid.deploy.daily.schedule import Rehearsal
+            from veilgrid.deploy.node.daily import plan_daily
             from veilgrid.report.statements import render_files
 
-            plans = out or settings.deployment_path.parent / "plans"
-            stack.enter_context(
-                running_services(settings, plans, render_files, status_registry.update)
-            )
-        if settings.deployment.gate_closure_time:
-            days = DailyRunner(
-                lambda: read_settings(config),
-                options,
-                status_registry,
-                rehearse or (1 if exits_after_day else 0),
-            )
-            code, result = days.run(), days.result
+            planner = Planner(lambda: read_settings(config), options, status_registry)
+            count = rehearse or int(exits_after_day)
+            rehearsal = Rehearsal(count, wait_s) if count else None
+            code = plan_daily(planner, status_registry, render_files, rehearsal)
+            result = planner.result
         else:
             day = DayRunner(settings, options, status_registry)
             code, result = day.run(), day.result

@@ -29,6 +29,8 @@ from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 _DECLARATION_MAX: Final = 16 << 20
+_last_parameters: Final[dict[bytes, bytes]] = {}
+"""The last result by all that it depends on. The processes of a simulation share it."""
 
 
 class Group(NamedTuple):
@@ -79,12 +81,7 @@ def derive_inputs(state: LogState, run: PlanningRun, at: int | None) -> Operator
 def derive_group(state: LogState, run: PlanningRun) -> Group:
     """Return the group of a run according to the declarations so far."""
     group, deployment = _declared_group(state, run), state.deployment_on(run.day)
-    earlier = (
-        _declared_group(state, other)
-        for other in runs_of(state, run.day)
-        if other.run_id < run.run_id and state.topic(run_topic(other)).is_closed
-    )
-    if (first := next((other for other in earlier if not other.no_joint_plan), None)) is None:
+    if (first := first_group(state, run)) is None:
         return group
     sites = {node: declared for node, declared in group.sites.items() if node in first.sites}
     outsiders = [
@@ -102,6 +99,16 @@ def derive_group(state: LogState, run: PlanningRun) -> Group:
     )
 
 
+def first_group(state: LogState, run: PlanningRun) -> Group | None:
+    """Return the group of the day's first joint plan, if that came before a run."""
+    earlier = (
+        _declared_group(state, other)
+        for other in runs_of(state, run.day)
+        if other.run_id < run.run_id and state.topic(run_topic(other)).is_closed
+    )
+    return next((other for other in earlier if not other.no_joint_plan), None)
+
+
 def derive_daily_inputs(
     state: LogState, run: PlanningRun, inputs: OperatorInputs, group: Group
 ) -> DailyInputs:
@@ -109,17 +116,22 @@ def derive_daily_inputs(
     deployment = state.deployment_on(run.day)
     absent = [bus for e in deployment.process if e.node in group.excluded for bus in e.buses]
     base = state.charter_on(run.day).files.get(PUBLIC_PARAMETERS_FILE)
-    parameters = build_public_parameters(
-        day_terms(state, run.day).typical,
-        PublicParametersFile.decode(base, "the charter") if base else None,
+    arguments = (
         with_planning_prices(inputs),
         [site for declared in group.sites.values() for site in declared],
         dict.fromkeys(absent, deployment.absent_reserve_kw),
         _power_max_kw(state, run.day, deployment),
     )
+    key = msgspec.msgpack.encode((state.charter_on(run.day), arguments))
+    if (parameters := _last_parameters.get(key)) is None:
+        installed = PublicParametersFile.decode(base, "the charter") if base else None
+        typical = day_terms(state, run.day).typical
+        parameters = build_public_parameters(typical, installed, *arguments).encode()
+        _last_parameters.clear()
+        _last_parameters[key] = parameters
     return DailyInputs(
         inputs=inputs,
-        encoded_parameters=parameters.encode(),
+        encoded_parameters=parameters,
         excluded=group.excluded,
         no_joint_plan=group.no_joint_plan,
     )

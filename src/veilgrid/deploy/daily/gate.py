@@ -17,6 +17,7 @@ from veilgrid.deploy.daily.derive import (
     derive_group,
     derive_inputs,
     encode_declaration,
+    first_group,
     run_topic,
 )
 from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
@@ -30,7 +31,7 @@ from veilgrid.deploy.log.port import Log
 from veilgrid.deploy.log.records import Close, Submit, Topic
 from veilgrid.deploy.log.view import add_days
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import DAILY_INPUTS, DATA_SNAPSHOTS, PLANS, StateError
+from veilgrid.deploy.state import DAILY_INPUTS, DATA_SNAPSHOTS, PLANS, SKIPPED_INPUTS, StateError
 from veilgrid.machine import Compute, Effect
 
 _SMALL_GROUP_TIMEOUTS: Final = 10
@@ -227,15 +228,32 @@ class Gate:
         return dict.fromkeys(silent, "it has not voted to close the gate")
 
     def _finish(self, progress: _Progress, inputs: OperatorInputs) -> None:
-        state, run = self._log.state, progress.run
+        if self._me.role != "site":
+            self._store_missed_runs(progress.run)
+        daily_inputs, skip_reason = self._store(progress.run, inputs)
+        request = self._request(progress, None if skip_reason else daily_inputs)
+        progress.request = replace(request, skip_reason=skip_reason)
+
+    def _store(self, run: PlanningRun, inputs: OperatorInputs) -> tuple[DailyInputs, str]:
+        """Store the inputs of a closed run; return them, and the reason if it is skipped."""
+        state = self._log.state
         group = derive_group(state, run)
-        if group.skip_reason:
-            self._settings.state.delete(DAILY_INPUTS, run.run_id)
-            progress.request = replace(self._request(progress, None), skip_reason=group.skip_reason)
-            return
-        daily_inputs = derive_daily_inputs(state, run, inputs, group)
-        save_record(self._settings, run.run_id, daily_inputs)
-        progress.request = self._request(progress, daily_inputs)
+        if group.skip_reason:  # The earlier plan stays, but the live signal keeps the new limit.
+            daily_inputs = derive_daily_inputs(state, run, inputs, first_group(state, run) or group)
+            self._settings.state.save(SKIPPED_INPUTS, daily_inputs, run.run_id)
+        else:
+            daily_inputs = derive_daily_inputs(state, run, inputs, group)
+            save_record(self._settings, run.run_id, daily_inputs)
+        return daily_inputs, group.skip_reason
+
+    def _store_missed_runs(self, current: PlanningRun) -> None:
+        """Catch up on runs that were closed during an outage; the live signal needs them."""
+        state, store = self._log.state, self._settings.state
+        known = {current.run_id, *store.keys(DAILY_INPUTS), *store.keys(SKIPPED_INPUTS)}
+        for run in (*runs_of(state, state.today), *runs_of(state, add_days(state.today, 1))):
+            at = state.topic(inputs_topic(run)).closed_at
+            if run.run_id not in known and at is not None and state.topic(run_topic(run)).is_closed:
+                self._store(run, derive_inputs(state, run, at))
 
     def _continue_without_parties(self, progress: _Progress) -> None:
         """Plan a day alone with the last prices, until the parties close its gate after all."""

@@ -3,12 +3,11 @@
 import msgspec
 import numpy as np
 
-from veilgrid.config import load
 from veilgrid.control.bid import planning_buy_price
 from veilgrid.control.terms import SharingRules
 from veilgrid.deploy.daily.messages import OperatorInputs
+from veilgrid.deploy.daily.store import run_deployment
 from veilgrid.deploy.service.billing.rules import sharing_rules
-from veilgrid.deploy.settings import DEPLOYMENT_FILE, DeploymentFile
 
 
 def announced_rules(inputs: OperatorInputs) -> SharingRules:
@@ -19,7 +18,7 @@ def announced_rules(inputs: OperatorInputs) -> SharingRules:
     InputError
         The file or one of its amounts is invalid.
     """
-    deployment = load(inputs.membership_text, DeploymentFile, f"the operator's {DEPLOYMENT_FILE}")
+    deployment = run_deployment(inputs)
     return sharing_rules(deployment) if deployment.service_offset else SharingRules()
 
 

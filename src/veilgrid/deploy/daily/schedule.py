@@ -24,7 +24,7 @@ class Alarm:
     """The earliest of the deadlines that one step of a machine has asked about."""
 
     def __init__(self, now_s: float) -> None:
-        self.now_s, self.wake_s = now_s, now_s + _SLEEP_MAX_S
+        self.now_s, self.wake_s = now_s, math.inf
 
     def is_due(self, time_s: float) -> bool:
         """Return whether a time has come; if not, the machine is woken then."""
@@ -87,10 +87,8 @@ class PlanningSchedule:
     ----------
     exit_code
         The worst exit code of the runs, once a rehearsal is over or a run has met a bug.
-    worst_code
-        The worst exit code so far.
     wake_s
-        The time for which it has last set its timer.
+        Its next deadline.
     """
 
     def __init__(
@@ -102,7 +100,7 @@ class PlanningSchedule:
     ) -> None:
         self._inputs, self._ports, self._clock, self._rehearsal = inputs, ports, clock, rehearsal
         self.exit_code: int | None = None
-        self.worst_code, self._run_count, self.wake_s = 0, 0, math.inf
+        self._worst_code, self._run_count, self.wake_s = 0, 0, math.inf
         self._window: RunWindow | None = None
         self._request: PlanRequest | None = None
         self._result: PlanResult | None = None
@@ -139,7 +137,14 @@ class PlanningSchedule:
                 Compute(PlanningJob("plan", request.run.run_id), self._ports.plan, (request,))
             )
         self.wake_s = alarm.wake_s
-        return [*effects, SetTimer(TIMER, math.ceil((alarm.wake_s - alarm.now_s) * 1e3) * 10**6)]
+        sleep_s = min(alarm.wake_s - alarm.now_s, _SLEEP_MAX_S)
+        return [*effects, SetTimer(TIMER, math.ceil(sleep_s * 1e3) * 10**6)]
+
+    def final_code(self) -> int:
+        """Return the exit code of a process that ends now; only a rehearsal can be cut short."""
+        if self.exit_code is not None or self._rehearsal is None:
+            return self.exit_code or 0
+        return max(self._worst_code, 1)
 
     def _select_run(self, alarm: Alarm) -> RunWindow | None:
         """Return the run to work on, after moving on if its time is over; None at the end."""
@@ -156,7 +161,7 @@ class PlanningSchedule:
             if window is not None:
                 self._end_run(window.run)
             if rehearsal is not None and self._run_count == rehearsal.count:
-                self.exit_code = self.worst_code
+                self.exit_code = self._worst_code
                 return None
             end_s = math.inf if rehearsal else next_run(schedule, run).gate_closure_s
             window = self._window = RunWindow(run=run, start_s=alarm.now_s, end_s=end_s)
@@ -174,7 +179,7 @@ class PlanningSchedule:
         if not self._has_ended():
             self._ports.report_miss(run)
         code = Unreachable.exit_code if self._result is None else self._result.code
-        self.worst_code = max(self.worst_code, code)
+        self._worst_code = max(self._worst_code, code)
 
     def _is_attempt_due(self, request: PlanRequest, alarm: Alarm) -> bool:
         result, last = self._result, self._request

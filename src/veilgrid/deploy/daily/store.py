@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -25,9 +25,11 @@ from veilgrid.deploy.state import (
     OPERATOR_INPUTS,
     RUN_DEPLOYMENT,
     RUN_PARAMETERS,
+    SKIPPED_INPUTS,
 )
 from veilgrid.errors import ConfigError
 
+_RECENT_RUN_COUNT: Final = 8
 T = TypeVar("T", OperatorInputs, DailyInputs)
 
 
@@ -57,7 +59,12 @@ class _StoredDailyInputs(msgspec.Struct, frozen=True):
 def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
     if issubclass(kind, OperatorInputs):
-        return settings.state.load(OPERATOR_INPUTS, kind, run_id)
+        daily_inputs = load_record(settings, run_id, DailyInputs)
+        return (
+            daily_inputs.inputs
+            if daily_inputs is not None
+            else settings.state.load(OPERATOR_INPUTS, kind, run_id)
+        )
     stored = settings.state.load(DAILY_INPUTS, _StoredDailyInputs, run_id)
     return None if stored is None else stored.migrate()
 
@@ -66,6 +73,20 @@ def save_record(settings: Settings, run_id: str, record: OperatorInputs | DailyI
     """Store the operator inputs or the complete daily inputs of a run."""
     kind = OPERATOR_INPUTS if isinstance(record, OperatorInputs) else DAILY_INPUTS
     settings.state.save(kind, record, run_id)
+
+
+def latest_inputs(settings: Settings) -> Iterator[DailyInputs]:
+    """Yield the inputs of the last few runs, latest first, with those of skipped re-plans."""
+    skipped = settings.state.keys(SKIPPED_INPUTS)
+    run_ids = sorted({*settings.state.keys(DAILY_INPUTS), *skipped}, reverse=True)
+    for run_id in run_ids[:_RECENT_RUN_COUNT]:
+        daily_inputs = (
+            settings.state.load(SKIPPED_INPUTS, DailyInputs, run_id)
+            if run_id in skipped
+            else load_record(settings, run_id, DailyInputs)
+        )
+        if daily_inputs is not None:
+            yield daily_inputs
 
 
 def run_deployment(inputs: OperatorInputs) -> DeploymentFile:

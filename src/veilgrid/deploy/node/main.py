@@ -234,7 +234,7 @@ class Planner:
         options: RunOptions,
         status_registry: StatusRegistry,
     ) -> None:
-        self._read_settings, self._options, self._registry = read_settings, options, status_registry
+        self.read_settings, self.options, self._registry = read_settings, options, status_registry
         self.stop = threading.Event()
         self.listener: Listener | None = None
         self.result: dict[str, Any] = {}
@@ -242,14 +242,14 @@ class Planner:
 
     def output_folder(self, settings: Settings) -> Path:
         """Return the folder for result files."""
-        return self._options.out or settings.deployment_path.parent / "plans"
+        return self.options.out or settings.deployment_path.parent / "plans"
 
     def fetch(
         self, source: Source, quantity: Quantity, typical: Scenario, horizon: Horizon
     ) -> Reading:
         """Read a public source as the charter names it, and any other as ``inputs.toml`` does."""
         try:
-            settings = self._read_settings()
+            settings = self.read_settings()
             folder, notes = settings.deployment_path.parent, list[str]()
             if not source.is_public:
                 config = read_inputs_file(folder / INPUTS_FILE)
@@ -260,7 +260,11 @@ class Planner:
             return Reading(problem=f"the operator's {INPUTS_FILE} is invalid")
         if not source.source:
             return Reading(problem=f"the operator's {INPUTS_FILE} names no source")
-        reading = take_reading(source, quantity, folder, typical, horizon)
+        try:
+            reading = take_reading(source, quantity, folder, typical, horizon)
+        except Exception:  # noqa: BLE001 - one response must not end all parties at once
+            _log.exception("the %s source has caused an unexpected error", quantity)
+            return Reading(problem="the response has caused an unexpected error")
         return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
 
     def declare(
@@ -268,9 +272,11 @@ class Planner:
     ) -> Declaration | None:
         """Take the snapshot of the member's files, and return the structure of its sites."""
         try:
-            settings = self._read_settings()
-            me = next(e for e in run_deployment(inputs).process if e.node == settings.node)
-            snapshot = snapshot_at_gate_closure(replace(settings, me=me), run, inputs, typical)
+            settings = self.read_settings()
+            deployment = run_deployment(inputs)
+            me = next(entry for entry in deployment.process if entry.node == settings.node)
+            settings = replace(settings, me=me, deployment=deployment)
+            snapshot = snapshot_at_gate_closure(settings, run, inputs, typical)
             return make_declaration(open_scenario(snapshot.data_folder), me.buses)
         except (VeilgridError, OSError) as error:
             self._log_once(logging.ERROR, f"{run.name}: {error}")
@@ -295,7 +301,7 @@ class Planner:
     def run_number(self) -> int:
         """Return the key ``run`` of the membership file; 0 while that is being edited."""
         try:
-            return self._read_settings().deployment.run
+            return self.read_settings().deployment.run
         except VeilgridError:
             return 0
 
@@ -306,8 +312,10 @@ class Planner:
             self._registry.update(day=run.name, state="waiting", left_out={}, warnings=())
         reasons = {name: f"{name}: {reason}" for name, reason in missing.items()}
         self._registry.update(missing=reasons)
-        for reason in reasons.values():
-            self._log_once(logging.INFO, f"waiting for the daily inputs: {reason}")
+        for reason in sorted(set(missing.values()) - self._logged):
+            self._logged.add(reason)
+            names = ", ".join(name for name in missing if missing[name] == reason)
+            _log.info("waiting for the daily inputs: %s: %s", names, reason)
 
     def report_miss(self, run: PlanningRun) -> None:
         """Count a run that has not ended in its time."""
@@ -321,7 +329,7 @@ class Planner:
             _log.log(level, "%s", text)
 
     def _attempt(self, request: PlanRequest) -> PlanResult:
-        settings, run, daily_inputs = self._read_settings(), request.run, request.daily_inputs
+        settings, run, daily_inputs = self.read_settings(), request.run, request.daily_inputs
         folder = self.output_folder(settings) / run.run_id
         self._registry.update(day=run.name, state="waiting", left_out={}, missing={}, warnings=())
         if request.has_left:
@@ -368,10 +376,10 @@ class Planner:
         if daily_inputs is not None and daily_inputs.no_joint_plan:
             return self._plan_alone(settings, run, folder, daily_inputs)
         is_rehearsal = math.isinf(request.until_s)
-        wait_s = self._options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
+        wait_s = self.options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
         day = DayRunner(
             settings,
-            replace(self._options, wait_s=wait_s, keeps_serving=not is_rehearsal, out=folder),
+            replace(self.options, wait_s=wait_s, keeps_serving=not is_rehearsal, out=folder),
             self._registry,
             until_s=request.until_s,
             excluded=excluded,

@@ -7,7 +7,6 @@ without violating a network limit; see :mod:`veilgrid.control.envelope`.
 
 import math
 from collections.abc import Mapping
-from typing import Final
 
 import numpy as np
 
@@ -16,26 +15,23 @@ from veilgrid.control.envelope import Envelope, needs_envelopes
 from veilgrid.control.secure_envelopes import EnvelopeQuery, envelope_input
 from veilgrid.deploy.daily.limits import exchange_limits_mw
 from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.daily.store import latest_inputs, load_record
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.planned_day import LINES_SUFFIX, PlannedDay
 from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import DAILY_INPUTS, PLAN_ENVELOPES
+from veilgrid.deploy.state import PLAN_ENVELOPES
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
-
-_RECENT_RUN_COUNT: Final = 8
 
 
 def exchange_limits_at(settings: Settings, time_s: float) -> tuple[float, float]:
     """Return the community's import and export limits at a time in MW; inf where there is none.
 
-    They are those of the day's latest planning run, rounded to watts so that all parties agree.
+    They are those of the day's latest run, even if it was skipped. They are rounded to watts so
+    that all parties agree.
     """
-    for run_id in sorted(settings.state.keys(DAILY_INPUTS), reverse=True)[:_RECENT_RUN_COUNT]:
-        if (daily_inputs := load_record(settings, run_id, DailyInputs)) is None:
-            continue
+    for daily_inputs in latest_inputs(settings):
         horizon = daily_inputs.inputs.horizon
         t = math.floor((time_s - horizon.local_time(0).timestamp()) / (3600 * horizon.hours))
         if 0 <= t < horizon.interval_count:

@@ -1,10 +1,8 @@
-"""Run the services of a process in background threads, alongside its day-ahead planning.
+"""Run the services of a process that work in background threads, and build its machine.
 
-The services are the links to the devices, real-time control and billing. Control uses *live
-sums*, which add up the sites' real-time flexibility under MPC.
+These services are the links to the devices and real-time control.
 """
 
-import asyncio
 import contextlib
 import logging
 import threading
@@ -20,42 +18,39 @@ from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.log.folder import log_id
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRenderer
 from veilgrid.deploy.service.billing.rules import billing_rules
-from veilgrid.deploy.service.community import open_context
+from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.service.operator import operator_machine
 from veilgrid.deploy.service.party import party_machine
+from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import site_machine
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
-from veilgrid.machine import NodeId
-from veilgrid.runtime.codec import Codec
-from veilgrid.runtime.link import RunIdentity
-from veilgrid.runtime.node import NodeProcess, until_fatal
 
 _POLL_S: Final = 1.0
 _RETRY_S: Final = 5.0
 _STOP_S: Final = 5.0
-_CONTROL, _LINKS, _DEVICES = "control", "service_links", "device_link"
+_CONTROL, _DEVICES = "control", "device_link"
 _DEVICE_SERVER: Final = "device_server"
 _log = logging.getLogger("veilgrid.node")
+
+MachineFactory = Callable[[Context], ProcessMachine]
 
 
 @contextlib.contextmanager
 def running_services(
-    settings: Settings, plans: Path, render: BillRenderer, publish: Callable[..., object] = dict
-) -> Iterator[None]:
-    """Run the device links, the controller and the MPC jobs, as far as they are configured.
+    settings: Settings, plans: Path, render: BillRenderer, status: ServiceStatus
+) -> Iterator[MachineFactory]:
+    """Run the device links and the controller, as far as they are configured.
 
-    Bills go to ``plans/bills``, with the printable files that ``render`` returns. ``publish``
-    receives the problems and counters of :class:`ServiceStatus`.
+    It yields the function that builds the process's machine, without daily planning. Bills go to
+    ``plans/bills``, with the printable files that ``render`` returns.
 
     Raises
     ------
@@ -63,18 +58,24 @@ def running_services(
         The billing rules or the broker's settings are invalid.
     """
     stopped, tasks = threading.Event(), dict[str, Callable[[], object]]()
-    role, controller, status = settings.me.role, None, ServiceStatus(publish)
+    role, controller = settings.me.role, None
+    build: MachineFactory = _log_machine
     if settings.deployment.service_offset and role in ("operator", "party", "site"):
         billing_rules(settings.deployment)
+        archive = Archive(plans / BILLS_FOLDER, render)
         if role == "site":
             controller = Controller(settings, time.time, status)
             tasks[_CONTROL] = partial(_run_controller, settings, controller, status, stopped)
             connector = Connector(settings, controller, status, time.time)
             tasks[CONNECTOR] = partial(connector.run, stopped)
-        archive = Archive(plans / BILLS_FOLDER, render)
-        tasks[_LINKS] = lambda: asyncio.run(
-            until_fatal(_run_jobs(settings, archive, controller, status, stopped))
-        )
+            build = partial(site_machine, archive=archive, controller=controller)
+        elif role == "operator":
+            build = partial(operator_machine, archive=archive)
+        else:
+            from veilgrid.mpc.session.workload import warm_up
+
+            warm_up()  # Compiling kernels must not count against the timeout of a sum.
+            build = party_machine
     if role == "site":
         tasks |= _device_tasks(settings, controller, status, stopped)
     threads = [
@@ -86,7 +87,7 @@ def running_services(
     for thread in threads:
         thread.start()
     try:
-        yield
+        yield build
     finally:
         stopped.set()
         for thread in threads:
@@ -94,6 +95,11 @@ def running_services(
         if controller is not None:
             with contextlib.suppress(OSError, VeilgridError):
                 controller.history.save()
+
+
+def _log_machine(context: Context) -> ProcessMachine:
+    """Return the machine of a process without live control and billing."""
+    return ProcessMachine(context, common_services(context))
 
 
 def _device_tasks(
@@ -155,67 +161,3 @@ def _run_controller(
         controller.step()
         file.update(controller.setpoints(), time.time(), controller.site_reports())
         status.set_failure(_CONTROL, "")
-
-
-async def _run_jobs(
-    settings: Settings,
-    archive: Archive,
-    controller: Controller | None,
-    status: ServiceStatus,
-    stopped: threading.Event,
-) -> int:
-    if settings.me.role == "party":
-        from veilgrid.mpc.session.workload import warm_up
-
-        warm_up()  # Compiling kernels must not count against the timeout of a sum.
-    peers = set[NodeId]()
-
-    def connected() -> set[NodeId]:
-        return peers - set(process.missing)
-
-    context = open_context(settings, time.time, connected, status)
-    directory = context.directory
-    if controller is not None:
-        host = site_machine(context, archive, controller)
-    elif settings.me.role == "operator":
-        host = operator_machine(context, archive)
-    else:
-        host = party_machine(context)
-    process = NodeProcess(
-        settings.node,
-        codec=Codec(Message),
-        credentials=settings.credentials,
-        signer=settings.signer(),
-        build=lambda _: host,
-        on_decide=lambda _: None,
-        run=RunIdentity("live sums and billing", log_id(settings)[:16]),
-    )
-    certificate = settings.credentials.certificate
-    certificate_pem, known_peers, task = certificate.read_bytes(), None, None
-    try:
-        if controller is None and settings.me.port is not None:
-            port = settings.me.port + settings.deployment.service_offset
-            process.listen(settings.listen_host, port)
-        process.build()
-        task = asyncio.create_task(process.run(()))
-        _log.info("%s is ready for live sums and billing", settings.node)
-        while not stopped.is_set() and not task.done():
-            if directory.peers() != known_peers:
-                known_peers = directory.peers()
-                process.update_peers(known_peers)
-                peers.clear()
-                peers.update(peer.node for peer in known_peers)
-            if certificate.read_bytes() != certificate_pem:
-                certificate_pem = certificate.read_bytes()
-                process.rotate()
-            await asyncio.wait({task}, timeout=_POLL_S)
-            if not task.done():
-                status.set_failure(_LINKS, "")
-    finally:
-        try:
-            if task is not None:
-                await process.stop()
-                await task
-        finally:
-            await process.close()
-    return 0
