@@ -30,6 +30,9 @@ from veilgrid.deploy.log.view import Decision, LogState, Proposal, TopicState, a
 
 PROPOSAL_DAYS: Final = 60
 """A change that has not been approved within this time is dropped."""
+MEMBER_BYTES_MAX: Final = 2_000_000
+"""The room that one member's submissions may take in the state, which every process stores."""
+_TOPIC_OVERHEAD_BYTES: Final = 400
 _PROPOSALS_MAX: Final = 256
 _CHARTER_PROPOSALS_MAX: Final = 4
 _SLOT_LENGTH_MAX: Final = 80
@@ -56,21 +59,30 @@ def _advance_time(state: LogState, party: str, time_s: int) -> LogState:
     clocks = {node: state.clocks.get(node, 0) for node in parties} | {party: time_s}
     agreed_s = sorted(clocks.values(), reverse=True)[quorum(len(parties)) - 1]
     advanced = replace(state, clocks=clocks, time_s=max(state.time_s, agreed_s))
-    return _prune(advanced) if state.is_founded and advanced.today != state.today else advanced
+    is_new_day = state.is_founded and advanced.today != state.today
+    return _prune(advanced, state.today) if is_new_day else advanced
 
 
-def _prune(state: LogState) -> LogState:
+def _prune(state: LogState, previous_day: str) -> LogState:
     first = {kind: add_days(state.today, -rules.days_back) for kind, rules in TOPIC_RULES.items()}
     topics = {key: t for key, t in state.topics.items() if t.topic.day >= first[t.topic.kind]}
     permanent = tuple(f"{kind}/" for kind, rules in TOPIC_RULES.items() if rules.is_permanent)
     oldest = add_days(state.today, -PROPOSAL_DAYS)
+    # A new operator may have the name of the old one, but it has not given that one's approvals.
+    old, new = (state.charter_on(day).operator for day in (previous_day, state.today))
+    gone = old.node if old.verify_key != new.verify_key else ""
+    proposals = {
+        key: replace(item, approvers=approvers)
+        for key, item in state.proposals.items()
+        if item.day >= oldest and (approvers := tuple(n for n in item.approvers if n != gone))
+    }
     return replace(
         state,
         topics=topics,
         decisions={
             k: d for k, d in state.decisions.items() if k in topics or k.startswith(permanent)
         },
-        proposals={key: item for key, item in state.proposals.items() if item.day >= oldest},
+        proposals=proposals,
     )
 
 
@@ -118,17 +130,11 @@ def _approve(state: LogState, sender: str, key: bytes) -> LogState | Rejection:
         return replace(state, proposals=state.proposals | {key: proposal})
     if isinstance(result := enact(state, proposal.change, proposal.approvers), Rejection):
         return result
-    # Other charters are now outdated, and a new operator must not inherit its name's approvals.
-    charters = Found | ChangeCharter
-    is_charter = isinstance(proposal.change, charters)
-    operator = state.charters[-1].charter.operator if state.is_founded else None
-    is_new_operator = operator and operator != result.charters[-1].charter.operator
-    pending = {
+    is_charter = isinstance(proposal.change, charters := Found | ChangeCharter)
+    pending = {  # A new charter outdates the others that are pending.
         name: item
         for name, item in state.proposals.items()
-        if name != key
-        and not (is_charter and isinstance(item.change, charters))
-        and not (operator and is_new_operator and operator.node in item.approvers)
+        if name != key and not (is_charter and isinstance(item.change, charters))
     }
     return replace(result, proposals=pending)
 
@@ -190,6 +196,10 @@ def _submit(
         return state if topic.submissions[sender] == payload else Rejection.REPEATED
     if topic.is_closed:
         return Rejection.CLOSED
+    if sender in state.members:
+        own = [t.submissions[sender] for t in state.topics.values() if sender in t.submissions]
+        if sum(len(data) + _TOPIC_OVERHEAD_BYTES for data in (*own, payload)) > MEMBER_BYTES_MAX:
+            return Rejection.TOO_MANY
     submissions = topic.submissions | {sender: payload}
     positions = topic.submitted_at | {sender: state.position}
     return _with_topic(state, replace(topic, submissions=submissions, submitted_at=positions))

@@ -50,6 +50,11 @@ class Follower:
         stable = self._stable.lineage.stable.summary.sequence if self._stable else 0
         return Head(self.service.sequence, stable)
 
+    @property
+    def lineage(self) -> Lineage | None:
+        """The proof of its latest certified checkpoint."""
+        return self._stable.lineage if self._stable else None
+
     def extend(self, extension: Extension) -> list[SnapshotStored | BatchCommitted]:
         """Accept the valid and new part of an extension, and return the records to store.
 

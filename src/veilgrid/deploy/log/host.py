@@ -296,6 +296,9 @@ class LogHost:
                 self._fetches.claim(sender, message)
             case Consensus(Status(_, _, executed, stable)):  # This party has become a replica.
                 self._fetches.claim(sender, Head(executed, stable))
+                # This one may have left with the only certificate of the handover's checkpoint.
+                if follower.lineage is not None and stable < follower.head.stable:
+                    return [Send(sender, follower.lineage)]
             case Extension():
                 records = follower.extend(message)
                 self._fetches.answered(sender, is_useful=bool(records))

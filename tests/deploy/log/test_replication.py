@@ -1,0 +1,389 @@
+"""The log on real pBFT, with crashes, full disks, a corrupt party and changes of the parties."""
+
+import random
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.log_world import (
+    TODAY,
+    TOMORROW,
+    LogWorld,
+    charter_change,
+    entry,
+    join,
+    settings_of,
+    street,
+)
+from tests.support.sum_services import signer_of
+from veilgrid.deploy.log import folder
+from veilgrid.deploy.log.execution import CHECKPOINT_INTERVAL, encode_entry
+from veilgrid.deploy.log.follower import Follower, ForkError, extension_of
+from veilgrid.deploy.log.messages import Consensus, Extension, Head
+from veilgrid.deploy.log.outbox import Answer, answer, post
+from veilgrid.deploy.log.records import (
+    Entry,
+    Leave,
+    Move,
+    Propose,
+    Rejection,
+    Remove,
+    ReplaceKey,
+    Submit,
+    Topic,
+    Withdraw,
+    digest,
+)
+from veilgrid.deploy.state import StateError
+from veilgrid.errors import SetupError
+from veilgrid.ledger.pbft.messages import (
+    EMPTY_BATCH,
+    EMPTY_BATCH_DIGEST,
+    Batch,
+    Checkpoint,
+    Lineage,
+    PrePrepare,
+    QuorumCertificate,
+    ReplicaSignature,
+    Request,
+    SigningContext,
+    batch_digest,
+)
+from veilgrid.ledger.pbft.wal_records import BatchCommitted, SnapshotStored
+from veilgrid.machine import Received, Send
+from veilgrid.runtime.simulator import FaultModel
+
+DECLARATION = Submit(Topic("run", TOMORROW), b"devices")
+ACCEPTED = Answer()
+
+
+def limit(number: int) -> Submit:
+    return Submit(Topic("limit", TODAY, str(number)), b"kW")
+
+
+def fill(community: LogWorld, count: int = CHECKPOINT_INTERVAL, first: int = 0) -> None:
+    """Order one batch after the other."""
+    for number in range(first, first + count):
+        assert community.execute("operator", limit(number), 0.1) == ACCEPTED
+
+
+def is_declared(community: LogWorld, node: str, sender: str = "anna") -> bool:
+    return sender in community.state(node).topic(DECLARATION.topic).submissions
+
+
+@pytest.mark.parametrize("party", ["party-1", "party-4"])
+def test_four_parties_go_on_without_one_which_later_catches_up(party: str) -> None:
+    community = LogWorld.founded()
+    for node in (party, "ben"):
+        community.world.crash(node)
+    assert community.execute("anna", DECLARATION, 20) == ACCEPTED
+    fill(community, 99)  # Neither batches nor votes reach that far back.
+    community.restart(party, "ben")
+    community.run(30)
+    assert community.agree()
+    community.world.crash("party-2")
+    assert community.execute("ben", DECLARATION, 30) == ACCEPTED
+    assert max(len(own.disk.files) for own in community.settings.values()) < 4 * CHECKPOINT_INTERVAL
+
+
+def test_three_parties_wait_for_the_third_and_say_so() -> None:
+    community = LogWorld.founded(3)
+    community.world.crash("party-3")
+    assert community.execute("anna", DECLARATION, 600) is None
+    assert not any(is_declared(community, node) for node in community.running())
+    assert "needs 3 running parties" in community.log("anna").warning
+    community.restart("party-3")
+    community.run(30)
+    assert community.agree()
+    assert is_declared(community, "ben")
+    assert not community.log("anna").warning
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_nothing_acknowledged_is_lost_to_crashes_full_disks_and_a_bad_network(seed: int) -> None:
+    check_random_faults(seed)
+
+
+def check_random_faults(seed: int) -> None:
+    community, rng = LogWorld.founded(3 + (seed % 3 > 0), seed), random.Random(seed)
+    community.world.fault_model = FaultModel(
+        loss_probability=0.1,
+        repeat_probability=0.1,
+        reorder_probability=0.2,
+        step_crash_probability=0.005,
+        crashed_max=8,
+        down_max_ns=10**10,
+    )
+    operator, keys = community.settings["operator"], []
+    for number in range(40):
+        keys.append(post(operator, limit(number)))
+        disk = rng.choice(list(community.settings.values())).disk
+        disk.is_full = rng.random() < 0.3
+        community.run(rng.uniform(1, 30))
+        disk.is_full = False
+    community.world.heal()
+    for own in community.settings.values():
+        own.disk.cut_power()
+    community.restart(*community.settings)
+    community.run(900)
+    assert {answer(operator, key) for key in keys} == {ACCEPTED}
+    assert community.agree()
+    assert len(community.state().topics) == len(keys)
+    assert not any(community.log(node).warning for node in community.settings), "nobody is accused"
+
+
+def test_a_party_with_a_full_disk_does_not_vote() -> None:
+    community = LogWorld.founded(3)
+    community.settings["party-2"].disk.is_full = True
+    assert community.execute("anna", DECLARATION, 60) is None
+    status = community.machine("party-2").context.status
+    assert "No space left" in status.failures["log"]
+    community.settings["party-2"].disk.is_full = False
+    community.run(120)
+    assert is_declared(community, "ben")
+    assert not status.failures
+
+
+def test_a_party_with_a_damaged_file_does_not_start_but_can_fetch_the_log_again() -> None:
+    community = LogWorld.founded()
+    fill(community, 1)
+    settings = community.settings["party-3"]
+    name = min(name for name in settings.disk.files if "segments" in name)
+    content = settings.disk.files[name]
+    settings.disk.files[name] = content[:-1] + bytes([content[-1] ^ 1])
+    with pytest.raises(StateError, match="is damaged"):
+        folder.open_wal(settings)
+    settings.disk.delete(name)
+    with pytest.raises(StateError, match="is missing"):
+        folder.open_wal(settings)
+    settings.disk.delete("log")
+    community.restart("party-3")
+    community.run(30)
+    assert community.agree()
+
+
+def test_a_primary_that_equivocates_is_named_and_splits_nobody() -> None:
+    community = LogWorld.founded()
+    signing = SigningContext(community.log("anna").log_id)
+
+    def equivocate(sender, send):
+        vote = getattr(send.message, "message", None)
+        if sender == "party-1" and send.to == "party-4" and isinstance(vote, PrePrepare):
+            statement = vote.view, vote.sequence, EMPTY_BATCH_DIGEST
+            signature = signing.sign(signer_of(sender), "pre-prepare", *statement)
+            return [Send(send.to, Consensus(PrePrepare(*statement, signature, EMPTY_BATCH)))]
+        return [send]
+
+    community.tamper = equivocate
+    assert community.execute("anna", DECLARATION, 30) == ACCEPTED
+    assert community.agree()
+    assert "party-1 has signed contradictory votes" in community.log("party-2").warning
+
+
+def test_a_primary_cannot_keep_a_member_out() -> None:
+    community = LogWorld.founded()
+    community.log("party-1")._core._is_valid_request = lambda _request: False
+    assert community.execute("anna", DECLARATION, 30) == ACCEPTED
+
+
+def test_a_replayed_or_forged_operation_changes_nothing() -> None:
+    community, requests = LogWorld.founded(), []
+
+    def record(_sender, send):
+        if isinstance(request := getattr(send.message, "message", None), Request):
+            requests.append(request)
+        return [send]
+
+    community.tamper, move = record, Move("party-4", "elsewhere", 1)
+    community.execute("party-3", Propose(move))
+    community.execute("party-3", Withdraw(digest(move)))
+    before, old = community.state(), requests[0]
+    anna, leave = signer_of("anna").verify_key.hex(), (encode_entry(Entry(0, Leave())),)
+    signing = SigningContext(community.log("anna").log_id)
+    forged = Request(anna, 1, leave, signing.sign(signer_of("party-1"), "request", anna, 1, leave))
+    renumbered = replace(old, number=old.number + 2)
+    for request in (old, renumbered, forged):
+        batch, sequence = Batch((request,)), community.log("party-2")._core.head.sequence + 1
+        statement = 0, sequence, batch_digest(batch)
+        signature = signing.sign(signer_of("party-1"), "pre-prepare", *statement)
+        for party in ("party-2", "party-3", "party-4"):
+            for message in (request, PrePrepare(*statement, signature, batch)):
+                community.world.post(party, Received("party-1", Consensus(message)))
+        community.run(1)
+    assert community.state() == before
+    assert not before.proposals
+
+
+def forgeries(community: LogWorld, signers: list[str]) -> tuple[Extension, Extension]:
+    """Return a batch and a snapshot in which Anna has lost her place, with some signatures."""
+    wal = folder.open_wal(community.settings["ben"])
+    service, signing = (
+        Follower(wal.genesis, wal.records).service,
+        SigningContext(wal.genesis.digest()),
+    )
+
+    def sign(kind, *fields):
+        return tuple(
+            ReplicaSignature(name, signing.sign(signer_of(name), kind, *fields)) for name in signers
+        )
+
+    leave = (encode_entry(Entry(0, Leave())),)
+    batch = Batch((Request(signer_of("anna").verify_key.hex(), 1, leave, b""),))
+    proof = extension_of(folder.open_wal(community.settings["party-2"]).records).batches[-1].proof
+    statement = proof.view, service.sequence + 1, batch_digest(batch)
+    record = BatchCommitted(type(proof)(*statement, sign("commit", *statement)), batch)
+    service.sequence += 1000
+    service.state = replace(service.state, members={"ben": service.state.members["ben"]})
+    summary = service.summary(version := service.current_version())
+    lineage = Lineage((), QuorumCertificate(summary, sign("checkpoint", summary)))
+    return Extension(None, (record,)), Extension(SnapshotStored(lineage, service.snapshot(version)))
+
+
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_a_follower_accepts_only_certified_extensions(party_count: int) -> None:
+    community = LogWorld.founded(party_count)
+    wal, parties = folder.open_wal(community.settings["ben"]), community.state().parties()
+    follower = Follower(wal.genesis, wal.records)
+    for signers in (parties[:2], [parties[0]] * 3, [*parties[:2], "operator"]):
+        for extension in forgeries(community, signers):
+            assert follower.extend(extension) == []
+    batch, snapshot = forgeries(community, parties[:3])
+    swapped = replace(batch.batches[0], batch=EMPTY_BATCH)
+    assert follower.extend(Extension(None, (swapped,))) == []
+    assert follower.extend(Extension(replace(snapshot.snapshot, snapshot=b"other"))) == []
+    with pytest.raises(ForkError):  # Even a quorum cannot rewrite what it has seen.
+        follower.extend(snapshot)
+    assert follower.service.state == community.state()
+    assert follower.extend(batch), "the forgeries lack nothing but a quorum"
+
+
+def test_a_party_that_lies_to_followers_or_signs_false_checkpoints_only_delays_them() -> None:
+    community = LogWorld.founded()
+    lies, signing = forgeries(community, ["party-1"]), SigningContext(community.log("anna").log_id)
+
+    def lie(sender, send):
+        vote = getattr(send.message, "message", None)
+        if sender != "party-1":
+            return [send]
+        if isinstance(vote, Checkpoint):
+            summary = replace(vote.summary, state_digest=bytes(32))
+            signature = signing.sign(signer_of(sender), "checkpoint", summary)
+            return [Send(send.to, Consensus(Checkpoint(summary, sender, signature)))]
+        if isinstance(send.message, Extension):
+            return [Send(send.to, each) for each in lies] if send.to == "anna" else []
+        return [Send(send.to, Head(10**6, 10**6))] if isinstance(send.message, Head) else [send]
+
+    community.tamper = lie
+    for number in range(CHECKPOINT_INTERVAL):
+        assert community.execute("operator", limit(number), 5) == ACCEPTED
+    assert community.agree()
+    assert community.log("anna")._core.head.stable == CHECKPOINT_INTERVAL
+
+
+def test_an_export_proves_its_state_to_whoever_knows_the_log() -> None:
+    community = LogWorld.founded()
+    fill(community)
+    data, log_id = folder.export(community.settings["anna"]), community.log("anna").log_id
+    assert (
+        folder.verify_export(data, log_id)
+        == folder.read_state(community.settings["party-1"])
+        == community.state()
+    )
+    for damaged, expected in (
+        (data, bytes(32)),
+        (data[:-9], log_id),
+        (data.replace(b"street", b"avenue"), log_id),
+    ):
+        with pytest.raises(SetupError, match="the copy of the log"):
+            folder.verify_export(damaged, expected)
+    with pytest.raises(SetupError, match="another community"):
+        folder.install(LogWorld.founded(3).settings["anna"], data)
+
+
+def test_an_idle_hour_costs_a_few_messages() -> None:
+    community, sent = LogWorld.founded(), Counter()
+    community.run(60)
+    community.tamper = lambda sender, send: sent.update([sender]) or [send]
+    before = community.world.step_count
+    community.run(6 * 3600)
+    assert max(sent.values()) <= 6 * 4
+    assert (community.world.step_count - before) / 6 / len(community.settings) < 20
+
+
+def new_host(community: LogWorld, me, key_name: str = "") -> None:
+    """Start a process that has only its key and another process's export."""
+    settings = settings_of(me, replace(street(), process=(me,)), key_name)
+    folder.install(settings, folder.export(community.settings["party-2"]))
+    community.install(settings)
+
+
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_a_party_hands_over_to_its_successor(party_count: int) -> None:
+    """The last checkpoint vote of the old party is lost, and a member misses the whole change."""
+    community = LogWorld.founded(party_count, spare=["party-9"], notice_days=1)
+    successor = entry("party-9", "party", port=7009)
+    community.world.crash("ben")
+    community.approve(charter_change(community.state(), without=["party-3"], adding=[successor]))
+    new_host(community, successor)
+    if party_count == 4:
+        community.world.crash("party-4")
+
+    def lose(sender, send):
+        vote = getattr(send.message, "message", None)
+        is_last = isinstance(vote, Checkpoint) and vote.summary.sequence > 2 * CHECKPOINT_INTERVAL
+        return [] if sender == "party-3" and is_last else [send]
+
+    community.tamper = lose
+    community.skip_days(1)
+    community.run(120)
+    assert community.execute("party-3", limit(1), 30) is None
+    community.world.crash("party-3")
+    community.restart("ben", "party-9")
+    assert community.execute("ben", DECLARATION, 60) == ACCEPTED
+    assert community.agree()
+    assert not community.state().topic(limit(1).topic).submissions
+
+
+def test_the_parties_replace_an_operator_whose_host_is_lost_with_its_party() -> None:
+    community = LogWorld.founded(spare=["party-9"])
+    for node in ("operator", "party-1", "site-1"):
+        community.world.crash(node)
+    successors = {
+        "new operator": entry("operator", "operator", "new operator", port=8000),
+        "party-9": entry("party-9", "party", port=8001),
+        "new site": entry("site-1", "site", "new site", buses=("grid",)),
+    }
+    lost = ["operator", "party-1", "site-1"]
+    change = charter_change(community.state(), without=lost, adding=successors.values())
+    community.approve(change, 20)
+    for key_name, me in successors.items():
+        new_host(community, me, key_name)
+    community.skip_days(13)
+    assert community.state("anna").parties()[0] == "party-1", "the notice period has not ended"
+    community.skip_days(1)
+    community.world.crash("party-4")
+    assert community.execute("operator", Propose(join("cara")), 60) == ACCEPTED
+    assert community.agree()
+    assert community.machine("site-1").context.settings.me.buses == ("grid", "cara", "dora")
+    old = settings_of(street().process[0], street())
+    community.install(old)
+    assert community.execute("operator", Propose(Remove("anna")), 60) is None
+
+
+def test_a_new_address_and_a_members_new_key_apply_at_once() -> None:
+    community = LogWorld.founded()
+    moved = replace(community.settings["party-4"].me, port=9004)
+    object.__setattr__(community.settings["party-4"], "me", moved)
+    community.approve(Move("party-4", moved.host, moved.port))
+    community.run(5)
+    community.world.crash("party-3")
+    anna = entry("anna", "site", "new key", buses=("anna",))
+    for party in ("party-1", "party-4"):
+        assert community.execute(party, Propose(ReplaceKey("anna", anna.verify_key))) == ACCEPTED
+    assert community.execute("anna", Leave(), 30) is None
+    new_host(community, anna, "new key")
+    assert community.execute("anna", DECLARATION, 30) == ACCEPTED
+    assert community.execute("anna", replace(DECLARATION, payload=b"other")) == Answer(
+        Rejection.REPEATED
+    )
