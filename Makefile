@@ -12,8 +12,8 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: flexibility programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
-.PHONY: emhass programs home-assistant service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+# Every target with a line of help is a command, not a file.
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*\#\# .*/\1/p' Makefile)
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -108,6 +108,10 @@ cluster: $(READY)  ## plan 7 days of 200 feeders locally and on two Dask workers
 client: $(INSTALLED)  ## pack `veilgrid send` for gateways into out/veilgrid-send.pyz
 	$(BIN)/python tools/client.py out/veilgrid-send.pyz
 
+addon: $(INSTALLED)  ## pack the Home Assistant add-on into out/addon/veilgrid
+	rm -rf out/addon && mkdir -p out/addon && cp -r home-assistant-addon out/addon/veilgrid
+	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir out/addon/veilgrid .
+
 LATENCY_DAY ?= simbench-rural-2016-01-18
 DELAY_BY ?= namespaces
 latency: $(READY)  ## time LATENCY_DAY under MPC with round trips of 0.5 and 20 ms (needs root, or DELAY_BY=relays)
@@ -124,7 +128,8 @@ bench: $(READY)  ## compare run times with a central solver and MPyC, and time t
 	$(BIN)/veilgrid bench mpc
 	$(BIN)/veilgrid bench ledger
 
-docs: $(READY)  ## documentation, examples and house rules only
+docs: $(READY)  ## build the manual as a searchable site in out/manual, and check its links and examples
+	$(BIN)/python tools/manual.py out/manual
 	$(BIN)/python -m pytest -q tests/test_docs.py tests/test_house.py tests/test_examples.py
 
 cometbft: $(READY)  ## build CometBFT into .venv, for `bench ledger` and its tests (needs Go)

@@ -6,8 +6,10 @@ import importlib
 import inspect
 import json
 import re
+import subprocess
+import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import click
@@ -17,6 +19,7 @@ from click.testing import CliRunner
 import veilgrid
 from veilgrid import errors
 from veilgrid.cli import _COMMANDS, cli
+from veilgrid.cli.manual import complete_page
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
@@ -91,23 +94,42 @@ def _commands() -> Iterator[tuple[str, click.Command]]:
             yield verb, command
 
 
-def _documented() -> dict[str, str]:
+def _documented(transform: Callable[[str], str] = str) -> dict[str, str]:
     """Sections of docs/cli.md by verb."""
     text = (ROOT / "docs" / "cli.md").read_text(encoding="utf-8")
+    text = transform(text)
     parts = re.split(r"^## `veilgrid ((?:[a-z ]|\b-\b)+)", text, flags=re.MULTILINE)
     return dict(zip(parts[1::2], parts[2::2], strict=True))
 
 
 def test_the_page_on_the_command_line_has_every_verb_with_every_option() -> None:
-    """Whoever reads docs/cli.md has read --help, and the other way round."""
-    found = {
-        name: {text for p in command.params if isinstance(p, click.Option) for text in p.opts}
-        for name, command in _commands()
-    }
-    written = {
-        verb.strip(): set(OPTION.findall(section)) for verb, section in _documented().items()
-    }
-    assert written == found
+    """The completed page has each command's options, and no row for one that does not exist."""
+    source = {verb.strip(): section for verb, section in _documented().items()}
+    completed = {verb.strip(): section for verb, section in _documented(complete_page).items()}
+    assert set(source) == {name for name, _ in _commands()}
+    for name, command in _commands():
+        options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
+        names = {text for option in options for text in (*option.opts, *option.secondary_opts)}
+        first_cells = re.findall(r"^\| (`--.*?) \|", source[name], flags=re.MULTILINE)
+        assert set(OPTION.findall(" ".join(first_cells))) <= names, name
+        missing = {option.opts[0] for option in options if option.opts[0] not in completed[name]}
+        assert missing <= {"--json", "--seed"}, name
+
+
+def test_the_site_builds_without_a_broken_link_or_anchor(tmp_path: Path) -> None:
+    command = [sys.executable, str(ROOT / "tools" / "manual.py"), str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "member_power_max_kw" in (tmp_path / "search" / "search_index.json").read_text("utf-8")
+
+
+def test_help_shows_every_page_that_a_message_names() -> None:
+    sources = [path.read_text("utf-8") for path in SOURCE.rglob("*.py")]
+    named = {page for text in sources for page in re.findall(r"veilgrid help ([a-z-]+)", text)}
+    named |= {"cli", "settings"}  # These are completed from the code.
+    for page in sorted(named):
+        done = CliRunner().invoke(cli, ["help", page], standalone_mode=False)
+        assert done.stdout.startswith("# "), page
 
 
 def test_every_verb_explains_itself() -> None:

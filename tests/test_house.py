@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import pytest
 
-from veilgrid.cli import _COMMANDS, _SUMMARIES, cli
+from veilgrid.cli import _COMMANDS, _SECTIONS, _SUMMARIES, cli
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
@@ -261,6 +261,7 @@ def test_every_dependency_says_what_it_is_for() -> None:
 def test_the_list_of_verbs_is_complete_and_imports_none_of_them() -> None:
     """Help that loads every verb takes seconds."""
     assert list(_SUMMARIES) == list(_COMMANDS)
+    assert sorted(name for names in _SECTIONS.values() for name in names) == sorted(_COMMANDS)
     program = (
         "import sys\nfrom veilgrid.cli import cli\ncli(['--help'], standalone_mode=False)\n"
         "assert not {'numpy', 'numba', 'pandas'} & set(sys.modules), 'help loads a library'"

@@ -44,6 +44,7 @@ _COMMANDS = {
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
     "connect": "veilgrid.cli.deploy.connect:connect",
+    "help": "veilgrid.cli.manual:help_",
 }
 """Import path of each command. A command is imported on use, so that startup stays fast."""
 
@@ -77,11 +78,26 @@ _SUMMARIES = {
     "serve": "Serve a dashboard of results.",
     "devices": "Send set-points to devices and receive their reports.",
     "connect": "Connect your devices through Home Assistant or evcc.",
+    "help": "Show a page of the manual.",
 }
 """One-line summary of each command, so that ``--help`` need not import it."""
 
+_SECTIONS = {
+    "First steps": ("help",),
+    "Evaluate or bill your meter files": ("new", "backtest", "bill", "invoice", "verify"),
+    "Take part as a household": ("join", "connect", "up", "serve", "devices"),
+    "Run a community": ("init", "member", "key", "node"),
+    "Plan and study networks": ("run", "compare", "report", "forecast", "import"),
+    "Compute private statistics": (
+        *("aggregate", "capacity", "market"),
+        *("sensitivity", "committee", "send"),
+    ),
+    "Test the protocols": ("simulate", "attack", "audit", "bench"),
+}
+"""The commands that ``--help`` lists for each kind of reader."""
+
 _PORTABLE_COMMANDS = frozenset(
-    {"backtest", "bill", "forecast", "import", "invoice", "new", "report", "run"}
+    {"backtest", "bill", "forecast", "help", "import", "invoice", "new", "report", "run"}
 )
 """Commands that also run on Windows, because by default they start no other process."""
 
@@ -107,8 +123,10 @@ class _LazyGroup(click.Group):
         ctx: click.Context,  # noqa: ARG002 - click's signature
         formatter: click.HelpFormatter,
     ) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(list(_SUMMARIES.items()))
+        width = max(map(len, _SUMMARIES))
+        for title, names in _SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), _SUMMARIES[name]) for name in names])
 
 
 @click.group(cls=_LazyGroup)
@@ -116,7 +134,8 @@ class _LazyGroup(click.Group):
 def cli() -> None:
     """Plan, control and bill distributed energy resources without sharing private data.
 
-    Start with `veilgrid run`, which plans the bundled example day and prints a summary.
+    Start with `veilgrid demo`, which runs a simulated community and serves its pages.
+    `veilgrid help` lists the pages of the manual.
 
     A scenario is a folder of tables that describe a network, its devices and its prices. A site
     is the loads and devices of one owner at one bus. A scheme is a method of coordinating the

@@ -66,6 +66,10 @@ class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    node, role
+        Its name, and its role: operator, party, site, validator, worker or coordinator.
+    host
+        The address that others dial.
     port
         The port on which it listens; None for a process that only dials out.
     verify_key : 64 hexadecimal digits
@@ -93,6 +97,10 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    format, name
+        The format version, which is 1, and the name of the deployment.
+    scheme
+        ``sealed``, ``masked`` or ``committee``.
     scenario
         A bundled scenario, or a folder relative to this file. It is unused if there is a file of
         public parameters. A committee has none.
@@ -168,6 +176,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The number of organisations that must confirm a new member.
     notice_days
         The time between the approval of new rules and their start.
+    process
+        One ``[[process]]`` table for each process.
     """
 
     format: int

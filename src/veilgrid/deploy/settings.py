@@ -124,6 +124,10 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    format, node
+        The format version, which is 1, and the name of the process.
+    deployment
+        The membership file.
     keys
         The folder with ``NODE.pem``, ``NODE.key``, ``NODE.ca.pem``, ``NODE.seed`` and
         ``NODE.journal-key``.

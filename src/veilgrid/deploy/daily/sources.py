@@ -69,6 +69,8 @@ class Source(
     ----------
     source
         A file or a URL; with ``openadr``, the base URL of an OpenADR 3 server.
+    openadr
+        Whether the source is an OpenADR 3 server.
     fixed
         Without a ``source``, use the scenario's tariff and do not warn.
     unit

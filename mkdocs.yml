@@ -1,0 +1,70 @@
+# The manual's site. `make docs` builds it through tools/manual.py.
+site_name: veilgrid
+strict: true
+use_directory_urls: false
+theme:
+  name: material
+  font: false
+  features: [navigation.sections, content.code.copy]
+plugins: [search]
+markdown_extensions:
+  - tables
+  - toc: {permalink: true}
+  - pymdownx.superfences
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+not_in_nav: |
+  /scenarios/NOTICE.md
+  /tests/
+  /examples/
+  /models/
+nav:
+  - Start: README.md
+  - For householders:
+      - Joining a community: docs/member.md
+      - Home Assistant and evcc: docs/home-assistant.md
+      - Other devices: docs/devices.md
+      - Who sees what: docs/privacy.md
+  - For operators:
+      - Running a community: docs/operator.md
+      - Web pages: docs/dashboard.md
+      - Billing: docs/billing.md
+      - Meter files: docs/meter-files.md
+      - Invoices: docs/invoices.md
+      - Flexibility: docs/flexibility.md
+      - Hosts and monitoring: docs/deploy.md
+      - Containers: docs/containers.md
+  - For analysts:
+      - Guide: docs/guide.md
+      - Backtests: docs/backtest.md
+      - Live control: docs/control.md
+      - Bad data: docs/bad-data.md
+      - Device models: docs/device-models.md
+      - Bundled scenarios: scenarios/README.md
+      - Private statistics: docs/committee.md
+  - Reference:
+      - Commands: docs/cli.md
+      - Settings: docs/settings.md
+      - Scenario format: docs/scenario-format.md
+      - Python API: docs/api.md
+      - Glossary: docs/glossary.md
+      - Changes and upgrades: CHANGELOG.md
+  - For reviewers:
+      - Security model: docs/protocols/security.md
+      - Coordination: docs/protocols/coordination.md
+      - Sealed: docs/protocols/sealed.md
+      - Masked: docs/protocols/masked.md
+      - MPC: docs/protocols/mpc.md
+      - Private analytics: docs/protocols/analytics.md
+      - Ledger: docs/protocols/ledger.md
+      - Attestation: docs/protocols/attestation.md
+      - Runtime: docs/protocols/runtime.md
+      - Reporting a vulnerability: SECURITY.md
+  - For contributors:
+      - Architecture: docs/architecture.md
+      - Contributing: CONTRIBUTING.md
+      - Benchmarks: docs/benchmarks.md
+      - References: docs/references.md

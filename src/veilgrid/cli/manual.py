@@ -1,0 +1,115 @@
+"""``veilgrid help``: the pages of the manual, with their references generated from the code."""
+
+import importlib
+import inspect
+import re
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import msgspec
+from rich.console import Console
+from rich.markdown import Markdown
+
+from veilgrid.cli import cli
+from veilgrid.errors import Finding, InputError, invariant
+
+_COMMAND_SECTION: Final = re.compile(r"^(?=## `veilgrid )", re.MULTILINE)
+_COMMAND_WORDS: Final = re.compile(r"## `veilgrid ((?:[a-z ]|\b-\b)+)")
+_OPTION_TABLE: Final = re.compile(r"^\| option \| meaning \|\n(?:\|.*\n)+", re.MULTILINE)
+_SETTINGS_MARKER: Final = re.compile(r"<!-- settings: ([\w.]+):(\w+) -->\n")
+_ATTRIBUTE: Final = re.compile(r"^(\w+(?:, \w+)*)(?: : .*)?\n((?: {4}.*\n?)+)", re.MULTILINE)
+_SHARED_OPTIONS: Final = ("--json", "--seed")
+"""The introduction of the command reference describes these once."""
+
+
+def manual_folder() -> Path:
+    """Return the folder of the manual, in an installed package or in a checkout."""
+    package = Path(__file__).parents[1]
+    return package / "docs" if (package / "docs").is_dir() else package.parents[1] / "docs"
+
+
+def complete_page(text: str) -> str:
+    """Add the options of each command, and the keys of each settings file, to a page."""
+    introduction, *sections = _COMMAND_SECTION.split(text)
+    text = introduction + "".join(map(_add_options, sections))
+    return _SETTINGS_MARKER.sub(lambda marker: _settings_table(*marker.groups()), text)
+
+
+def _add_options(section: str) -> str:
+    """Tabulate a command's options. A row that the page has itself replaces the help text."""
+    command: Any = cli
+    for word in _COMMAND_WORDS.findall(section)[0].split():
+        command = command.get_command(click.Context(command), word)
+    table = _OPTION_TABLE.search(section)
+    written = table.group().splitlines()[2:] if table else []
+    rows: dict[str, None] = {}
+    for option in command.params:
+        if isinstance(option, click.Option) and not option.hidden:
+            name = max(option.opts, key=len)
+            own = [row for row in written if re.search(f"`{name}[` ]", row.split(" | ")[0])]
+            if own or name not in _SHARED_OPTIONS:
+                rows[own[0] if own else _option_row(command, option)] = None
+    if not rows:
+        return section
+    generated = "\n".join(["| option | meaning |", "|---|---|", *rows, ""])
+    if table:
+        return section[: table.start()] + generated + section[table.end() :]
+    heading, summary, *rest = section.rstrip().split("\n\n")
+    return "\n\n".join([heading, summary, generated.rstrip(), *rest]) + "\n\n"
+
+
+def _option_row(command: click.Command, option: click.Option) -> str:
+    usage, meaning = option.get_help_record(click.Context(command)) or ("", "")
+    meaning = " ".join(meaning.split()).replace("|", r"\|")
+    return f"| `{usage.replace('|', ', ')}` | {meaning} |"
+
+
+def _settings_table(module: str, name: str) -> str:
+    """Tabulate the keys of a settings file from the attributes that its class documents."""
+    struct = getattr(importlib.import_module(module), name)
+    attributes = (inspect.getdoc(struct) or "").partition("Attributes\n----------\n")[2]
+    fields = {field.name: field for field in msgspec.structs.fields(struct)}
+    rows = ["| key | default | meaning |", "|---|---|---|"]
+    for names, meaning in _ATTRIBUTE.findall(attributes):
+        group = [fields.pop(attribute) for attribute in names.split(", ")]
+        keys = ", ".join(f"`{field.encode_name}`" for field in group)
+        defaults = ", ".join(map(_default_text, group))
+        rows.append(f"| {keys} | {defaults} | {' '.join(meaning.replace('``', '`').split())} |")
+    invariant(not fields, f"{name} does not document {', '.join(fields)}")
+    return "\n".join([*rows, ""])
+
+
+def _default_text(field: msgspec.structs.FieldInfo) -> str:
+    if field.required:
+        return "required"
+    if field.default in (None, "", (), msgspec.NODEFAULT):
+        return "none"
+    return f"`{msgspec.json.encode(field.default).decode()}`"
+
+
+@click.command("help")
+@click.argument("page", default="")
+@click.option(
+    "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def help_(page: str, as_json: bool) -> None:
+    """Show a page of the manual, such as `member` or `operator`, or list the pages."""
+    paths = {path.stem: path for path in sorted(manual_folder().rglob("*.md"))}
+    titles = {name: path.read_text("utf-8").partition("\n")[0][2:] for name, path in paths.items()}
+    if not page:
+        lines = [f"{name:<16} {title}" for name, title in titles.items()]
+        click.echo(msgspec.json.encode({"pages": titles}) if as_json else "\n".join(lines))
+        return
+    if (name := Path(page).stem) not in paths:
+        advice = f"the pages are {', '.join(paths)}"
+        raise InputError([Finding(page, "is not a page of the manual", advice)])
+    text, console = complete_page(paths[name].read_text("utf-8")), Console()
+    if as_json:
+        click.echo(msgspec.json.encode({"page": name, "text": text}))
+    elif console.is_terminal:
+        with console.pager():
+            console.print(Markdown(text, hyperlinks=False))
+    else:
+        click.echo(text, nl=False)
