@@ -67,7 +67,9 @@ def test_the_worked_bill_of_the_manual(files, tmp_path):
     assert "anna" not in page
     with (tmp_path / "bills/2026-06/accounts.csv").open() as file:
         for row in csv.DictReader(file):
-            assert sum(Decimal(row[item]) for item in (*ITEMS, "vat")) == Decimal(row["total"])
+            assert sum(Decimal(row.get(item, 0)) for item in (*ITEMS, "vat")) == Decimal(
+                row["total"]
+            )
     assert "49.15" in invoke(bill_command, *arguments)[1]
 
 

@@ -93,7 +93,9 @@ def sustained_range(
             return max(low, 0.0), max(min(low, high), 0.0), recovery  # It has left by then.
         planned = float(view.planned[role.index][t])
         needs = find_needs(day, view.roles, t, device, role, planned)
-        hours = max(view.time_of(t + 1) - start_s, 1.0) / 3600.0
+        # What lies beyond midnight is taken to be like the day's last interval.
+        until_s = max(view.time_of(t + 1), end_s if t + 1 == len(day.model.load_p) else 0.0)
+        hours = max(until_s - start_s, 1.0) / 3600.0
         idle = role.idle(energy, hours, device.drain_kw)
         low = max(low, role.power_for(needs.floor - idle, hours))
         high = min(high, role.power_for(needs.ceiling - idle, hours))

@@ -1,15 +1,29 @@
-"""A minimal OpenADR 3 client (VEN) that polls the events of one program."""
+"""A minimal OpenADR 3 client (VEN) that polls the events of one program, and sends reports."""
 
 import json
 import math
 import ssl
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from veilgrid.deploy.daily.price_feeds import Rate, parse_duration_s, parse_number, parse_timestamp
+from msgspec.structs import replace
+
+from veilgrid.control.flexibility.terms import Firm, Request
+from veilgrid.deploy.daily.price_feeds import (
+    Rate,
+    parse_duration_s,
+    parse_number,
+    parse_timestamp,
+    power_unit_factor,
+)
 from veilgrid.deploy.http_client import fetch
 
+LIMIT_TYPES: Final = "IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"
+REQUEST_NAME: Final = "OpenADR"
+_FIRM_TYPE, _SHORTFALL_TYPE = "LOAD_SHED_DELTA_AVAILABLE", "DEMAND"
 _PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
 _REPEATS_MAX: Final = 10_000
@@ -59,9 +73,18 @@ class Ven:
         events.sort(key=lambda event: event.get("modificationDateTime", ""), reverse=True)
         return sorted(events, key=_priority)
 
+    def send_report(self, report: dict[str, Any]) -> None:
+        """Create a report on the server."""
+        headers = self._headers() | {"Content-Type": "application/json"}
+        fetch(
+            f"{self._url}/reports", self._context, headers=headers, body=json.dumps(report).encode()
+        )
+
+    def _headers(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
+
     def _search(self, path: str, targets: Sequence[str], **query: str) -> list[Any]:
         """Return all pages of the untargeted objects, and of those that name a target."""
-        headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         objects: dict[str, Any] = {}
         selections = [
             {"targetType": self._target_type, "targetValues": target}
@@ -73,7 +96,7 @@ class Ven:
             for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
-                page = json.loads(fetch(url, self._context, headers=headers))
+                page = json.loads(fetch(url, self._context, headers=self._headers()))
                 objects |= {entry["id"]: entry for entry in page}
                 if len(page) < _PAGE_SIZE:
                     break
@@ -159,3 +182,100 @@ def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:
         for name in ([target] if isinstance(target, str) else target["values"])
     ]
     return not names or any(name in own_targets for name in names)
+
+
+def event_limits(events: Sequence[Any], unit: str, start_s: float, end_s: float) -> list[Request]:
+    """Return the import and export limits of events, which are ordered by priority, in a span.
+
+    ``unit`` replaces that of the events, if it is not empty.
+    """
+    sides = []
+    for payload_type in LIMIT_TYPES:
+        parts = (event_rates(event, payload_type, end_s) for event in events)
+        sides.append(
+            [
+                Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * value)
+                for rates, declared in parts
+                for begin_s, stop_s, value in rates
+                if begin_s < end_s and stop_s > start_s and not math.isnan(value)
+            ]
+        )
+    edges = {min(max(s, start_s), end_s) for rates in sides for rate in rates for s in rate[:2]}
+    requests: list[Request] = []
+    for begin_s, stop_s in pairwise(sorted(edges)):
+        covering = (
+            [kw for first_s, last_s, kw in rates if first_s <= begin_s < last_s] for rates in sides
+        )
+        limits = [round(values[0], 6) if values else None for values in covering]
+        request = Request(REQUEST_NAME, begin_s, stop_s, *limits)
+        if requests and requests[-1].limits_kw == request.limits_kw:
+            request = replace(request, start_s=requests.pop().start_s)
+        requests.append(request)
+    return [request for request in requests if min(request.limits_kw) < math.inf]
+
+
+def flexibility_reports(
+    events: Sequence[Any], client_name: str, start_s: float, firm: Sequence[Firm], confidence: float
+) -> list[dict[str, Any]]:
+    """Return a report of firm flexibility for each event that asks for one.
+
+    Each product is a resource of its own. Power that can be absorbed is a negative shed.
+    """
+    resources = [
+        _resource(
+            f"{name}-{own.minutes}",
+            start_s,
+            own.minutes,
+            {_FIRM_TYPE: kw, "BASELINE": own.baseline_kw},
+        )
+        for own in firm
+        for name, kw in (("shed", own.shed_kw), ("absorb", 0.0 - own.absorb_kw))
+    ]
+    descriptors = {_FIRM_TYPE: {"confidence": int(100 * confidence + 1e-9)}, "BASELINE": {}}
+    return _reports(events, client_name, "flexibility", descriptors, resources)
+
+
+def shortfall_reports(
+    events: Sequence[Any], client_name: str, time_s: float, shortfall_kw: float
+) -> list[dict[str, Any]]:
+    """Return a report of the power by which a limit is missed, for each event that asks for one."""
+    resource = _resource("shortfall", time_s, 1, {_SHORTFALL_TYPE: shortfall_kw})
+    return _reports(events, client_name, "shortfall", {_SHORTFALL_TYPE: {}}, [resource])
+
+
+def _resource(name: str, start_s: float, minutes: int, powers: dict[str, float]) -> dict[str, Any]:
+    start = f"{datetime.fromtimestamp(start_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    payloads = [{"type": payload_type, "values": [kw]} for payload_type, kw in powers.items()]
+    return {
+        "resourceName": name,
+        "intervalPeriod": {"start": start, "duration": f"PT{minutes}M"},
+        "intervals": [{"id": 0, "payloads": payloads}],
+    }
+
+
+def _reports(
+    events: Sequence[Any],
+    client_name: str,
+    name: str,
+    descriptors: Mapping[str, Any],
+    resources: list[dict[str, Any]],
+) -> list[dict[str, Any]]:
+    """Return a report for each event that asks for the first of its payload types."""
+    common = {"objectType": "REPORT_PAYLOAD_DESCRIPTOR", "readingType": "FORECAST", "units": "KW"}
+    return [
+        {
+            "programID": event["programID"],
+            "eventID": event["id"],
+            "clientName": client_name,
+            # Some servers require a unique name.
+            "reportName": f"{name}-{resources[0]['intervalPeriod']['start']}-{event['id']}",
+            "payloadDescriptors": [
+                common | {"payloadType": payload_type, **fields}
+                for payload_type, fields in descriptors.items()
+            ],
+            "resources": resources,
+        }
+        for event in events
+        if next(iter(descriptors))
+        in [asked["payloadType"] for asked in event.get("reportDescriptors") or ()]
+    ]

@@ -34,7 +34,7 @@ class ServiceStatus:
     def __init__(self, publish: Callable[..., object] = dict) -> None:
         self.failures: dict[str, str] = {}
         self.warnings: dict[str, str] = {}
-        self.sums = Counter[str]()
+        self.sums, self.flexibility = Counter[str](), (dict[str, float](), 0.0)
         self._publish, self._lock = publish, threading.Lock()
 
     def set_failure(self, service: str, problem: str, *, is_bug: bool = False) -> None:
@@ -52,6 +52,12 @@ class ServiceStatus:
         with self._lock:
             self.sums["finished" if is_finished else "failed"] += 1
             self._publish(sums=dict(self.sums))
+
+    def set_flexibility(self, firm_kw: dict[str, float], shortfall_kw: float) -> None:
+        """Publish the firm powers by direction and minutes, and the shortfall of a request."""
+        if (firm_kw, shortfall_kw) != self.flexibility:
+            self.flexibility = firm_kw, shortfall_kw
+            self._publish(flexibility_kw=firm_kw, request_shortfall_kw=shortfall_kw)
 
     def _change(self, problems: dict[str, str], service: str, problem: str) -> bool:
         """Store a problem, and return whether it is a new one."""

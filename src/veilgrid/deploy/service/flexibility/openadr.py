@@ -1,0 +1,167 @@
+"""The operator's link to an OpenADR server: its events become requests, and it gets reports."""
+
+import math
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from veilgrid.control.flexibility.terms import (
+    LEAD_S,
+    QUARTER_S,
+    Request,
+    build_timeline,
+    parse_firm,
+    request_at,
+)
+from veilgrid.deploy.daily.openadr import (
+    REQUEST_NAME,
+    Ven,
+    event_limits,
+    flexibility_reports,
+    shortfall_reports,
+)
+from veilgrid.deploy.daily.sources import Source, connect_ven, read_inputs_file
+from veilgrid.deploy.log.records import Submit
+from veilgrid.deploy.log.view import add_days
+from veilgrid.deploy.service.flexibility.requests import (
+    DURATION_MAX_S,
+    confirmed_requests,
+    earliest_start_s,
+    settings_at,
+    submission_of,
+    timeline_at,
+)
+from veilgrid.deploy.service.flexibility.status import OperatorView, load_view
+from veilgrid.deploy.service.process import Context, Service
+from veilgrid.errors import VeilgridError
+from veilgrid.machine import Compute, Computed, Effect, TimerFired
+
+POLL_S: Final = 30.0
+_WAIT_MAX_S: Final = 3600.0
+
+
+class Poll(NamedTuple):
+    """The limits that a server asks for, or None if it cannot be read."""
+
+    limits: list[Request] | None
+    problem: str = ""
+    wait_s: float = 0.0
+
+
+class OpenAdrServer:
+    """The server that the table ``[requests]`` of ``inputs.toml`` names."""
+
+    def __init__(self, inputs_path: Path) -> None:
+        self._path, self._sent = inputs_path, list[dict[str, Any]]()
+        self._client: tuple[Source, Ven] | None = None
+
+    def __call__(self, now_s: float, view: OperatorView) -> Poll:
+        """Read the limits from a time on, and send new reports. It blocks, and does not raise."""
+        limits, client, self._client = None, self._client, None  # After a failure it logs in again.
+        try:
+            if (source := read_inputs_file(self._path).requests) is None:
+                return Poll([])
+            ven = (
+                client[1]
+                if client and client[0] == source
+                else connect_ven(source, self._path.parent)
+            )
+            events = ven.events(source.program, source.targets)
+            limits = event_limits(events, source.unit, now_s, now_s + DURATION_MAX_S - QUARTER_S)
+            reports = list(_reports(events, source.client_id or "veilgrid", view))
+            self._sent = [report for report in self._sent if report in reports]
+            for report in [report for report in reports if report not in self._sent]:
+                ven.send_report(report)
+                self._sent.append(report)
+        except (VeilgridError, ValueError, OSError) as error:
+            wait_s = getattr(error, "retry_after_s", 0.0)
+            if client and not wait_s:  # The token may have expired.
+                return self(now_s, view)
+            return Poll(limits, f"the server of [requests] fails: {error}", wait_s)
+        except (KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
+            return Poll(limits, f"the server's response has an unexpected structure ({error!r})")
+        self._client = source, ven
+        return Poll(limits)
+
+
+def _reports(events: list[Any], name: str, view: OperatorView) -> Iterator[dict[str, Any]]:
+    if (statement := view.statement) is not None:
+        firm = parse_firm(statement.values)
+        yield from flexibility_reports(events, name, statement.start_s, firm, statement.confidence)
+    if view.shortfall_kw:
+        yield from shortfall_reports(events, name, view.shortfall_s, view.shortfall_kw)
+
+
+class OpenAdrService(Service):
+    """Polls a server, and submits the differences between its limits and the log."""
+
+    def __init__(self, context: Context, poll: OpenAdrServer) -> None:
+        self._context, self._poll, self._poll_s = context, poll, -math.inf
+        self._limits: list[Request] | None = None
+        self._pending: Submit | None = None
+
+    def due_s(self) -> float:
+        """Return the time of the next poll."""
+        return self._poll_s
+
+    def on_wake(self) -> list[Effect]:
+        """Poll the server if that is due, or if the clock has been set back."""
+        now_s = self._context.clock()
+        if now_s < self._poll_s <= now_s + _WAIT_MAX_S or self._poll_s == math.inf:
+            return []
+        view, self._poll_s = load_view(self._context.state, now_s), math.inf
+        return [Compute("poll", self._poll, (now_s, view))]
+
+    def on_event(self, event: TimerFired | Computed) -> list[Effect]:
+        """Take the result of a poll. If it has failed, the last known limits still apply."""
+        if isinstance(event, Computed):
+            limits, problem, wait_s = event.value
+            self._limits = self._limits if limits is None else limits
+            self._poll_s = self._context.clock() + max(POLL_S, min(wait_s, _WAIT_MAX_S))
+            is_offered = self._context.settings.deployment.flexibility is not None
+            problems = (
+                problem * is_offered,
+                "" if self._limits is None else self._follow(self._limits),
+            )
+            self._context.status.set_warning("openadr", "; ".join(filter(None, problems)))
+        return []
+
+    def _follow(self, limits: list[Request]) -> str:
+        """Submit the next difference between the limits and the log; return any problem."""
+        log, me, now_s = self._context.log, self._context.settings.node, self._context.clock()
+        settings, state = settings_at(log.state, now_s), log.state
+        if settings is None or me not in settings.sources:
+            problem = f"its limits are ignored, because flexibility.sources does not list {me}"
+            return problem if limits else ""
+        pending, self._pending = self._pending, None
+        if pending is not None and state.decided(pending.topic) is None:
+            if (rejection := log.rejection(pending)) is not None:
+                return f"the log has rejected a request: {rejection}"
+            self._pending = pending
+            log.submit(pending)
+            return "a request waits for the log; check that the parties are running"
+        first_s = earliest_start_s(state, now_s)
+        earlier = confirmed_requests(state, add_days(state.day_at(now_s), -1))
+        known = build_timeline(request for request in earlier if request.name == REQUEST_NAME)
+        period_s = self._context.settings.deployment.signal_period_s
+        edges = {s for part in (*limits, *known) for s in (part.start_s, part.end_s)}
+        soon = (
+            period_s * math.ceil(s / period_s) for s in edges if first_s < s <= first_s + LEAD_S
+        )
+        for time_s in (first_s, *sorted(soon)):
+            wanted, present = request_at(limits, time_s), request_at(known, time_s)
+            if (wanted and wanted.limits_kw) == (present and present.limits_kw):
+                continue
+            ends_s = [part.start_s for part in limits if part.start_s > time_s]
+            ends_s += [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
+            request = wanted or Request(REQUEST_NAME, time_s, min(ends_s))
+            if request.problem:
+                return f"an event is ignored, because {request.problem}"
+            self._pending = submission_of(state, replace(request, start_s=time_s))
+            log.submit(self._pending)
+            return ""
+        if request_at(known, now_s) and not request_at(timeline_at(state, now_s), now_s):
+            return "an event is not followed: it was cancelled, or exceeds hours_per_day_max"
+        return ""

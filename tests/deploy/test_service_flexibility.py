@@ -1,0 +1,337 @@
+"""Firm flexibility and requests on the machines of a deployment, with sites of known behaviour.
+
+Set VEILGRID_OPENADR_SPEC to the specification's openadr3.yaml to check the reports against it.
+"""
+
+import contextlib
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+from msgspec.structs import replace
+from prometheus_client import generate_latest
+
+from tests.support.community_log import LocalLog
+from tests.support.sum_services import FixedInputs, SumServices, offer_mw, signer_of
+from tests.support.vtn import running_vtn
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH
+from veilgrid.control.flexibility.availability import Availability
+from veilgrid.control.flexibility.firm import FlexibilityQuery
+from veilgrid.control.flexibility.settings import FlexibilitySettings
+from veilgrid.control.flexibility.terms import Headroom, Request, request_at
+from veilgrid.control.site.requests import Delivery, SiteFlexibility
+from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
+from veilgrid.deploy.log.records import Report, Submit, Topic
+from veilgrid.deploy.node.health import StatusRegistry
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
+from veilgrid.deploy.service.flexibility.requests import make_request, submission_of, timeline_at
+from veilgrid.deploy.service.flexibility.site import shifted_kwh
+from veilgrid.deploy.service.flexibility.status import flexibility_status
+from veilgrid.deploy.service.operator import operator_machine
+from veilgrid.deploy.service.party import party_machine
+from veilgrid.deploy.service.process import Context
+from veilgrid.deploy.service.site import site_machine
+from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.errors import InputError
+from veilgrid.machine import START, Compute, Computed, TimerFired
+from veilgrid.secret import SeededRandomness
+
+NAMES = ["anna", "ben", "cara", "dora", "emil"]
+TOTAL_KW, RANGE_KW, POWER_KW = 31.0, 4.0, 30.0
+"""The sites' total demand, how far each can move from its own, and the bound on each."""
+DAILY = {
+    "scenario": "street",
+    "gate_closure_time": "13:00",
+    "daily_inputs_port": 47_250,
+    "public_parameters_file": "register.day",
+    "public_parameters_sha256": "0" * 64,
+}
+MARGIN_KW = 0.5 * len(NAMES) ** 0.5
+
+
+class Site(FixedInputs):
+    """A site whose power follows each signal at once, and which counts as a controller does."""
+
+    def __init__(self, demand_kw, clock):
+        super().__init__(demand_kw)
+        self.clock, self.flexibility, self.requests = clock, SiteFlexibility(), ()
+        self.kw = self.usual_kw = self.power_at(BUY_POSITION)
+
+    def power_at(self, position):
+        curve = 1e3 * offer_mw(self.demand_kw, RANGE_KW)[:-1]
+        return float(np.interp(position, range(CURVE_LENGTH), curve))
+
+    def members(self):
+        return contextlib.nullcontext({"bus": self})
+
+    def covers(self, _now_s):
+        return True
+
+    def headroom(self, _now_s, _start_s):
+        levels = self.demand_kw - RANGE_KW, self.demand_kw + RANGE_KW
+        return [Headroom(self.demand_kw, levels, (RANGE_KW, RANGE_KW), 0.1, (0.1, 0.2))] * 2
+
+    def offer_mw(self):
+        request = request_at(self.requests, self.clock())
+        return offer_mw(self.demand_kw, RANGE_KW) * (
+            1.0 - request.start_s % 3600 / 3600 if request else 1.0
+        )
+
+    def on_signal(self, position, _contributors):
+        self.kw = self.power_at(position)
+        if request := request_at(self.requests, self.clock()):
+            part = Delivery(60.0, self.kw / 60.0, abs(self.kw - self.usual_kw) / 60.0)
+            deliveries = self.flexibility.deliveries
+            deliveries[request.start_s] = deliveries.get(request.start_s, Delivery()) + part
+
+
+class Street(SumServices):
+    """A community with a log, at 10 s before noon."""
+
+    def __init__(self, inputs_path=None, **settings):
+        self.inputs_path, self.log = inputs_path, None
+        flexibility = FlexibilitySettings(**{"sources": ("operator",), "publish": False} | settings)
+        super().__init__(
+            NAMES, flexibility=flexibility, signal_noise_kw=0.0, member_power_max_kw=POWER_KW
+        )
+        self.start("operator")
+
+    def start(self, *nodes):
+        def clock():
+            return self.now_s
+
+        if self.log is None:
+            entries = enumerate(self.deployment.process, 47_000)
+            listening = tuple(replace(p, port=None if p.buses else port) for port, p in entries)
+            charter = replace(self.deployment, process=listening, **DAILY)
+            self.log = LocalLog(charter, clock)
+        for node in nodes:
+            context = Context(
+                directory=Directory(self.settings[node], port := self.log.port(node)),
+                log=port,
+                signer=signer_of(node),
+                clock=clock,
+                connected=self.machines.keys,
+                randomness=SeededRandomness(next(self._order)),
+                status=ServiceStatus(),
+            )
+            if node == "operator":
+                server = self.inputs_path and OpenAdrServer(self.inputs_path)
+                machine = operator_machine(context, None, poll_openadr=server)
+            elif node in self.parties:
+                machine = party_machine(context)
+            else:
+                self.inputs[node] = Site(self.inputs[node].demand_kw, clock)
+                machine = site_machine(context, None, self.inputs[node])
+            self.machines[node] = machine
+            self._schedule(node, TimerFired(START), 0.0)
+
+    def _carry_out(self, node, effect):
+        if isinstance(effect, Compute):
+            self._schedule(node, Computed(effect.job, effect.kernel(*effect.arguments)), 0.0)
+        else:
+            super()._carry_out(node, effect)
+
+    def request(self, **options):
+        request = make_request(self.log.state, "operator", self.now_s, **options)
+        assert self.log.execute("operator", submission_of(self.log.state, request)) is None
+        return request
+
+    def status(self):
+        return flexibility_status(self.settings["operator"].state, self.log.state, self.now_s)
+
+    def warning(self, name="requests", node="operator"):
+        return self.machines[node].context.status.warnings.get(name, "")
+
+    @property
+    def exchange_kw(self):
+        return sum(site.kw for site in self.inputs.values())
+
+
+@pytest.mark.parametrize("absent", [[], ["party-2", "emil"]])
+def test_the_statement_on_shares_is_that_of_the_cleartext_program(absent):
+    street = Street(publish=True)
+    street.now_s += 660
+    for node in absent:
+        del street.machines[node]
+    street.run(245)  # The quarter hour is about to begin.
+    present = [name for name in NAMES if name not in absent]
+    query = FlexibilityQuery(street.deployment.flexibility, dict.fromkeys(present, POWER_KW))
+    headroom = {name: street.inputs[name].headroom(0, 0) for name in present}
+    expected = query.firm_in_the_clear(headroom, Availability().rates(present))
+    firm = street.status()["firm"]
+    assert firm["durations"] == [own.to_dict() for own in expected]
+    assert (firm["member_count"], firm["start_s"]) == (len(present), street.now_s + 5)
+    assert 0 < expected[0].shed_kw < RANGE_KW * len(present)
+    registry = StatusRegistry("operator", "operator")
+    registry.update(flexibility_kw=street.machines["operator"].context.status.flexibility[0])
+    line = f'veilgrid_flexibility_kw{{direction="shed",minutes="15"}} {expected[0].shed_kw}'
+    assert line in generate_latest(registry).decode()
+    street.now_s += 910
+    assert street.status()["firm"] is None
+
+
+@pytest.mark.parametrize(("publish", "absent"), [(False, []), (True, ["dora", "emil"])])
+def test_nothing_is_stated_without_the_setting_or_the_quorum(publish, absent):
+    street = Street(publish=publish)
+    street.now_s += 720
+    for node in absent:
+        del street.machines[node]
+    street.run(100)
+    assert street.status()["firm"] is None
+
+
+@pytest.mark.parametrize(
+    ("limit", "held_kw", "absent"),
+    [
+        ({"import_max": 16.0}, 16.0 - MARGIN_KW, []),
+        ({"export_max": -40.0}, 40.0 + MARGIN_KW, ["party-1"]),
+    ],
+)
+def test_a_request_holds_from_the_next_signal_and_is_recorded(limit, held_kw, absent):
+    street = Street()
+    for node in absent:
+        del street.machines[node]
+    street.run(45)
+    usual_kw, request = street.exchange_kw, street.request(minutes=5, **limit)
+    street.run(50)
+    assert street.exchange_kw == pytest.approx(held_kw, abs=0.05)
+    street.run(130)
+    street.start("anna")  # What it has counted so far survives a restart.
+    street.run(220)
+    assert street.exchange_kw == pytest.approx(usual_kw)
+    (record,) = street.status()["records"]
+    assert (record["start_s"], record["member_count"]) == (request.start_s, len(NAMES))
+    assert (record["exchange_kw"], record["shortfall_kw"]) == (round(held_kw), 0.0)
+    each_kwh = abs(held_kw - usual_kw) / len(NAMES) / 12
+    assert record["shifted_kwh"] == pytest.approx(len(NAMES) * each_kwh, abs=0.1)
+    stored = [shifted_kwh(street.settings[name].state, "bus", 0, street.now_s) for name in NAMES]
+    assert stored == pytest.approx([each_kwh] * len(NAMES), rel=0.02)
+    assert street.warning() == ""
+
+
+@pytest.mark.parametrize(
+    ("limit", "reached_kw"), [({"import_max": 4.0}, 11), ({"export_max": -58.0}, 51)]
+)
+def test_an_impossible_request_is_met_as_far_as_possible_and_reported_at_once(limit, reached_kw):
+    street = Street()
+    street.run(45)
+    street.request(minutes=15, **limit)
+    street.run(35)  # The first signal of the request has arrived.
+    assert street.exchange_kw == pytest.approx(reached_kw)
+    assert street.status()["shortfall_kw"] == 7.0
+    assert "misses the requested limit by about 7 kW" in street.warning()
+    street.request(cancel=True)
+    street.run(60)
+    assert (street.status()["shortfall_kw"], street.status()["requests"], street.warning()) == (
+        0,
+        [],
+        "",
+    )
+
+
+def test_the_operator_is_warned_if_a_request_has_no_signal():
+    street = Street()
+    street.request(import_max=16.0, minutes=15)
+    del street.machines["dora"], street.machines["emil"]
+    street.run(110)
+    assert "no live signal" in street.warning()
+
+
+def test_only_the_source_of_the_charter_can_request_and_never_in_the_past():
+    street = Street(hours_per_day_max=0.25)
+    log, now_s = street.log, street.now_s
+    foreign = submission_of(log.state, Request("foreign", now_s, now_s + 900, 16.0))
+    with pytest.raises(InputError, match="party-1: is not a source"):
+        make_request(log.state, "party-1", now_s, import_max=16.0, minutes=15)
+    assert "role" in log.execute("anna", foreign)
+    assert log.execute("party-1", foreign) is None
+    assert log.execute("party-1", Report(foreign.topic, foreign.payload)) is None
+    log.execute("operator", Submit(Topic("flex", foreign.topic.day, "bad"), b"\xc1"))
+    usual_kw = street.exchange_kw
+    street.run(30)
+    assert (street.exchange_kw, street.status()["requests"]) == (pytest.approx(usual_kw), [])
+    assert "party-1 are ignored" in street.warning(node="party-3")
+
+    first = street.request(import_max=16.0, minutes=15)
+    street.run(2)
+    street.now_s = first.end_s + 10
+    # A cancellation in the past would free the day's hours for another request.
+    for late in (Request("undo", now_s, first.end_s), Request("undo", now_s, first.end_s + 600)):
+        log.execute("operator", submission_of(log.state, late))
+    street.request(import_max=16.0, minutes=15)
+    street.run(2)
+    assert timeline_at(log.state, street.now_s) == [first]
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"minutes": 15}, "or a limit is needed"),
+        ({"import_max": 1.0, "cancel": True}, "or a limit is needed"),
+        ({"import_max": 1.0, "minutes": 2}, "from 5 to 1440"),
+        ({"import_max": float("nan"), "minutes": 15}, "finite numbers"),
+        ({"import_max": -5.0, "export_max": 2.0, "minutes": 15}, "no exchange is within both"),
+        ({"import_max": 1.0, "minutes": 15, "start": "2026-10-05 18:00"}, "write a time such as"),
+        ({"import_max": 1.0, "minutes": 15, "start": "2026-10-05T08:00Z"}, "next six days"),
+    ],
+)
+def test_an_invalid_request_is_explained(options, problem):
+    with pytest.raises(InputError, match=problem):
+        Street().request(**options)
+
+
+@pytest.fixture
+def linked(tmp_path):
+    with running_vtn() as vtn:
+        (path := tmp_path / "inputs.toml").write_text(vtn.inputs_table(tmp_path))
+        yield SimpleNamespace(vtn=vtn, path=path)
+
+
+def test_openadr_events_start_change_and_end_requests(linked):
+    street, vtn = Street(linked.path), linked.vtn
+    assert vtn.url.encode() not in charter_inputs(read_inputs_file(linked.path))
+    usual_kw = street.exchange_kw
+    vtn.publish("EXPORT", 0.0, street.now_s, 60)
+    street.run(35)
+    assert street.status()["requests"][0]["import_max_kw"] is None
+    assert street.exchange_kw == pytest.approx(usual_kw)  # An export limit leaves import alone.
+    vtn.publish("IMPORT", 16.0, street.now_s, 30)
+    vtn.token_count += 1  # The client's token expires.
+    street.run(110)
+    assert street.exchange_kw == pytest.approx(16.0 - MARGIN_KW, abs=0.05)
+    assert (street.warning("openadr"), vtn.token_count) == ("", 3)
+    vtn.is_down = True
+    street.run(60)
+    assert street.exchange_kw < 16.0
+    assert "503" in street.warning("openadr")
+    vtn.is_down, vtn.events = False, []
+    street.run(120)
+    assert street.exchange_kw == pytest.approx(usual_kw)
+    assert (street.status()["requests"], len(street.log.state.topics_of("flex"))) == ([], 3)
+
+
+def test_the_openadr_server_gets_the_statement_and_the_shortfall(linked):
+    street, vtn = Street(linked.path, publish=True), linked.vtn
+    street.now_s += 720
+    vtn.publish("IMPORT", 4.0, street.now_s, 30)
+    street.run(100)
+    by_name = {}
+    for resource in (resource for report in vtn.reports for resource in report["resources"]):
+        by_name.setdefault(resource["resourceName"], []).extend(
+            resource["intervals"][0]["payloads"][0]["values"]
+        )
+    _, hour = street.status()["firm"]["durations"]
+    assert (by_name["shed-60"], by_name["absorb-60"]) == ([hour["shed_kw"]], [-hour["absorb_kw"]])
+    assert by_name["shortfall"] == [7.0, 7.0]  # There have been two signals.
+    if path := os.environ.get("VEILGRID_OPENADR_SPEC"):
+        import jsonschema
+        import yaml
+
+        components = yaml.safe_load(Path(path).read_text())["components"]
+        schema = {"allOf": [components["schemas"]["reportRequest"]], "components": components}
+        for report in vtn.reports:
+            jsonschema.Draft4Validator(schema).validate(report)

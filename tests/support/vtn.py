@@ -1,0 +1,67 @@
+"""A mock OpenADR 3 server on loopback, with one program."""
+
+import contextlib
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from urllib.parse import urlsplit
+
+from veilgrid.deploy.node.health import PlainHandler, ThreadServer
+
+
+class Vtn:
+    """Serves `events` to a client with a current token, and keeps its reports."""
+
+    def __init__(self) -> None:
+        self.url, self.events, self.reports = "", [], []
+        self.token_count, self.is_down = 0, False
+
+    def publish(self, direction: str, kw: float, start_s: float, minutes: float) -> None:
+        """Add an event with a limit, which asks for both kinds of report."""
+        kind, start = f"{direction}_CAPACITY_LIMIT", datetime.fromtimestamp(start_s, UTC)
+        asked = ("LOAD_SHED_DELTA_AVAILABLE", "DEMAND")
+        event = {
+            "id": f"event-{len(self.events)}",
+            "programID": "p1",
+            "payloadDescriptors": [{"payloadType": kind, "units": "KW"}],
+            "reportDescriptors": [{"payloadType": name} for name in asked],
+            "intervalPeriod": {"start": start.isoformat(), "duration": f"PT{minutes}M"},
+            "intervals": [{"id": 0, "payloads": [{"type": kind, "values": [kw]}]}],
+        }
+        self.events.append(event)
+
+    def inputs_table(self, folder) -> str:
+        """Write the client's secret, and return its table of inputs.toml."""
+        (folder / "vtn.secret").write_text("secret")
+        login = 'client_id = "street"\nclient_secret_file = "vtn.secret"\n'
+        return f'[requests]\nsource = "{self.url}"\nopenadr = true\n{login}'
+
+    def answer(self, path: str, token: str, body: bytes) -> tuple[int, object]:
+        if self.is_down:
+            return 503, {}
+        if path == "/auth/token":
+            self.token_count += 1
+            return 200, {"access_token": str(self.token_count)}
+        if token != f"Bearer {self.token_count}":
+            return 401, {}
+        if path == "/reports":
+            self.reports.append(json.loads(body))
+            return 201, self.reports[-1]
+        return 200, self.events if path == "/events" else [{"id": "p1", "programName": "street"}]
+
+
+@contextlib.contextmanager
+def running_vtn() -> Iterator[Vtn]:
+    vtn = Vtn()
+
+    class Handler(PlainHandler):
+        def do_GET(self) -> None:  # noqa: N802
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            status, page = vtn.answer(urlsplit(self.path).path, self.headers["Authorization"], body)
+            self.respond(status, "application/json", json.dumps(page).encode())
+
+        do_POST = do_GET  # noqa: N815
+
+    with ThreadServer(Handler, "127.0.0.1:0", "") as server:
+        vtn.url = f"http://{server.address}"
+        yield vtn
