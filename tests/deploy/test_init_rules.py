@@ -33,6 +33,11 @@ def test_the_options_reach_the_bill_and_the_control(run_init):
     deployment, warnings = run_init(
         *("--community-price", "dynamic", "--network-fee", "2 ct/kWh", "--key", "hybrid"),
         *("--shared-only", "--no-grid-energy-sharing", "--max-power", 30, "--hosted", "home-2"),
+        *("--flexibility", "90 ct/kWh"),
+    )
+    assert (deployment.flexibility.sources, deployment.flexibility.price_per_kwh) == (
+        ("operator",),
+        0.9,
     )
     assert sharing_rules(deployment) == SharingRules(
         price="dynamic", network_fee=0.02, key="hybrid", may_share_grid_energy=False

@@ -155,6 +155,7 @@ class SumServices:
     ) -> None:
         """Store a day's inputs on all hosts; a re-plan has a suffix in its run ID."""
         day, document = DAY + timedelta(days_later), msgspec.to_builtins(self.deployment)
+        del document["flexibility"]
         tables = [entry for entry in document.pop("process") if entry["node"] != without]
         inputs = OperatorInputs(
             run_id=f"{day}{suffix}",

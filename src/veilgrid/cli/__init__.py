@@ -43,6 +43,7 @@ _COMMANDS = {
     "key": "veilgrid.cli.deploy.key:key",
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
+    "flexibility": "veilgrid.cli.deploy.flexibility:flexibility",
     "connect": "veilgrid.cli.deploy.connect:connect",
     "help": "veilgrid.cli.manual:help_",
 }
@@ -73,6 +74,7 @@ _SUMMARIES = {
     "verify": "Verify a billing statement, a ledger export or an attestation.",
     "init": "Create the folder of a new deployment.",
     "join": "Join a deployment with your own keys.",
+    "flexibility": "Show firm flexibility, or request a temporary limit.",
     "member": "Add or remove a member of a running deployment.",
     "key": "Create, rotate and inspect the keys of a deployment.",
     "serve": "Serve a dashboard of results.",
@@ -86,7 +88,7 @@ _SECTIONS = {
     "First steps": ("help",),
     "Evaluate or bill your meter files": ("new", "backtest", "bill", "invoice", "verify"),
     "Take part as a household": ("join", "connect", "up", "serve", "devices"),
-    "Run a community": ("init", "member", "key", "node"),
+    "Run a community": ("init", "member", "flexibility", "key", "node"),
     "Plan and study networks": ("run", "compare", "report", "forecast", "import"),
     "Compute private statistics": (
         *("aggregate", "capacity", "market"),

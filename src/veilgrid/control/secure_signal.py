@@ -60,6 +60,8 @@ class SignalQuery:
         See :meth:`~veilgrid.control.signal.SignalRules.noise_step`.
     replaced_count_max, forecast_index
         How many members may count by a forecast, and the present element of a forecast.
+    forecast_share
+        The part of the interval that the offers cover, which is less if a request began in it.
     shortfall_step
         During a request, the step to which an excess over the limits is rounded up and revealed.
     """
@@ -73,6 +75,7 @@ class SignalQuery:
     export_max: float
     replaced_count_max: int = 0
     forecast_index: int = 0
+    forecast_share: float = 1.0
     sample_probability: float = 0.0
     shortfall_step: float = 0.0
 
@@ -170,7 +173,9 @@ def compute_signal(
     total = mpc.constant([0])
     for name, shares in vectors.items():
         weight = weights.get(name.removeprefix(FORECAST), 0)
-        total = total + shares * (FADE_S - weight if name.startswith(FORECAST) else weight)
+        if name.startswith(FORECAST):
+            weight = round(query.forecast_share * (FADE_S - weight))
+        total = total + shares * weight
     curve = total[:CURVE_LENGTH]
     if substation is not None:
         curve = curve + (substation * FADE_S - total[CURVE_LENGTH])

@@ -20,6 +20,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from veilgrid.config import load
+from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.deploy import gate_closure
 from veilgrid.errors import ConfigError, Finding, SetupError
 
@@ -176,6 +177,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The number of organisations that must confirm a new member.
     notice_days
         The time between the approval of new rules and their start.
+    flexibility
+        The flexibility that the community offers, if any.
     process
         One ``[[process]]`` table for each process.
     """
@@ -221,6 +224,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     changing_sources: bool = False
     join_approvals: int = 1
     notice_days: int = 14
+    flexibility: FlexibilitySettings | None = None
     process: tuple[ProcessEntry, ...]
 
 
@@ -329,10 +333,19 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
     for key, lowest, highest in (("join_approvals", 1, PARTIES_MAX), ("notice_days", 0, 365)):
         if not lowest <= (value := getattr(deployment, key)) <= highest:
             yield Finding(f"{where}, key {key}", f"is {value}", f"give {lowest} to {highest}")
+    yield from _check_sources(deployment, where)
     if deployment.risk and not deployment.service_offset:
         yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
     if deployment.service_offset:
         yield from _check_services(deployment, counts.get("party", 0), where)
+
+
+def _check_sources(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    hosts = [entry.node for entry in deployment.process if entry.role in ("operator", "party")]
+    for source in deployment.flexibility.sources if deployment.flexibility else ():
+        if source not in hosts:
+            advice = f"choose among {', '.join(hosts)}"
+            yield Finding(f"{where}, key flexibility.sources", f"names {source!r}", advice)
 
 
 def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:

@@ -104,6 +104,8 @@ RELIABILITY: Final = StateKind("reliability.msgpack", _SET_ASIDE, encoding="msgp
 WRITE_BUDGETS: Final = StateKind("write-budgets.json", _SET_ASIDE)
 STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False)
 SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
+DELIVERIES: Final = StateKind("deliveries/{}.json", _FAIL, _HISTORY_DAYS)
+FLEXIBILITY: Final = StateKind("flexibility.json", _IGNORE, is_flushed=False)
 # Connectors. The connection holds an access token. Imported history serves forecasts, never bills.
 CONNECTION: Final = StateKind("connection.json", _FAIL)
 CONNECTOR_REPORT: Final = StateKind("connector-report.json", _IGNORE, is_flushed=False)

@@ -237,6 +237,13 @@ _MASKED_WARNING = (
     "offers and declared range. Default: 1000.",
 )
 @click.option(
+    "--flexibility",
+    default="",
+    metavar="PRICE",
+    help="State firm flexibility, and follow the operator's requests for a temporary limit. The "
+    'requester pays at least this price for shifted energy, such as "1 EUR/kWh".',
+)
+@click.option(
     "--hosted",
     multiple=True,
     metavar="BUS",
@@ -479,6 +486,11 @@ def _services(
         raise InputError(Finding(f"--hosted {bus}", problem, advice) for bus in unknown)
     texts_and_flags = ("network_fee", "membership_fee", "sharing_key", "shared_only")
     numbers = ("vat_percent", "member_power_max_kw", "billing_wait_hours")
+    operator = next((entry.node for entry in requested if entry.role == "operator"), "operator")
+    shift_price = parse_amount(
+        rules["flexibility"], "--flexibility", scenario.currency, per_kwh=True
+    )
+    flexibility = {"flexibility.sources": [operator], "flexibility.price_per_kwh": shift_price}
     return {
         "service_offset": SERVICE_OFFSET,
         "community_price": price,
@@ -489,6 +501,7 @@ def _services(
         **{key: rules[key] for key in texts_and_flags if rules[key]},
         **{key: rules[key] for key in numbers if rules[key] is not None},
         **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),
+        **(flexibility if rules["flexibility"] else {}),
     }
 
 

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import Final
 
 import numpy as np
@@ -46,6 +46,10 @@ class Delivery:
     net_kwh: float = 0.0
     shifted_kwh: float = 0.0
 
+    def __add__(self, other: "Delivery") -> "Delivery":
+        """Return the energies of two spans of time together."""
+        return Delivery(*map(sum, zip(astuple(self), astuple(other), strict=True)))
+
 
 class SiteFlexibility:
     """The state of a site controller that concerns requests.
@@ -88,7 +92,11 @@ class SiteFlexibility:
         meter, start_s = view.meter, view.time_of(view.t)
         if self.request is not None and 0.0 < now_s - self._time_s <= view.day.interval_s:
             earlier_kws = meter.previous_mean_kw * view.day.interval_s * (self._time_s < start_s)
-            self._count(self.request, now_s, earlier_kws + meter.energy_kws - self._metered_kws)
+            metered_kws = earlier_kws + meter.energy_kws - self._metered_kws
+            if now_s > meter.sensor.fresh_until_s:
+                load, generation = view.forecast_kw(view.t)
+                metered_kws = (load - generation) * (now_s - self._time_s)
+            self._count(self.request, now_s, metered_kws)
         previous, self.request = self.request, request_at(self.timeline, now_s)
         self._time_s, self._metered_kws = now_s, meter.energy_kws
         if self.request is None or previous is None or previous.start_s != self.request.start_s:

@@ -16,7 +16,7 @@ import numpy as np
 from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
 from veilgrid.deploy.daily.messages import Reading, toml_text
-from veilgrid.deploy.daily.openadr import Ven, event_rates
+from veilgrid.deploy.daily.openadr import LIMIT_TYPES, Ven, event_rates
 from veilgrid.deploy.daily.price_feeds import (
     Feed,
     Rate,
@@ -41,7 +41,7 @@ _TABLE_SUFFIXES: Final = (".csv", ".xlsx")
 _OPENADR_PAYLOAD_TYPES: Final = {
     "buy": ("PRICE",),
     "sell": ("EXPORT_PRICE",),
-    "limit": ("IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"),
+    "limit": LIMIT_TYPES,
 }
 _PUBLIC_HOSTS: Final = (
     *("api.awattar.at", "api.awattar.de", "api.energy-charts.info"),
@@ -132,6 +132,7 @@ class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
     buy: Source = Source()
     sell: Source = Source(fixed=True)
     limit: Source = Source()
+    requests: Source | None = None
 
 
 def inputs_text(prices: str) -> str:
@@ -173,7 +174,7 @@ def charter_inputs(config: InputsFile) -> bytes:
         for name in QUANTITIES
         if (source := getattr(config, name)).source and not source.is_public
     }
-    return toml_text(msgspec.structs.replace(config, **private)).encode()
+    return toml_text(msgspec.structs.replace(config, requests=None, **private)).encode()
 
 
 def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
@@ -260,7 +261,7 @@ def read_source(
     if len(parts) == 2 and (count := np.count_nonzero(parts[0] != parts[1])):
         warn(
             f"the import and export limits differ in {count} of {len(values)} intervals; the lower "
-            "one applies in both directions"
+            "one applies in both directions (a source under [requests] limits each by itself)"
         )
     return values if quantity == "limit" else values + 1e3 * source.surcharge_per_kwh
 
@@ -286,11 +287,7 @@ def _read(
     address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
-        ven = Ven(address, context, token, source.target_type)
-        if source.client_id:
-            secret = read_secret_file(folder / source.client_secret_file)
-            ven.authenticate(source.client_id, secret, source.token_url)
-        events = ven.events(source.program, source.targets)
+        events = connect_ven(source, folder, address).events(source.program, source.targets)
         end_s = horizon.local_time(horizon.interval_count).timestamp()
         for kind in _OPENADR_PAYLOAD_TYPES[quantity]:
             parts = [convert(*event_rates(event, kind, end_s)) for event in events]
@@ -321,6 +318,19 @@ def _read(
     else:
         feed = parse_feed(body, source.auction)
         yield by_interval(convert(list(feed.rates), feed.unit))
+
+
+def connect_ven(source: Source, folder: Path, address: str = "") -> Ven:
+    """Return a client of a source's OpenADR server, with its token."""
+    if not source.openadr:
+        raise ValueError("its table in inputs.toml needs openadr = true")
+    token = read_secret_file(folder / source.token_file) if source.token_file else ""
+    context = tls_context(folder / source.authority if source.authority else None)
+    ven = Ven(address or source.source, context, token, source.target_type)
+    if source.client_id:
+        secret = read_secret_file(folder / source.client_secret_file)
+        ven.authenticate(source.client_id, secret, source.token_url)
+    return ven
 
 
 def _request_nord_pool(

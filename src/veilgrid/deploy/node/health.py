@@ -62,6 +62,8 @@ class ProcessStatus:
         The present problem of real-time control, sums, forecasts and billing, by service.
     sums
         The number of secure sums for real-time control that have ``finished`` or ``failed``.
+    flexibility_kw, request_shortfall_kw
+        The operator's firm powers, by names such as ``shed 15``, and the shortfall of a request.
     """
 
     node: str
@@ -83,6 +85,8 @@ class ProcessStatus:
     service_failures: Mapping[str, str] = field(default_factory=dict)
     service_warnings: Mapping[str, str] = field(default_factory=dict)
     sums: Mapping[str, int] = field(default_factory=dict)
+    flexibility_kw: Mapping[str, float] = field(default_factory=dict)
+    request_shortfall_kw: float = 0.0
 
     @property
     def is_healthy(self) -> bool:
@@ -214,6 +218,14 @@ def _service_metrics(status: ProcessStatus) -> Iterator[Any]:
     for result, count in status.sums.items():
         sums.add_metric([result], count)
     yield sums
+    firm = GaugeMetricFamily(
+        "veilgrid_flexibility_kw", "Firm flexibility", labels=["direction", "minutes"]
+    )
+    for product, kw in status.flexibility_kw.items():
+        firm.add_metric(product.split(), kw)
+    yield firm
+    text = "The power by which the community misses a requested limit"
+    yield GaugeMetricFamily("veilgrid_request_shortfall_kw", text, status.request_shortfall_kw)
 
 
 class PlainHandler(BaseHTTPRequestHandler):

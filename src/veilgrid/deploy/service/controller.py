@@ -5,15 +5,18 @@ readings, the signal and the time. It passes their commands to the device links,
 the owner, and their offers and the inputs of each plan's sums to the MPC parties.
 """
 
+import contextlib
 import logging
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.control.flexibility.terms import Request, request_at
 from veilgrid.control.policy import DAY_AHEAD_ROWS
+from veilgrid.control.site.controller import SiteController
 from veilgrid.control.site.device import DeviceMemory
 from veilgrid.control.site.meter import IntervalMeter
 from veilgrid.deploy.devices.live_site import GridMeasurement, LiveSite, to_reading
@@ -69,6 +72,8 @@ class Controller:
         The reason why no signal arrives, as far as the site's service knows it.
     make_site
         Builds the `LiveSite` of a bus. A connector replaces it before the first step.
+    requests
+        The requests for a temporary limit that are in force.
     """
 
     def __init__(
@@ -84,7 +89,8 @@ class Controller:
         self._scanned_s = self._offered_s = -math.inf
         self._sites: dict[str, LiveSite] = {}
         self._measurements: dict[str, GridMeasurement] = {}
-        self._substation = IntervalMeter()
+        self._substation, self._before_request = IntervalMeter(), (math.nan, 0.0)
+        self.requests: Sequence[Request] = ()
         self._memory: _Memory | None = None
         self._has_unsaved_writes = False
         self._modes: dict[str, tuple[str, float]] = {}
@@ -158,6 +164,14 @@ class Controller:
                 reports[bus] = SiteReport(None if kw is None else round(kw, 4), time_s, notices)
         return reports
 
+    @contextlib.contextmanager
+    def members(self) -> Iterator[dict[str, SiteController]]:
+        """Lend the controllers of today's members, by bus, while no other thread uses them."""
+        with self._lock:
+            day = self._day_at(self._clock())
+            buses = [bus for bus in day.members if bus in self._sites] if day else []
+            yield {bus: self._sites[bus].controller for bus in buses}
+
     def offer_mw(self) -> Floats | None:
         """Return the sum of the members' offers; one without a live meter offers its forecast."""
         with self._lock:
@@ -168,13 +182,22 @@ class Controller:
         return np.sum(offers, axis=0) / 1e3 if offers else None
 
     def substation_mw(self) -> float | None:
-        """Return the interval's mean import that a live meter at the substation expects."""
+        """Return the interval's mean import that a live meter at the substation expects.
+
+        Like an offer, it leaves out the energy before the start of a request.
+        """
         with self._lock:
             if (day := self._day_at(now_s := self._clock())) is None:
                 return None
             interval_s = 3600.0 * day.interval_hours
             start_s = now_s - (now_s - day.start_s) % interval_s
-            expected_kw = self._substation.expected_kw(now_s, start_s, interval_s)
+            meter, request = self._substation, request_at(self.requests, now_s)
+            expected_kw = meter.expected_kw(now_s, start_s, interval_s)
+            if expected_kw is not None and request is not None and request.start_s > start_s:
+                if self._before_request[0] != request.start_s:
+                    before_kws = meter.energy_kws - meter.power_kw * (now_s - request.start_s)
+                    self._before_request = request.start_s, before_kws / interval_s
+                expected_kw -= self._before_request[1]
         return None if expected_kw is None else expected_kw / 1e3
 
     def on_signal(self, position: float, contributors: int) -> None:

@@ -93,6 +93,11 @@ class Directory:
         self.parties = tuple(NodeId(entry.node) for entry in processes if entry.role == "party")
         self.degree = product_degree(len(self.parties))
 
+    @property
+    def log_state(self) -> LogState | None:
+        """The state of the log at the last refresh; None before its founding."""
+        return self._state
+
     def _read(self, run_id: str) -> RecordedDay | None:
         try:
             if (daily_inputs := load_record(self.settings, run_id, DailyInputs)) is None:

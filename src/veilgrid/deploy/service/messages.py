@@ -2,6 +2,6 @@
 
 from veilgrid.deploy.log.messages import LogMessage
 from veilgrid.deploy.service.billing.bill_messages import BillingMessage
-from veilgrid.deploy.service.sums.messages import SumMessage
+from veilgrid.deploy.service.sums.messages import FlexibilityMessage, SumMessage
 
-Message = BillingMessage | SumMessage | LogMessage
+Message = BillingMessage | SumMessage | FlexibilityMessage | LogMessage

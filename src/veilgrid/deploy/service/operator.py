@@ -3,6 +3,8 @@
 from veilgrid.deploy.service.billing.bill_operator import OperatorBilling
 from veilgrid.deploy.service.billing.bills import BillStore
 from veilgrid.deploy.service.community import common_services
+from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer, OpenAdrService
+from veilgrid.deploy.service.flexibility.operator import OperatorFlexibility
 from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.sums.operator_audit import ReadMeters
@@ -14,11 +16,15 @@ def operator_machine(
     archive: BillStore,
     idle_s: float = 1.0,
     read_meters: ReadMeters | None = None,
+    poll_openadr: OpenAdrServer | None = None,
 ) -> ProcessMachine:
     """Return the machine of the operator."""
     services = {
         **common_services(context),
         "sums": SumWatchService(context, read_meters or MeterFolder(context.directory)),
         "bills": OperatorBilling(context, archive),
+        "flexibility": OperatorFlexibility(context),
     }
+    if poll_openadr is not None:
+        services["openadr"] = OpenAdrService(context, poll_openadr)
     return ProcessMachine(context, services, idle_s)

@@ -2,6 +2,7 @@
 
 from veilgrid.deploy.service.billing.bill_party import PartyBilling
 from veilgrid.deploy.service.community import common_services
+from veilgrid.deploy.service.flexibility.party import PartyFlexibility
 from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.sums.services import PartySumService
 
@@ -12,5 +13,6 @@ def party_machine(context: Context, idle_s: float = 1.0) -> ProcessMachine:
         **common_services(context),
         "sums": PartySumService(context),
         "bills": PartyBilling(context),
+        "flexibility": PartyFlexibility(context),
     }
     return ProcessMachine(context, services, idle_s)

@@ -24,13 +24,14 @@ from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRen
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
 from veilgrid.deploy.service.operator import operator_machine
 from veilgrid.deploy.service.party import party_machine
 from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import site_machine
 from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.settings import INPUTS_FILE, Settings
 from veilgrid.errors import VeilgridError
 
 _POLL_S: Final = 1.0
@@ -70,7 +71,8 @@ def running_services(
             tasks[CONNECTOR] = partial(connector.run, stopped)
             build = partial(site_machine, archive=archive, controller=controller)
         elif role == "operator":
-            build = partial(operator_machine, archive=archive)
+            server = OpenAdrServer(settings.deployment_path.with_name(INPUTS_FILE))
+            build = partial(operator_machine, archive=archive, poll_openadr=server)
         else:
             from veilgrid.mpc.session.workload import warm_up
 

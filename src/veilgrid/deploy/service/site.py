@@ -4,6 +4,7 @@ from veilgrid.deploy.service.billing.bill_site import SiteBilling
 from veilgrid.deploy.service.billing.bills import BillStore
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.flexibility.site import SiteFlexibilityService
 from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.sums.services import SiteSumService
 
@@ -19,5 +20,6 @@ def site_machine(
         **common_services(context),
         "sums": SiteSumService(context, controller),
         "bills": SiteBilling(context, archive, lambda: controller.history.save()),
+        "flexibility": SiteFlexibilityService(context, controller),
     }
     return ProcessMachine(context, services, idle_s)

@@ -173,12 +173,16 @@ class LiveSlot:
         self.result = result = SlotResult(self._slot, outcome.member_count, needed, (), rejected)
         values = () if outcome.position is None else (outcome.position,)
         full = SlotResult(self._slot, outcome.member_count, needed, values, rejected)
+        if (held := self._terms.held) is not None and outcome.position is not None:
+            shortfall_kw = held.shortfall_kw(outcome.position, outcome.shortfall_steps)
+            self.result = replace(result, shortfall_kw=shortfall_kw)
+            full = replace(full, has_request=True)
         answers = dict.fromkeys(outcome.fresh, full)
         for site in outcome.replaced:
             answers[site] = replace(answers.get(site, result), is_replaced=True)
         if outcome.is_sampled and outcome.position is not None:
             position = round(outcome.position * SIGNAL_RESOLUTION)
-            self.result = replace(result, sample=SampledSlot(position, tuple(outcome.fresh)))
+            self.result = replace(self.result, sample=SampledSlot(position, tuple(outcome.fresh)))
         return [
             *(
                 Send(NodeId(site), answers.get(site, result))

@@ -16,9 +16,10 @@ class Slot(msgspec.Struct, frozen=True, array_like=True):
     """One computation: the live signal of the ``index``-th period since 1970, or one of a plan.
 
     An ``audit`` compares a day's live offers with its meter readings; its ``run_id`` is the date.
+    The index of ``firm`` counts quarter hours, and that of ``delivery`` is a request's start.
     """
 
-    kind: Literal["live", "day", "envelope", "audit"]
+    kind: Literal["live", "day", "envelope", "audit", "firm", "delivery"]
     index: int = 0
     run_id: str = ""
 
@@ -65,6 +66,8 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
         Only parties receive it.
     is_replaced
         Tells a site that it counts by a forecast.
+    has_request, shortfall_kw
+        Whether the signal holds a request, and by how much it misses it; sites get only the first.
     """
 
     slot: Slot
@@ -76,6 +79,8 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     agreeing: tuple[str, ...] = ()
     sample: SampledSlot | None = None
     is_replaced: bool = False
+    has_request: bool = False
+    shortfall_kw: float = 0.0
 
     @property
     def shortage(self) -> str:
@@ -89,6 +94,12 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 SumMessage = SlotInput | AttemptMessage | SlotResult
+
+
+class FlexibilityMessage(msgspec.Struct, frozen=True, tag=True):
+    """A message of a ``firm`` or ``delivery`` slot, which another service handles."""
+
+    message: SumMessage
 
 
 class Reports:

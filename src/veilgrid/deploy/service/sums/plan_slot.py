@@ -12,7 +12,7 @@ from veilgrid.deploy.service.sums.messages import Slot, SlotResult
 from veilgrid.deploy.service.sums.schedule import PlanTerms, SlotTerms
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Effect, Event, NodeId, Send
-from veilgrid.mpc import Engine, MpcCoroutine, Submission
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 
 _WINDOW_MIN_S: Final = 1.0
@@ -116,6 +116,9 @@ class PlanSlot:
         self._inputs, self._is_locked = snapshot(inputs, members), True
         self._ready_s = -math.inf
         yield from mpc.check_same_public(digest)  # After this round, all parties have locked.
+        return (yield from self._compute(mpc, inputs))
+
+    def _compute(self, mpc: Engine, inputs: Mailbox) -> MpcCoroutine[dict[str, Any]]:
         result: dict[str, Any] = yield from cast("PlanTerms", self._terms).program_of(inputs)(mpc)
         return result
 

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.control.flexibility.terms import request_at, signal_limits
 from veilgrid.control.policy import CAPACITY_HOURS_MAX, DAY_AHEAD_ROWS
 from veilgrid.control.reliability import SAMPLE_PERIOD_S, replaced_count_max
 from veilgrid.control.secure_envelopes import envelope_program
@@ -27,6 +28,7 @@ from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.service.directory import Directory, is_run_by_operator
 from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
+from veilgrid.deploy.service.flexibility.requests import HeldRequest, settings_at, timeline_at
 from veilgrid.deploy.service.sums.messages import Slot
 from veilgrid.deploy.state import DAILY_INPUTS
 from veilgrid.grid.horizon import Horizon
@@ -48,6 +50,8 @@ class LiveTerms:
         The members whose earlier offers may count, including those that have just left.
     forecasts
         The operator's forecast of each member.
+    held
+        The request whose limits are those of the query.
     """
 
     query: SignalQuery
@@ -55,6 +59,7 @@ class LiveTerms:
     holdable: Mapping[str, EnrolledClient]
     forecasts: Mapping[str, EnrolledClient]
     day: str
+    held: HeldRequest | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -177,6 +182,16 @@ class Schedule:
         )
         elapsed = (time_s - inputs.horizon.local_time(0).timestamp()) % interval_s / interval_s
         import_max, export_max = exchange_limits_at(directory.settings, time_s)
+        log, held, share = directory.log_state, None, 1.0
+        flexibility = log and settings_at(log, time_s)
+        if log and flexibility and (request := request_at(timeline_at(log, time_s), time_s)):
+            network_kw, start_s = (
+                (1e3 * import_max, 1e3 * export_max),
+                round(time_s - elapsed * interval_s),
+            )
+            limits = signal_limits(request, network_kw, len(roster), start_s, interval_s)
+            held, share = HeldRequest(request, limits, flexibility.resolution_kw), limits.share
+            import_max, export_max = limits.import_max_kw / 1e3, limits.export_max_kw / 1e3
         independent = _independent(roster)
         needed = quorum(len(independent), deployment.min_group_size)
         query = SignalQuery(
@@ -185,7 +200,10 @@ class Schedule:
             needed=needed,
             replaced_count_max=replaced_count_max(len(independent), needed),
             forecast_index=int(time_s // FORECAST_STEP_S) % FORECAST_LENGTH,
-            sample_probability=self.period_s / SAMPLE_PERIOD_S,
+            forecast_share=share,
+            # Offers that cover a part of an interval cannot be compared with its readings.
+            sample_probability=self.period_s / SAMPLE_PERIOD_S if share == 1.0 else 0.0,
+            shortfall_step=share * held.resolution_kw / 1e3 if held else 0.0,
             period_s=self.period_s,
             noise_step=rules.noise_step(1.0 - elapsed),
             import_max=import_max,
@@ -197,6 +215,7 @@ class Schedule:
             holdable=holdable,
             forecasts=self._forecast_clients(sorted(roster)),
             day=inputs.run_id[:10],
+            held=held,
         )
 
     def audit_terms(self, slot: Slot, now_s: float) -> AuditTerms | None:
@@ -241,7 +260,8 @@ class Schedule:
 
     def has_plan(self, slot: Slot) -> bool:
         """Return whether a slot names a stored planning run, without reading the disk."""
-        return not slot.index and bool(self._directory.planned_sites(slot.run_id))
+        is_of_plan = slot.kind in ("day", "envelope") and not slot.index
+        return is_of_plan and bool(self._directory.planned_sites(slot.run_id))
 
     def plan_terms(self, slot: Slot, now_s: float) -> PlanTerms | None:
         """Return the terms of a plan's slot, or None if there is no such slot or it is over."""
