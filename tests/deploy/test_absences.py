@@ -2,24 +2,21 @@
 
 import asyncio
 import json
-import signal
-import time
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
-from tests.support.community import Community
-from veilgrid.deploy.daily.transport import serve_requests
-from veilgrid.deploy.gate_closure import current_run
+from tests.support.community import OPTIONS, PARTIES, Community
+from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
-from veilgrid.deploy.node.main import DailyRunner, DayRunner, RunOptions
+from veilgrid.deploy.node.main import DayRunner
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.serve import serve
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
-OPTIONS = RunOptions(wait_s=60, linger_s=0, keeps_serving=False, out=None)
+RUN = PlanningRun(0.0, "2026-06-01")
 
 
 def test_parties_start_without_a_site_after_the_grace_period(hosts: dict[str, Path]) -> None:  # noqa: F811
@@ -55,34 +52,20 @@ def test_a_site_that_falls_silent_midway_is_named(
     assert "site home is left out of the plan: it sent nothing" in caplog.text
 
 
-def test_a_members_ignored_file_is_a_warning_of_its_planning_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    community, registry = Community(tmp_path), StatusRegistry("anna", "site")
-    (community.settings("anna-site").owner_folder / "mine.csv").write_text("time,home-1\n")
-    turn = current_run(community.settings("operator").deployment, time.time())
-    monkeypatch.setattr(signal, "signal", lambda *_: None)
-    monkeypatch.setattr("veilgrid.deploy.node.main.current_run", lambda *_: turn)
-    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", lambda _: 0)
-    with serve_requests(community.settings("operator"), community.service.respond):
-        community.open(turn, ("site-1", "anna-site", "ben-site"))
-        assert DailyRunner(lambda: community.settings("anna-site"), OPTIONS, registry, 1).run() == 0
-    assert "mine.csv: is not read" in registry.status.warnings[-1]
-
-
-def test_a_late_member_learns_that_it_was_left_out(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_members_ignored_file_is_a_warning_of_its_planning_run(tmp_path: Path) -> None:
     community = Community(tmp_path)
-    turn = current_run(community.settings("operator").deployment, time.time())
-    monkeypatch.setattr(signal, "signal", lambda *_: None)
-    monkeypatch.setattr("veilgrid.deploy.node.main.current_run", lambda *_: turn)
-    with serve_requests(community.settings("operator"), community.service.respond):
-        community.open(turn, ("site-1", "anna-site"))
-        days = DailyRunner(
-            lambda: community.settings("ben-site"), OPTIONS, StatusRegistry("ben", "site"), 1
-        )
-        assert days.run() == 1
-    plan = json.loads((tmp_path / "ben" / "plans" / turn.run_id / "ben-site.json").read_text())
+    (community.settings("anna-site").owner_folder / "mine.csv").write_text("time,home-1\n")
+    request = community.close_gate(RUN, (*PARTIES, "anna-site"))["anna-site"]
+    assert community.planner("anna-site").plan(request).code == 0
+    warnings = community.registries["anna-site"].status.warnings
+    assert any("mine.csv: is not read" in warning for warning in warnings)
+
+
+def test_a_late_member_learns_that_it_was_left_out(tmp_path: Path) -> None:
+    community = Community(tmp_path)
+    community.open(RUN, ("site-1", "anna-site"))
+    request = community.close_gate(RUN, ["ben-site"])["ben-site"]
+    assert community.planner("ben-site").plan(request).code == 1
+    plan = json.loads((tmp_path / "ben" / "plans" / RUN.run_id / "ben-site.json").read_text())
     assert (plan["status"], list(plan["left_out"])) == ("left_out", ["home-6"])
     assert "estimated from the typical day: the file cannot be read" in plan["warnings"][0]

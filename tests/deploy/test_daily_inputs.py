@@ -15,7 +15,7 @@ import pytest
 from tests.support.community import PARTIES, Community
 from veilgrid.deploy.daily import sources
 from veilgrid.deploy.daily.derive import encode_declaration, run_topic
-from veilgrid.deploy.daily.messages import DailyInputs, Reading, toml_text
+from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs, Reading, toml_text
 from veilgrid.deploy.daily.prices import final_prices, inputs_topic, price_topic, reading_topic
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
@@ -30,6 +30,7 @@ from veilgrid.deploy.log.records import Close, Join, Leave, Rejection, ReplaceKe
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.role import session_name
 from veilgrid.deploy.node.sealed_roles import _day_config
+from veilgrid.deploy.service.envelopes import exchange_limits_at
 from veilgrid.deploy.state import DAILY_INPUTS, PLANS, MemoryDisk
 from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.scenario.folders import open_scenario
@@ -39,6 +40,7 @@ SITES = ("site-1", *MEMBERS)
 EVERYBODY = ("operator", *PARTIES, *SITES)
 LONG, NEXT = PlanningRun(0.0, "2026-10-25"), PlanningRun(1.0, "2026-10-26")
 REPLAN, LATER = PlanningRun(2.0, NEXT.day, "06:00"), PlanningRun(3.0, "2026-10-27")
+EVENING = "2026-10-26T18:30+01:00"
 FEED = '[buy]\nsource = "https://prices.example.org/{date}"\npublic = true\n'
 LIMIT = '[limit]\nsource = "limit.json"\nunit = "kW"\n'
 
@@ -257,6 +259,37 @@ def test_a_replan_has_the_group_of_the_first_plan_or_does_not_take_place(
     planner = community.planner("anna-site")
     assert (planner.plan(requests["anna-site"]).code, planner.result["status"]) == (0, "skipped")
     assert community.settings("anna-site").state.keys(DAILY_INPUTS)[-1] == LATER.run_id
+
+
+def test_the_live_signal_holds_the_limit_of_a_skipped_replan(community: Community) -> None:
+    """The fourth party is offline for the first plan, and catches up when it is back."""
+    set_limit(community)
+    path, evening_s = community.dso / "limit.json", datetime.fromisoformat(EVENING).timestamp()
+    rates = path.read_text()
+    path.write_text(rates.replace(": 5}", ": 50}"))
+    bulletin = community.open(NEXT, SITES)
+    assert 0.04 < exchange_limits_at(community.settings("party-1"), evening_s)[0] < 0.05
+    path.write_text(rates)
+    requests = community.close_gate(REPLAN, ("party-4", *EVERYBODY[:-1]))
+    assert requests["party-4"].skip_reason
+    (limits,) = {exchange_limits_at(community.settings(node), evening_s) for node in requests}
+    assert 0.004 < limits[0] < 0.005
+    assert load_record(community.settings("party-4"), NEXT.run_id, DailyInputs) == bulletin
+    assert load_record(community.settings("operator"), NEXT.day, OperatorInputs) == bulletin.inputs
+
+
+def test_a_source_is_not_asked_before_its_retry_after(
+    community: Community, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked_s = []
+
+    def busy(*_: object) -> Reading:
+        asked_s.append(community.now_s)
+        return Reading(problem="Slow down", wait_s=700.0)
+
+    monkeypatch.setattr("veilgrid.deploy.node.main.take_reading", busy)
+    assert "Slow down" in community.open(NEXT, SITES).inputs.warnings[0]
+    assert np.diff(asked_s[:3]).tolist() == [700.0, 700.0]
 
 
 def test_a_false_declaration_costs_only_its_sender_the_plan(community: Community) -> None:

@@ -35,7 +35,8 @@ def penalties(tmp_path_factory):
 
     def of(range_mw, power_max_kw):
         sites = [replace(first, range_mw=range_mw or first.range_mw), *others]
-        public = build_public_parameters(scenario, base, inputs, sites, None, power_max_kw).public
+        bounds = {site.name: power_max_kw for site in sites}
+        public = build_public_parameters(scenario, base, inputs, sites, None, bounds).public
         return 1 / public.public_parameters.inverse_penalty_p[list(public.flexible)]
 
     return of

@@ -14,6 +14,7 @@ import pytest
 from tests.tables.test_table import workbook
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.deploy import scaffold
+from veilgrid.deploy.daily.ports import PlanRequest, PlanResult
 from veilgrid.deploy.day_files import (
     last_plan,
     read_measured_energy,
@@ -24,13 +25,14 @@ from veilgrid.deploy.day_files import (
 from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.gate_closure import PlanningRun, check_schedule, current_run, next_run
+from veilgrid.deploy.node.daily import plan_daily
 from veilgrid.deploy.node.health import StatusRegistry, ThreadServer
 from veilgrid.deploy.node.imbalance_settlement import settle_day, settle_past_days
 from veilgrid.deploy.node.intraday_replan import elapsed_interval_count, fix_elapsed_intervals
-from veilgrid.deploy.node.main import DailyRunner, RunOptions
+from veilgrid.deploy.node.main import Planner, RunOptions
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
-from veilgrid.errors import InputError
+from veilgrid.errors import InputError, SetupError
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.grid.lindistflow import Limits
@@ -174,21 +176,23 @@ def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
 ) -> None:
     """A short outage of one party must not cost the plan of a whole day."""
     options = RunOptions(wait_s=1, linger_s=0, keeps_serving=True, out=None)
-    days = DailyRunner(lambda: read_settings(owner.path), options, StatusRegistry("site-1", "site"))
-    planned: list[tuple[str, int]] = []
+    registry, planned = StatusRegistry("site-1", "site"), list[tuple[str, int]]()
+    planner = Planner(lambda: read_settings(owner.path), options, registry)
 
-    def plan(turn: PlanningRun) -> int:
-        planned.append((turn.day, read_settings(owner.path).deployment.run))
+    def plan(request: PlanRequest) -> PlanResult:
+        planned.append((request.run.day, read_settings(owner.path).deployment.run))
         if len(planned) == 2:
-            days._stopped.set()
-            return 0
+            with pytest.raises(SetupError, match="site-1 is running already"):
+                plan_daily(planner, registry, dict, None)
+            planner.stop.set()
+            return PlanResult()
         text = owner.deployment_path.read_text()
         owner.deployment_path.write_text(text.replace("scheme =", "run = 2\nscheme =", 1))
-        return 5
+        return PlanResult(5)
 
-    monkeypatch.setattr(days, "_plan", plan)
+    monkeypatch.setattr(planner, "plan", plan)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
-    assert days.run() == 0
+    assert plan_daily(planner, registry, dict, None) == 0
     assert planned == [(planned[0][0], 1), (planned[0][0], 2)]
 
 

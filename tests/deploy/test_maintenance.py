@@ -16,14 +16,12 @@ from prometheus_client import CollectorRegistry
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
 from veilgrid.committee.server.node import current_queries
-from veilgrid.deploy.daily.operator import DailyInputsService
-from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.maintenance import Maintenance, background_maintenance, renew_certificate
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.node.main import _lacks_journals
 from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import read_settings
 from veilgrid.deploy.state import JOURNALS, MemoryDisk
@@ -106,22 +104,18 @@ def test_a_backup_made_as_the_manual_says_restores_a_community(tmp_path: Path) -
     page = (ROOT / "docs" / "operator.md").read_text()
     backup, restore = re.findall(r"^    (.*tar .*)$", page, re.MULTILINE)
     community, first = Community(tmp_path), PlanningRun(0.0, "2026-06-01")
-    operator = community.settings("operator")
-    assert not _lacks_journals(operator)
-    with serve_requests(community.settings("operator"), community.service.respond):
-        bulletin = community.open(first, SITES)
-    operator.journal_path.with_name("day.journal").touch()
-    assert not _lacks_journals(operator)
+    bulletin = community.open(first, SITES)
+    (journal := community.settings("operator").journal_path.with_name("day.journal")).touch()
     for name in ("dso", "anna"):
         subprocess.run(["sh", "-ec", backup.replace("DIR", name)], cwd=tmp_path, check=True)
         shutil.rmtree(tmp_path / name)
         subprocess.run(["sh", "-ec", restore.replace("DIR", name)], cwd=tmp_path, check=True)
-    assert _lacks_journals(operator), "the operator warns of what a restore loses"
+    assert not journal.exists()
+    community.gates.clear()
     for node in ("operator", "party-1", "anna-site"):
         assert check_files(community.settings(node), time.time()) == []
-    with serve_requests(community.settings("operator"), community.service.respond):
-        assert community.open(first, SITES) == bulletin
-        assert community.open(PlanningRun(1.0, "2026-06-02"), SITES).excluded == {}
+    assert community.open(first, SITES) == bulletin
+    assert community.open(PlanningRun(1.0, "2026-06-02"), SITES).excluded == {}
 
 
 def test_a_released_deployment_is_upgraded_to_daily_inputs(tmp_path: Path) -> None:
@@ -142,15 +136,12 @@ def test_a_released_deployment_is_upgraded_to_daily_inputs(tmp_path: Path) -> No
     Authority.create().save(folder / "authority")  # The archive has none.
     veilgrid("key", "rotate", folder)
     sites = [entry.node for entry in processes if entry.role == "site"]
-    with serve_requests(community.settings("operator"), community.service.respond):
-        bulletin = community.open(turn, sites)
-    assert bulletin.excluded == {}
+    bulletin = community.open(turn, sites)
+    assert (bulletin.excluded, bulletin.no_joint_plan) == ({}, ""), "all its sites are hosted"
     assert all(community.known(node, turn, bulletin).sites for node in sites)
 
 
-def test_a_community_of_the_second_release_is_upgraded_and_takes_new_members(
-    tmp_path: Path,
-) -> None:
+def test_a_community_of_the_second_release_is_upgraded(tmp_path: Path) -> None:
     with tarfile.open(ROOT / "tests" / "released" / "organisations-6523984.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     dso, anna = tmp_path / "dso", tmp_path / "anna"
@@ -165,12 +156,10 @@ def test_a_community_of_the_second_release_is_upgraded_and_takes_new_members(
     veilgrid("key", "rotate", dso)
     veilgrid("join", anna, dso / "bundles" / "anna.bundle")
     assert devices.read_text() == own_devices
-    invitation = veilgrid("member", "invite", dso, "village").split()[-2]
     community, turn = Community(tmp_path, is_new=False), PlanningRun(0.0, "2026-10-25")
-    with serve_requests(community.settings("operator"), community.service.respond):
-        veilgrid("join", tmp_path / "village", "--invitation", invitation)
-        bulletin = community.open(turn, ("site-1", "anna-site", "village-site"))
+    bulletin = community.open(turn, ("site-1", "anna-site"))
     assert bulletin.excluded == {}
+    assert "only 1 of the members with their own keys" in bulletin.no_joint_plan
     assert community.known("anna-site", turn, bulletin).sites
 
     committee, source = tmp_path / "committee", ("d", "--tier", "dso", "--lower", 0, "--upper", 9)
@@ -230,7 +219,6 @@ def test_systemd_accepts_the_unit_and_rates_its_exposure_as_low(tmp_path: Path) 
 def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Path) -> None:
     """No container is started: each service's mounts are copied into an empty folder."""
     community = Community(tmp_path)
-    invitation = veilgrid("member", "invite", community.dso, "home-2").split()[-2]
     for folder in (community.dso, tmp_path / "anna"):
         config = subprocess.check_output([COMPOSE, "config"], cwd=folder)
         for node, service in yaml.safe_load(config)["services"].items():
@@ -249,9 +237,7 @@ def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Pat
                     assert mode == "rw", "Docker creates only folders"
             assert check_files(read_settings(root / service["command"][2][1:]), time.time()) == []
     operator = read_settings(tmp_path / "containers/operator/grid/nodes/operator.toml")
-    with serve_requests(operator, DailyInputsService(lambda: operator).respond):
-        veilgrid("join", tmp_path / "home-2", "--invitation", invitation)
-    assert check_files(community.settings("home-2-site"), time.time()) == []
+    assert founding_record(operator) == founding_record(community.settings("operator"))
 
 
 def test_init_warns_that_the_default_scheme_is_not_private(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ from textwrap import indent
 import pytest
 
 from tests.support.community import Community, veilgrid
-from veilgrid.deploy.daily.transport import serve_requests
 from veilgrid.deploy.day_files import data_warnings, snapshot_at_gate_closure
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.service.forecasts import open_member_history
@@ -25,11 +24,11 @@ DAY = "2099-06-02"
 
 @pytest.fixture(scope="module")
 def joined(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    community = Community(tmp_path_factory.mktemp("joined"))
-    with serve_requests(community.settings("operator"), community.service.respond):
-        output = veilgrid("member", "invite", community.dso, "home-2", "--json")
-        token = json.loads(output.splitlines()[-1])["invitations"]["home-2"]
-        veilgrid("join", community.home / "home-2", "--invitation", token)
+    """Return the folder of a member that has only the empty tables, as after an invitation."""
+    community = Community(tmp_path_factory.mktemp("joined"), more_members=[("home-2", "home-2")])
+    shutil.rmtree(folder := community.settings("home-2-site").owner_folder)
+    folder.mkdir()
+    open_scenario(community.dso / "public").own_part(("home-2",)).write(folder)
     return community.home / "home-2"
 
 

@@ -16,9 +16,14 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.collect import InputCollector
-from veilgrid.deploy.daily.sources import InputsFile, Source, net_of_vat, read_source, vat_warnings
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.daily.sources import (
+    InputsFile,
+    Source,
+    net_of_vat,
+    read_source,
+    take_reading,
+    vat_warnings,
+)
 from veilgrid.deploy.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario
 
@@ -355,24 +360,11 @@ def test_a_limit_in_kva_of_openadr_3_0_survives_an_unrelated_event(
 
 
 @pytest.mark.parametrize("is_date", [False, True])
-def test_a_source_is_not_asked_before_its_retry_after(
+def test_a_reading_has_the_sources_retry_after(
     server: Server, tmp_path: Path, is_date: bool
 ) -> None:
     wait = formatdate(time.time() + 900, usegmt=True) if is_date else "900"
     server.pages["/prices"] = (429, wait, "Slow down")
-    server.exchanges.clear()
-    config = InputsFile(buy=Source(source=f"{server.url}/prices"))
-    busy: dict[str, tuple[float, str]] = {}
-
-    def collect() -> InputCollector:
-        collector = InputCollector(config, tmp_path, TYPICAL, [], busy)
-        inputs = collector.collect(PlanningRun(0.0, "2026-03-29"), "Europe/Berlin", "")
-        assert any("Slow down" in text for text in inputs.warnings) == collector.is_incomplete
-        return collector
-
-    assert collect().is_incomplete
-    server.pages["/prices"] = FORMS["evcc"]
-    assert collect().is_incomplete
-    assert len(server.exchanges) == 1
-    busy.update({url: (end_s - 901, text) for url, (end_s, text) in busy.items()})
-    assert not collect().is_incomplete
+    reading = take_reading(Source(source=f"{server.url}/prices"), "buy", tmp_path, TYPICAL, HORIZON)
+    assert "Slow down" in reading.problem
+    assert (reading.values, reading.wait_s) == ((), pytest.approx(900, abs=60))

@@ -55,7 +55,7 @@ class Organisations:
         for name in NAMES:
             (self.folder / name).mkdir()
         small_scenario().write(_made(self.folder / dso / "small"))
-        join_options = ("--role", "party", "--bus", "a", "--host", self.network.host(coop))
+        join_options = ("--role", "party", "--host", self.network.host(coop))
         self.call(coop, "join", coop, *join_options)
         self.call(third, "join", third, "--role", "party", "--host", self.network.host(third))
         for name in (coop, third):  # Sent by mail.
@@ -63,7 +63,7 @@ class Organisations:
         requests = ("--request", f"{coop}.request", "--request", f"{third}.request")
         far_off = f"{(time.gmtime().tm_hour + 12) % 24:02d}:00"  # No gate closes meanwhile.
         when = ("--closes", far_off, "--host", self.network.host(dso))
-        self.call(dso, "init", dso, "--scenario", "small", *requests, *when, *more)
+        self.call(dso, "init", dso, "--scenario", "small", "--sites", 2, *requests, *when, *more)
         for name in (coop, third):
             shutil.copy(self.home(dso) / "bundles" / f"{name}.bundle", self.folder / name)
             self.call(name, "join", name, f"{name}.bundle")
@@ -145,7 +145,7 @@ def organisations(tmp_path: Path) -> Iterator[Organisations]:
 
 def costs(crowd: Organisations, days: int) -> list[float]:
     """Return what each day costs all sites, after every organisation has agreed on it."""
-    site_plans = [crowd.plans(NAMES[0], "site-1"), crowd.plans(NAMES[1], "coop-site")]
+    site_plans = [crowd.plans(NAMES[0], "site-1"), crowd.plans(NAMES[0], "site-2")]
     assert [len(plans) for plans in site_plans] == [days, days]
     for plans in site_plans:
         assert {plan["status"] for plan in plans} == {"converged"}
