@@ -7,8 +7,8 @@ called *sources*, submit. A *site* is the load and the devices at one bus, and i
 *member* of the energy community.
 
 Some keys of the file have older names: ``register`` is the file of public parameters, ``closes``
-the time of gate closure, ``patience_s`` the timeout, and ``bulletin_port`` the port for daily
-inputs (prices, limits and membership).
+the time of gate closure, ``patience_s`` the timeout, and ``bulletin_port`` the port for
+joining, which also turns on the community's log.
 """
 
 import re
@@ -42,7 +42,7 @@ COMETBFT_PORT_OFFSET: Final = 500
 DAILY_INPUTS_PORT_OFFSET: Final = 250
 """Default offset of the port for daily inputs from the operator's own port."""
 SERVICE_OFFSET: Final = 750
-"""Default offset of a process's port for real-time control and billing from its planning port."""
+"""The value of ``service_offset`` that ``init`` writes; earlier releases opened a port there."""
 GROUP_SIZE_MIN: Final = 3
 POWER_LIMIT_KW: Final = 100_000
 """The largest value of ``member_power_max_kw``."""
@@ -119,8 +119,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     public_parameters_sha256
         The hash of that file, in hexadecimal.
     daily_inputs_port
-        Port on the operator's host that distributes each day's inputs and renews certificates; 0
-        if every day is planned with the same parameters.
+        The joining port on the operator's host. With 0 there is no log, and every day is planned
+        with the same parameters.
     ledger
         The consensus engine of the validators: the built-in pBFT, or a CometBFT process each.
     degree
@@ -137,8 +137,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The time for which an MPC party waits for a site or for another party. It waits three times
         as long for a lost party to return. It must be longer than a process takes to restart.
     service_offset
-        The operator and the parties serve real-time control and billing this far above their own
-        ports; 0 turns both off.
+        Any value but 0 turns real-time control and billing on. It no longer opens a port.
     min_group_size
         No sum over fewer site processes is revealed.
     member_power_max_kw
@@ -349,17 +348,14 @@ def _check_sources(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
 
 
 def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
-    location, offset = f"{where}, key service_offset", deployment.service_offset
+    location = f"{where}, key service_offset"
     if not (deployment.daily_inputs_port and deployment.community_price):
         yield Finding(location, "needs bulletin_port and community_price")
     if (deployment.degree or 0) > (parties - 1) // 2:
         yield Finding(location, "needs a degree below half of the number of parties")
-    taken = {(entry.host, entry.port) for entry in deployment.process}
     for entry in deployment.process:
-        port = (entry.port or 0) + offset
-        is_free = 0 < port < 65_536 and (entry.host, port) not in taken
-        if entry.role in ("operator", "party") and not (entry.port and is_free):
-            yield Finding(location, f"gives {entry.node} no free port", "choose another offset")
+        if entry.role in ("operator", "party") and not entry.port:
+            yield Finding(location, f"needs a port for {entry.node}")
     if deployment.min_group_size < GROUP_SIZE_MIN:
         advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
         yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)

@@ -26,7 +26,7 @@ from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.deployment_file import PARTIES_MAX, POWER_LIMIT_KW
+from veilgrid.deploy.deployment_file import GROUP_SIZE_MIN, PARTIES_MAX, POWER_LIMIT_KW
 from veilgrid.deploy.enrolment import (
     BUNDLE_SUFFIX,
     BUNDLES_FOLDER,
@@ -369,6 +369,13 @@ def init(
         click.echo(
             f"warning: this host runs {counts['party']} of {party_count} parties, enough to "
             "reconstruct every bid. Ask more organisations to join with --role party.",
+            err=True,
+        )
+    member_count = sum(entry.role == "site" for entry in requested)
+    if has_daily_inputs and 0 < member_count < GROUP_SIZE_MIN:
+        click.echo(
+            f"warning: a joint plan needs {GROUP_SIZE_MIN} members with their own keys, and there "
+            f"are only {member_count}. Until more have joined, each site plans alone.",
             err=True,
         )
     if as_json:
