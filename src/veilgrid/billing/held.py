@@ -60,11 +60,13 @@ def compute_held(
     mailbox: Mailbox,
     is_enough: Callable[[set[str]], bool],
     required: Collection[str] = (),
+    claims: Mailbox | None = None,
 ) -> MpcCoroutine[tuple[list[HeldOutput], list[list[bytes]]]]:
     """Return each member's output, and this party's seeds of its pad.
 
     The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
-    rejects the set of members with valid readings.
+    rejects the set of members with valid readings. Of the submissions in ``claims``, only the
+    shifted energy counts, in place of that in ``mailbox``.
 
     Raises
     ------
@@ -76,6 +78,13 @@ def compute_held(
     inputs = yield from protocol.accept_inputs(mpc, mailbox, limits, rejected)
     if any(rejected.get(name) == "unreadable" for name in required):
         raise RunAborted("these parties cannot read an input to an earlier bill")
+    if claims is not None and claims.clients:
+        limits = dict.fromkeys(claims.clients, protocol.input_limit(terms))
+        claimed = yield from protocol.accept_inputs(mpc, claims, limits, {})
+        size = protocol.input_size(terms)
+        for name in sorted(claimed.keys() & inputs.keys()):
+            readings, shifted = inputs[name], claimed[name][size - 2]
+            inputs[name] = concatenate([readings[: size - 2], shifted, readings[size - 1]])
     shared, values, reasons = yield from protocol.compute_outputs(mpc, terms, inputs, rejected)
     if not is_enough({m.name for m, why in zip(terms.members, reasons, strict=True) if not why}):
         yield from mpc.verify_and_agree()

@@ -59,7 +59,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party
+from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party, Submission
 
 _ATTEMPT_PATIENCES: Final = 5
 """An attempt begins after every so many times ``patience_s``, until the slot has a result."""
@@ -291,10 +291,21 @@ class PartyBilling(BillingService):
             for submission in stored.body.submissions
             if authors.get(submission.client) == stored.header
         ]
-        mailbox = self._mailbox(state.slot, job, {s.client: h.verify_key for s, h in offered})
-        mailbox.computing_parties = tuple(job.parties.index(name) + 1 for name in names)
-        for submission, _ in offered:
-            mailbox.accept(submission)
+        supplied = job.connections_of(*state.supplied) if state.has_credits else []
+        claimed = [
+            (submission, stored.header)
+            for stored in inputs
+            for submission in stored.body.submissions
+            if submission.client in supplied and stored.header.node != job.operator
+        ]
+
+        def fill(pairs: list[tuple[Submission, InputHeader]]) -> Mailbox:
+            mailbox = self._mailbox(state.slot, job, {s.client: h.verify_key for s, h in pairs})
+            mailbox.computing_parties = tuple(job.parties.index(name) + 1 for name in names)
+            for submission, _ in pairs:
+                mailbox.accept(submission)
+            return mailbox
+
         # A party that has come since an input was sent cannot read it. A corrupt one could then
         # have the member estimated by denying its own seeds, so that only ends the attempt.
         required = [
@@ -303,7 +314,9 @@ class PartyBilling(BillingService):
             if (first := self.slot_state(header.slot)) and not set(names) <= set(first.job.parties)
         ]
         is_enough = partial(is_group_large_enough, job)
-        outputs, seeds = yield from compute_held(mpc, job.terms, mailbox, is_enough, required)
+        outputs, seeds = yield from compute_held(
+            mpc, job.terms, fill(offered), is_enough, required, fill(claimed)
+        )
         if not outputs:
             return NO_RESULT
         members = [member.name for member in job.terms.members]

@@ -9,7 +9,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.statements import Bill, Statement
-from veilgrid.billing.totals import MeterSeries
+from veilgrid.billing.totals import MeterSeries, flexibility_wh
 from veilgrid.billing.verification import check_readings
 from veilgrid.deploy.service.billing.bill_client import (
     BillingClient,
@@ -92,6 +92,11 @@ class SiteBilling(BillingClient):
         supplied = supplied_series(job.terms, collected.supplied_meters())
         for statement in bill.statements:
             where, member = f"statement {statement.number}", statement.member
+            meters = _of_member(job, member, own).values()
+            shifted_wh = sum(flexibility_wh(job.terms, meter.flexibility_kwh) for meter in meters)
+            if 1000 * shifted_wh > (statement.totals.flexibility or 0):
+                problem = f"lacks the credit for some of {shifted_wh / 1e3:g} shifted kWh"
+                yield Finding(where, problem, "keep this process running for the next correction")
             if member in collected.bill.supplied:
                 if not _of_member(job, member, supplied) or _differences(job, statement, supplied):
                     problem = "is billed from the operator's readings, but none came that give it"

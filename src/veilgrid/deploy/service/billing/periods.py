@@ -30,6 +30,7 @@ from veilgrid.deploy.service.billing.contracts import (
 )
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.directory import Directory, member_buses
+from veilgrid.deploy.service.flexibility.requests import with_credit
 from veilgrid.deploy.service.meters import HOLD_S
 from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.deploy.state import BILLING_RETENTION_DAYS
@@ -155,7 +156,7 @@ def make_bill_job(
         # A new party takes the place of a former one, and so its shares of the stored inputs.
         newcomers = (party for party in keys if party not in job.parties)
         parties = [party if party in keys else next(newcomers) for party in job.parties]
-    terms = replace(job.terms, party_keys=tuple(keys[party] for party in parties))
+    terms = replace(with_credit(job.terms, log), party_keys=tuple(keys[party] for party in parties))
     return replace(job, terms=terms, parties=tuple(parties), operator=charter.operator.node)
 
 

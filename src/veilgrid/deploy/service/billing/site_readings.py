@@ -5,12 +5,14 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.periods import day_horizons, interval_at
 from veilgrid.deploy.service.billing.supplied import fill_directions
+from veilgrid.deploy.service.flexibility.site import shifted_kwh
 from veilgrid.deploy.service.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
@@ -48,6 +50,11 @@ def load_local_readings(
         if connection.name in own:
             filled = fill_directions(terms, *own[connection.name], is_billed)
             series |= {} if filled is None else {connection.name: filled}
+    for member in terms.members if terms.flexibility_price is not None else ():
+        if name := next((n for n in job.connections_of(member.name) if n in series), None):
+            span_s = (terms.horizon.local_time(t).timestamp() for t in (member.first, member.end))
+            kwh = shifted_kwh(settings.state, job.accounts[member.name].bus, *span_s)
+            series[name] = replace(series[name], flexibility_kwh=kwh)
     return series
 
 

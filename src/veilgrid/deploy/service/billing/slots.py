@@ -127,6 +127,11 @@ class SlotState:
         return tuple(name for name, h in self.sources.items() if h.node == self.job.operator)
 
     @property
+    def has_credits(self) -> bool:
+        """Whether shifted energy is paid. Only its site knows it, also for a supplied member."""
+        return self.job.terms.flexibility_price is not None
+
+    @property
     def revision(self) -> int:
         """The number of the period's earlier bills."""
         if self.billed:
@@ -157,7 +162,8 @@ class SlotState:
         if self.tried is None:
             return not self.revision or any(h.claims.is_changed for h in self.sources.values())
         old, new = (replace(state.job.terms, party_keys=()) for state in (self.tried, self))
-        return old != new or self.sources != self.tried.sources
+        has_new_claims = self.has_credits and self.headers != self.tried.headers
+        return old != new or self.sources != self.tried.sources or has_new_claims
 
     @property
     def is_complete(self) -> bool:
@@ -166,7 +172,9 @@ class SlotState:
             return False
         spare = self.headers[self.job.operator].claims.spare if self.supplied else ()
         return all(
-            self.job.accounts[m].node in self.submitters for m in self.supplied if m in spare
+            self.job.accounts[m].node in self.submitters
+            for m in self.supplied
+            if m in spare or self.has_credits
         )
 
     @property
