@@ -5,8 +5,8 @@
    file, the certificates and a template for the data of the organisation's sites.
 3. The organisation installs the bundle (:func:`install_bundle`), which fits only its own keys.
 
-The founding organisations exchange both as files. Later members exchange them over the network,
-with an invitation (:mod:`veilgrid.deploy.members.invitations`).
+This is for the founding organisations. Whoever joins a community later derives its files from the
+community's log (:mod:`veilgrid.deploy.members.admission`).
 """
 
 import io
@@ -253,11 +253,11 @@ def write_bundles(folder: Path) -> list[Path]:
         if files:
             contents = {name: path.read_bytes() for name, path in files.items() if path.is_file()}
             paths.append(folder / BUNDLES_FOLDER / f"{request.organisation}{BUNDLE_SUFFIX}")
-            write_private(paths[-1], pack_bundle(folder, contents))
+            write_private(paths[-1], _pack_bundle(folder, contents))
     return paths
 
 
-def pack_bundle(folder: Path, member_files: Mapping[str, bytes]) -> bytes:
+def _pack_bundle(folder: Path, member_files: Mapping[str, bytes]) -> bytes:
     """Return an archive of one organisation's files and the deployment's shared files."""
     paths = [folder / name for name in _SHARED_FILES]
     shared = {path.name: path.read_bytes() for path in paths if path.is_file()}
@@ -270,9 +270,9 @@ def pack_bundle(folder: Path, member_files: Mapping[str, bytes]) -> bytes:
 
 def install_bundle(
     folder: Path,
-    bundle: Path | bytes,
+    bundle: Path,
     *,
-    requires_sealed: bool = False,
+    has_log: bool = False,
     accepts_weaker_privacy: bool = False,
 ) -> list[ProcessEntry]:
     """Install a bundle next to the keys that were generated here; return this host's processes.
@@ -282,9 +282,9 @@ def install_bundle(
     Parameters
     ----------
     folder, bundle
-        The member's folder, and the bundle's path or contents.
-    requires_sealed
-        Reject a bundle for any scheme but ``sealed``, which plans under MPC.
+        The member's folder, and the bundle's path.
+    has_log
+        The rules and members come from the community's log, so only certificates are installed.
     accepts_weaker_privacy
         Install the bundle even if it protects the member's data less than the installed one.
 
@@ -293,18 +293,33 @@ def install_bundle(
     SetupError
         The bundle is damaged, is for keys that are not here, or weakens privacy.
     """
-    where = str(bundle) if isinstance(bundle, Path) else "the operator's response"
-    files = _unpack(bundle if isinstance(bundle, Path) else io.BytesIO(bundle), where)
+    where, files = str(bundle), _unpack(bundle)
     nodes = sorted(Path(name).stem for name in files if name.startswith("nodes/"))
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
+    if has_log:
+        for name in (name for name in files if name.startswith("keys/")):
+            write_public(folder / name, files[name])
+    else:
+        _install_files(folder, files, nodes, where, accepts_weaker_privacy=accepts_weaker_privacy)
+    return [
+        entry for entry in read_deployment(folder / DEPLOYMENT_FILE).process if entry.node in nodes
+    ]
+
+
+def _install_files(
+    folder: Path,
+    files: Mapping[str, bytes],
+    nodes: Sequence[str],
+    where: str,
+    *,
+    accepts_weaker_privacy: bool,
+) -> None:
     try:
         offered = load(files[DEPLOYMENT_FILE].decode(), DeploymentFile, where)
     except UnicodeDecodeError:
         raise SetupError(f"{DEPLOYMENT_FILE} in {where} is not UTF-8 text") from None
-    if requires_sealed and not (offered.scheme == "sealed" and offered.public_parameters_file):
-        raise SetupError(f"{where} is not for the scheme sealed, which keeps your data private")
     if not accepts_weaker_privacy and (changes := _privacy_losses(folder, offered)):
         raise SetupError(
             f"{where} would weaken your privacy: {'; '.join(changes)}. Nothing was changed. "
@@ -336,9 +351,6 @@ def install_bundle(
             continue
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
-    return [
-        entry for entry in read_deployment(folder / DEPLOYMENT_FILE).process if entry.node in nodes
-    ]
 
 
 def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
@@ -410,7 +422,8 @@ def party_keys(folder: Path) -> dict[str, str]:
     return {entry.node: entry.verify_key for entry in processes if entry.role == "party"}
 
 
-def _unpack(bundle: Path | io.BytesIO, where: str) -> dict[str, bytes]:
+def _unpack(bundle: Path) -> dict[str, bytes]:
+    where = str(bundle)
     try:
         with zipfile.ZipFile(bundle) as archive:
             entries = archive.infolist()

@@ -50,6 +50,7 @@ from veilgrid.deploy.settings import (
     ProcessEntry,
     Role,
 )
+from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.devices import Generator
 from veilgrid.pki import VALID_DAYS
@@ -428,6 +429,9 @@ def _next_day(
     if as_json:
         summary = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}
         click.echo(json.dumps({**summary, "remarks": warnings}))
+        return 0
+    if any(folder.glob(f"state/*/{LOG_BASE.pattern}")):
+        click.echo(f"{name} is in {folder}; `veilgrid charter propose {folder}` proposes it")
         return 0
     copied = f"{DEPLOYMENT_FILE} and {PUBLIC_PARAMETERS_FILE}" if is_sealed else DEPLOYMENT_FILE
     click.echo(f"the next day is {name}; copy {copied} to every host")

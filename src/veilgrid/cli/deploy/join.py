@@ -13,12 +13,16 @@ import re
 from pathlib import Path
 
 import click
+import msgspec
 
+from veilgrid.cli.deploy.charter import progress_text
 from veilgrid.deploy.enrolment import install_bundle, make_request, party_keys
 from veilgrid.deploy.member_data import unchanged_folder_notices
+from veilgrid.deploy.members.admission import decode_admission, install_admission
+from veilgrid.deploy.members.descriptions import trust_notice
+from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation
-from veilgrid.deploy.members.leave import forget_leave
 from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
@@ -29,6 +33,7 @@ from veilgrid.deploy.settings import (
     read_deployment,
     read_settings,
 )
+from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, write_file
 
@@ -128,17 +133,16 @@ def join(
     trusted, rules = dict[str, str](), dict[str, object]()
     with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
         trusted, rules = party_keys(folder), _billing_rules(folder)
+    outcome = None
     if invitation is not None:
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
             raise InputError([Finding("--invitation", "sets the name and the buses", advice)])
-        entries = join_with_invitation(
-            folder, decode_invitation(invitation), accepts_weaker_privacy=accepts_weaker_privacy
-        )
+        entries, outcome = join_with_invitation(folder, decode_invitation(invitation))
     elif bundle is not None:
         if roles or buses:
             raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
-        entries = install_bundle(folder, bundle, accepts_weaker_privacy=accepts_weaker_privacy)
+        entries = _install(folder, bundle, accepts_weaker_privacy=accepts_weaker_privacy)
     else:
         if starts or mqtt:
             option, advice = "--up" if starts else "--mqtt", "first send the request"
@@ -152,19 +156,39 @@ def join(
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
     sites = [entry.node for entry in entries if entry.role == "site"]
-    forget_leave(folder, sites)  # A member that has left before is joining again.
     _show_parties(folder, trusted)
     _warn_of_billing_changes(rules, _billing_rules(folder))
+    if sites and read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
+        state = Host.open(folder).state()
+        if notice := trust_notice(state, state.today):
+            click.echo(notice, err=True)
     if mqtt:
         files = {"password_file": mqtt_password_file, "authority": mqtt_authority}
         _connect_devices(folder, sites, mqtt, mqtt_user, files)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
-    _report(folder, entries, as_json=as_json)
+    _report(folder, entries, outcome, as_json=as_json)
     if not starts:
         return 0
     from veilgrid.deploy.node.supervise import run_host
 
     return run_host(folder, (), lambda text: click.echo(text, err=True))
+
+
+def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> list[ProcessEntry]:
+    """Install the bundle of a founder, or that of a host that joins later."""
+    admission = None
+    with contextlib.suppress(OSError):  # The reader of founders' bundles reports this.
+        admission = decode_admission(bundle.read_bytes())
+    if admission is not None:
+        return install_admission(folder, admission)
+    has_log = any(folder.glob(f"state/*/{LOG_BASE.pattern}")) and Host.open(folder).best_informed()
+    entries = install_bundle(
+        folder, bundle, has_log=bool(has_log), accepts_weaker_privacy=accepts_weaker_privacy
+    )
+    if has_log:
+        advice = "rules and members come from the community's log (`veilgrid charter show DIR`)"
+        click.echo(f"only the certificates were installed; {advice}", err=True)
+    return entries
 
 
 def _check_broker(
@@ -217,7 +241,9 @@ def _warn_of_billing_changes(before: dict[str, object], after: dict[str, object]
         click.echo("\n".join([warning, *risks]), err=True)
 
 
-def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None:
+def _report(
+    folder: Path, entries: list[ProcessEntry], outcome: Outcome | None, *, as_json: bool
+) -> None:
     for notice in unchanged_folder_notices(folder):
         click.echo(notice, err=True)
     if as_json:
@@ -226,10 +252,15 @@ def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None
             {"node": entry.node, "role": entry.role, "config": str(nodes / f"{entry.node}.toml")}
             for entry in entries
         ]
-        click.echo(json.dumps({"path": str(folder), "processes": processes}))
+        progress = msgspec.structs.asdict(outcome) if outcome else {}
+        click.echo(json.dumps({"path": str(folder), "processes": processes} | progress))
     else:
         names = ", ".join(entry.node for entry in entries)
         click.echo(f"{folder} runs {names}; `veilgrid up {folder}` starts them")
+        if outcome and outcome.status != "approved":
+            click.echo(f"your membership is not confirmed yet: {progress_text(outcome)}")
+        if outcome and outcome.approvals_missing:
+            click.echo("give that command yourself to a party that the operator does not run")
 
 
 def _connect_devices(

@@ -1,9 +1,9 @@
 """``veilgrid member``: invite, add and remove members of a running deployment, or leave it.
 
-A *deployment* is the set of processes that run an energy community, and its *operator* keeps the
+A *deployment* is the set of processes that run an energy community, and its log holds the
 list of members. A member runs a *site process* for the loads and devices at its buses. It joins
-with an *invitation*, a one-time credential, or sends a certificate *request* and installs the
-*bundle* of certificates and configuration that comes back. The JSON key ``remarks`` holds warnings.
+with an *invitation*, a one-time credential, or sends a *request* and installs the *bundle* that
+comes back. The JSON key ``remarks`` holds warnings.
 """
 
 import json
@@ -12,28 +12,44 @@ from datetime import datetime
 from pathlib import Path
 
 import click
+import msgspec
 
+from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, progress_text
+from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
 from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
-from veilgrid.deploy.members.leave import leave_community
+from veilgrid.deploy.members.host import Host, Outcome
+from veilgrid.deploy.members.invitations import VALID_DAYS, MemberInvitation, encode_invitation
+from veilgrid.deploy.members.join import leave_community
 from veilgrid.deploy.members.membership import (
     add_member,
-    has_joined_before,
     invite_members,
+    invite_to_restore,
     remove_member,
     unused_name,
+    used_names,
 )
 from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError
 
-_FOLDER = click.argument(
-    "folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
+_VALID_DAYS = click.option(
+    "--valid-days",
+    default=VALID_DAYS,
+    type=click.FloatRange(0, 3650, min_open=True),
+    help="Days for which an invitation can be used. Default: 14.",
 )
-_SEED = click.option(
-    "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
+_METERING_POINT = click.option(
+    "--metering-point", default="", metavar="ID", help="Meter of the member, for its approvers."
 )
-_JSON = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+_POWER = click.option(
+    "--power",
+    "power_kw",
+    default=0.0,
+    type=click.FloatRange(0, POWER_LIMIT_KW),
+    metavar="KW",
+    help="Power of the member's connection, which bounds its readings and offers. "
+    "Default: the community's largest.",
+)
 
 
 @click.group()
@@ -42,19 +58,22 @@ def member() -> None:
 
 
 @member.command()
-@_FOLDER
+@FOLDER
 @click.argument("buses", metavar="BUS...", nargs=-1, required=True)
 @click.option("--name", help="Invite one member with this name for all the buses.")
-@click.option(
-    "--valid-days",
-    default=VALID_DAYS,
-    type=click.FloatRange(0, 3650, min_open=True),
-    help="Days for which an invitation can be used. Default: 14.",
-)
-@_SEED
-@_JSON
+@_METERING_POINT
+@_POWER
+@_VALID_DAYS
+@SEED
+@JSON
 def invite(
-    folder: Path, buses: tuple[str, ...], name: str | None, valid_days: float, as_json: bool
+    folder: Path,
+    buses: tuple[str, ...],
+    name: str | None,
+    metering_point: str,
+    power_kw: float,
+    valid_days: float,
+    as_json: bool,
 ) -> int:
     """Approve a new member for each BUS, and print the command with which it joins.
 
@@ -65,67 +84,89 @@ def invite(
       veilgrid member invite dso home-2 home-3
     """
     buses_by_name = {name: buses} if name else {unused_name(folder, bus): (bus,) for bus in buses}
-    invitations = invite_members(folder, buses_by_name, time.time() + 86_400 * valid_days)
-    if name and has_joined_before(folder, name):
+    expires_s = time.time() + 86_400 * valid_days
+    invitations = invite_members(folder, buses_by_name, expires_s, metering_point, power_kw)
+    if name and name in used_names(folder):
         click.echo(
             f"warning: {name} was a member before, and its account continues; "
             "give a new tenant another --name",
             err=True,
         )
-    tokens = {invitation.name: encode_invitation(invitation) for invitation in invitations}
-    if as_json:
-        click.echo(json.dumps({"invitations": tokens}))
-        return 0
-    click.echo(
-        f"Send each member its command privately; it works for {valid_days:g} days.", err=True
-    )
-    for member_name, token in tokens.items():
-        click.echo(f"veilgrid join {member_name} --invitation {token} --up")
-    return 0
+    return _print_invitations(invitations, valid_days, as_json=as_json)
 
 
 @member.command()
-@_FOLDER
+@FOLDER
+@click.argument("name")
+@_VALID_DAYS
+@SEED
+@JSON
+def restore(folder: Path, name: str, valid_days: float, as_json: bool) -> int:
+    """Print the command with which the member NAME, which has lost its disk, gets a new key.
+
+    DIR is the operator's folder. The member keeps its account. The new key can read its statements,
+    so a second organisation has to approve it.
+    """
+    invitation = invite_to_restore(folder, name, time.time() + 86_400 * valid_days)
+    return _print_invitations([invitation], valid_days, as_json=as_json)
+
+
+@member.command()
+@FOLDER
 @click.argument("request", type=click.Path(path_type=Path))
-@_SEED
-@_JSON
-def add(folder: Path, request: Path, as_json: bool) -> int:
-    """Approve a new member's REQUEST from `veilgrid join`; DIR is the operator's folder."""
-    entry, bundle = add_member(folder, request)
+@_METERING_POINT
+@_POWER
+@SEED
+@JSON
+def add(folder: Path, request: Path, metering_point: str, power_kw: float, as_json: bool) -> int:
+    """Approve a new member's REQUEST from `veilgrid join`; DIR is the operator's or a party's."""
+    entry, bundle, outcome = add_member(folder, request, metering_point, power_kw)
     if as_json:
-        click.echo(json.dumps({"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}))
+        summary = {"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}
+        click.echo(json.dumps(summary | msgspec.structs.asdict(outcome)))
     else:
-        click.echo(f"{entry.node} runs {', '.join(entry.buses)} from the next planning run on")
+        _report(f"{entry.node} runs {', '.join(entry.buses)}", outcome)
         click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` installs it")
     return 0
 
 
 @member.command()
-@_FOLDER
+@FOLDER
 @click.argument("node")
-@_SEED
-@_JSON
+@SEED
+@JSON
 def remove(folder: Path, node: str, as_json: bool) -> int:
-    """Remove NODE, which is a member's name or its site process; DIR is the operator's folder."""
-    _report([remove_member(folder, node).node], as_json=as_json)
+    """Remove NODE, a member's name or its site process; DIR is the operator's or a party's."""
+    node, outcome = remove_member(folder, node)
+    if as_json:
+        click.echo(json.dumps({"removed": [node]} | msgspec.structs.asdict(outcome)))
+    else:
+        _report(f"{node} is no longer a member", outcome)
     return 0
 
 
 @member.command()
-@_FOLDER
-@_SEED
-@_JSON
+@FOLDER
+@SEED
+@JSON
 def leave(folder: Path, as_json: bool) -> int:
-    """Tell the operator that the sites of DIR leave the community. Your files stay as they are."""
-    sites = _member_sites(folder)
+    """End the membership of the sites of DIR. It needs no approval, and your files stay."""
+    sites, host = _member_sites(folder), Host.open(folder)
     for settings in sites:
-        leave_community(settings)
-    _report([settings.me.node for settings in sites], as_json=as_json)
+        if not leave_community(host, settings):
+            click.echo(
+                f"warning: {settings.node} has not reached the parties, so they have to approve "
+                f"your notice; `veilgrid up {folder}` delivers it without that",
+                err=True,
+            )
+    nodes = [settings.me.node for settings in sites]
+    text = f"{', '.join(nodes)} is no longer a member from the next planning run on"
+    click.echo(json.dumps({"removed": nodes}) if as_json else text)
     return 0
 
 
 @member.command()
-@_FOLDER
+@FOLDER
 @click.argument("buses", metavar="BUS...", nargs=-1, required=True)
 @click.option(
     "--url",
@@ -141,8 +182,8 @@ def leave(folder: Path, as_json: bool) -> int:
     "Default: as for the earlier link of the bus, or else all.",
 )
 @click.option("--revoke", is_flag=True, help="End the links instead of creating new ones.")
-@_SEED
-@_JSON
+@SEED
+@JSON
 def link(
     folder: Path,
     buses: tuple[str, ...],
@@ -178,12 +219,12 @@ def link(
 
 
 @member.command("add-device")
-@_FOLDER
+@FOLDER
 @click.argument("device")
 @click.argument("kind")
 @click.argument("columns", metavar="COLUMN=VALUE...", nargs=-1)
-@_SEED
-@_JSON
+@SEED
+@JSON
 def add_device_command(
     folder: Path, device: str, kind: str, columns: tuple[str, ...], as_json: bool
 ) -> int:
@@ -214,10 +255,7 @@ def add_device_command(
 
 
 def _member_sites(folder: Path) -> list[Settings]:
-    """Return the settings of a member's site processes.
-
-    The deployment must have *daily inputs*: its operator publishes each day's prices and members.
-    """
+    """Return the settings of a member's site processes in a deployment with daily inputs."""
     processes = [read_settings(path) for path in local_node_files(folder)]
     sites = [
         process
@@ -230,6 +268,23 @@ def _member_sites(folder: Path) -> list[Settings]:
     return sites
 
 
-def _report(nodes: list[str], *, as_json: bool) -> None:
-    text = f"{', '.join(nodes)} is no longer a member from the next planning run on"
-    click.echo(json.dumps({"removed": nodes}) if as_json else text)
+def _print_invitations(
+    invitations: list[MemberInvitation], valid_days: float, *, as_json: bool
+) -> int:
+    tokens = {invitation.name: encode_invitation(invitation) for invitation in invitations}
+    if as_json:
+        click.echo(json.dumps({"invitations": tokens}))
+        return 0
+    click.echo(
+        f"Send each member its command privately; it works for {valid_days:g} days.", err=True
+    )
+    for name, token in tokens.items():
+        click.echo(f"veilgrid join {name} --invitation {token} --up")
+    return 0
+
+
+def _report(effect: str, outcome: Outcome) -> None:
+    condition = (
+        "" if outcome.status == "approved" else f" once this is approved: {progress_text(outcome)}"
+    )
+    click.echo(f"{effect} from the next planning run on{condition}")

@@ -96,8 +96,8 @@ def pending_changes(state: LogState) -> list[Description]:
             Description(
                 id=change_id(key),
                 kind=kind,
-                title=_printable(title),
-                details=tuple(map(_printable, details)),
+                title=printable(title),
+                details=tuple(map(printable, details)),
                 start=start,
                 approved_by=proposal.approvers,
                 approvals_missing=max(needed - count, 0),
@@ -112,8 +112,8 @@ def upcoming_changes(state: LogState, day: str) -> list[Description]:
         Description(
             id="",
             kind="charter",
-            title=_printable(_charter_title(before.charter, item.charter)),
-            details=tuple(map(_printable, differences(before.charter, item.charter))),
+            title=printable(_charter_title(before.charter, item.charter)),
+            details=tuple(map(printable, differences(before.charter, item.charter))),
             start=item.start_day,
             approved_by=item.approvers,
         )
@@ -128,7 +128,7 @@ def trust_notice(state: LogState, day: str) -> str:
     if charter.deployment.join_approvals > 1:
         return ""
     names = {entry.organisation or entry.node for entry in (charter.operator, *charter.parties)}
-    return _printable(
+    return printable(
         f"One approval admits a member, so you trust each of {', '.join(sorted(names))} not to "
         "invent members, among whom your data would no longer be hidden."
     )
@@ -150,8 +150,14 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
             yield line, [line, *([f"warning: {risk}"] if risk else [])]
     old_entries, new_entries = old.deployment.process, new.deployment.process
     if old_entries != new_entries:
-        lines = [f"removed: {_process(entry)}" for entry in old_entries if entry not in new_entries]
-        lines += [f"added: {_process(entry)}" for entry in new_entries if entry not in old_entries]
+        lines = [
+            f"removed: {describe_process(entry)}"
+            for entry in old_entries
+            if entry not in new_entries
+        ]
+        lines += [
+            f"added: {describe_process(entry)}" for entry in new_entries if entry not in old_entries
+        ]
         yield "parties or operator", lines or ["the order of the processes changes"]
     if old.buses != new.buses:
         lines = [f"removed: bus {bus}" for bus in old.buses if bus not in new.buses]
@@ -206,7 +212,8 @@ def _describe(state: LogState, change: Change) -> tuple[str, str, list[str]]:
             return "founding", "the community is founded", []
 
 
-def _process(entry: ProcessEntry) -> str:
+def describe_process(entry: ProcessEntry) -> str:
+    """Return a process's role, name, organisation, address, buses and key in one line."""
     parts = [f"{entry.role} {entry.node}"]
     parts += [f"of {entry.organisation}"] if entry.organisation else []
     parts += [f"at {entry.host}:{entry.port}"] if entry.port else []
@@ -218,6 +225,6 @@ def _json(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
     """Escape control characters, with which a proposer could hide a line on a terminal."""
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)

@@ -1,8 +1,8 @@
 """Single-use invitations, with which a member joins a running deployment [deploy 6].
 
 An invitation is the operator's approval, given in advance for certain buses. It is one line of
-text that holds the operator's address and public key, and a private key with which the member signs
-its request. The operator stores only the public half of that key.
+text that holds the operator's address and public key, the ID of the community's log, and a private
+key with which the member signs its request. The operator stores only the public half of that key.
 """
 
 import base64
@@ -17,8 +17,6 @@ from veilgrid.pki import is_valid_name, write_public
 from veilgrid.signature import KEY_LENGTH
 
 VALID_DAYS: Final = 14.0
-SENDER_PREFIX: Final = "invitation:"
-"""Precedes the member's name as the sender of a request. No process name contains a colon."""
 _TOKEN_PREFIX: Final = "vg1_"  # noqa: S105 - not a secret
 _SUFFIX: Final = ".invited"
 
@@ -34,6 +32,8 @@ class MemberInvitation(msgspec.Struct, frozen=True, kw_only=True, array_like=Tru
         The name of the new member and the buses that it may take.
     seed
         The private key that authenticates the member's request.
+    log_id
+        The digest of the log's first configuration; empty in invitations of earlier releases.
     """
 
     host: str
@@ -43,6 +43,7 @@ class MemberInvitation(msgspec.Struct, frozen=True, kw_only=True, array_like=Tru
     name: str
     buses: tuple[str, ...]
     seed: bytes
+    log_id: bytes = b""
 
 
 class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,6 +59,10 @@ class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
         The port on the member's host for its health check and metrics.
     used_by
         The public signing key of the process that joined with it; empty while it is unused.
+    metering_point, power_kw
+        The member's meter and the power of its connection, as the approvers will see them.
+    is_restore
+        Whether it gives a new key to a present member.
     """
 
     buses: tuple[str, ...]
@@ -65,6 +70,9 @@ class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
     expires_s: float
     status_port: int
     used_by: str = ""
+    metering_point: str = ""
+    power_kw: float = 0.0
+    is_restore: bool = False
 
 
 def encode_invitation(invitation: MemberInvitation) -> str:

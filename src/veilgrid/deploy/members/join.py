@@ -1,52 +1,152 @@
-"""Join a running deployment with an invitation: send a request and install the bundle.
+"""The member's side of the joining port: look at an invitation, join with it, and leave."""
 
-The *bundle* is the operator's response: an archive with the member's certificate and configuration.
-"""
-
+import time
 from pathlib import Path
+from typing import Literal, NamedTuple
 
-from veilgrid.deploy.daily.messages import Request
-from veilgrid.deploy.daily.transport import call_with_invitation
-from veilgrid.deploy.enrolment import REQUEST_SUFFIX, install_bundle, make_request
+import msgspec
+
+from veilgrid.deploy.enrolment import REQUEST_SUFFIX, make_request, read_request
+from veilgrid.deploy.log.records import Join, Leave, ReplaceKey, digest
+from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.members.admission import Admission, decode_admission, install_admission
+from veilgrid.deploy.members.descriptions import change_id, trust_notice
+from veilgrid.deploy.members.host import Host, Outcome, outcome_of
 from veilgrid.deploy.members.invitations import MemberInvitation
-from veilgrid.deploy.settings import DEPLOYMENT_FILE, ProcessEntry, read_deployment
-from veilgrid.errors import Finding, InputError, Unreachable
+from veilgrid.deploy.members.port import Request, call_operator, sign
+from veilgrid.deploy.settings import DEPLOYMENT_FILE, ProcessEntry, Settings
+from veilgrid.errors import Finding, InputError, SetupError, Unreachable
+from veilgrid.secret import Secret
+from veilgrid.signature import Signer
 
 
-def join_with_invitation(
-    folder: Path, invitation: MemberInvitation, *, accepts_weaker_privacy: bool = False
-) -> list[ProcessEntry]:
-    """Generate keys in a folder, have the operator admit them, and return the new process.
+class Preview(NamedTuple):
+    """The community to which an invitation leads, according to its verified log."""
 
-    The call may be repeated, after a failure or a success; it then uses the same keys. Only a
-    deployment that plans under MPC (scheme ``sealed``) is accepted.
+    community: str
+    name: str
+    buses: tuple[str, ...]
+    parties: tuple[ProcessEntry, ...]
+    join_approvals: int
+    trust_notice: str
+    state: LogState
+
+
+class Joined(NamedTuple):
+    """The new member's process, and the progress of its admission."""
+
+    entries: list[ProcessEntry]
+    outcome: Outcome
+
+
+def preview_invitation(invitation: MemberInvitation) -> Preview:
+    """Return the community's parties and rules without using the invitation.
+
+    It raises the same errors as :func:`join_with_invitation`.
+    """
+    state = _request(invitation, "preview", b"").verify()
+    charter = state.charter_on(state.next_open_day)
+    return Preview(
+        community=charter.deployment.name,
+        name=invitation.name,
+        buses=invitation.buses,
+        parties=charter.parties,
+        join_approvals=charter.deployment.join_approvals,
+        trust_notice=trust_notice(state, state.next_open_day),
+        state=state,
+    )
+
+
+def join_with_invitation(folder: Path, invitation: MemberInvitation) -> Joined:
+    """Generate keys in a folder, have the operator propose them, and write the member's files.
+
+    The call may be repeated, after a failure or a success; it then uses the same keys.
 
     Raises
     ------
     InputError
         The folder belongs to another deployment, or the operator rejects the invitation.
     Unreachable
-        There is no response that is signed with the operator's key from the invitation.
+        The operator does not respond, or the parties have not founded the community yet.
+    SetupError
+        The response does not prove the log that the invitation names.
     """
     path = folder / f"{invitation.name}{REQUEST_SUFFIX}"
-    if not path.is_file() or _has_another_operator(folder, invitation):
+    if not path.is_file() or _is_of_another_community(folder, invitation):
         make_request(folder, invitation.name, (), invitation.buses, "127.0.0.1", 0)
-    request = Request(kind="join", application=path.read_bytes())
+    admission = _request(invitation, "join", path.read_bytes())
+    entry, change = read_request(path).processes[0].entry, admission.change
+    if (
+        not isinstance(change, Join | ReplaceKey)
+        or (change.node, change.verify_key) != (entry.node, entry.verify_key)
+        or (isinstance(change, Join) and change.buses != entry.buses)
+    ):
+        raise SetupError("the operator has proposed another key or bus; nothing was installed")
+    entries, state, key = install_admission(folder, admission), admission.verify(), digest(change)
+    member = state.members.get(entry.node)
+    is_member = member is not None and not member.end_day
+    if key in state.proposals or (is_member and state.processes()[entry.node] in entries):
+        return Joined(entries, outcome_of(state, key, is_recorded=True))
+    needed = state.charter_on(state.today).deployment.join_approvals
+    return Joined(entries, Outcome(change_id(key), "queued", needed - 1))
+
+
+def leave_community(host: Host, settings: Settings) -> bool:
+    """End a membership; return whether that is certain even if the process never runs again.
+
+    The process submits the notice itself. If it is stopped, the operator is asked to propose the
+    member's removal, which may need further approvals.
+
+    Raises
+    ------
+    InputError
+        The member has left before.
+    Unreachable
+        Neither the parties nor the operator respond. The notice stays in the outbox.
+    """
+    state = host.state()
+    if (member := state.members.get(settings.node)) and member.end_day:
+        raise InputError([Finding(settings.node, "cannot leave: it has already left")])
+    if host.execute(Leave(), [settings]):
+        return True
+    deployment = state.deployment_on(state.today)
+    operator = next(entry for entry in deployment.process if entry.role == "operator")
+    request = sign(Request("leave", settings.node, time.time()), settings.signer())
+    address = operator.host, deployment.daily_inputs_port
     try:
-        response = call_with_invitation(invitation, request)
+        response = call_operator(address, bytes.fromhex(operator.verify_key), request)
+    except Unreachable as error:
+        advice = f"your notice is sent when `veilgrid up {host.folder}` reaches the parties"
+        raise Unreachable(f"{error}; {advice}") from None
+    if response.error:
+        raise InputError([Finding(settings.node, f"cannot leave: {response.error}")])
+    return deployment.join_approvals == 1
+
+
+def _request(
+    invitation: MemberInvitation, kind: Literal["preview", "join"], application: bytes
+) -> Admission:
+    request = Request(kind, invitation.name, time.time(), application)
+    signed = sign(request, Signer(Secret(invitation.seed)))
+    try:
+        response = call_operator(
+            (invitation.host, invitation.port), invitation.operator_key, signed
+        )
     except Unreachable as error:
         advice = "run the same command again when the operator's processes are running"
         raise Unreachable(f"{error}; {advice}") from None
+    if response.is_temporary:
+        raise Unreachable(f"{response.error}; run the same command again later")
     if response.error:
         raise InputError([Finding("--invitation", f"was rejected: {response.error}")])
-    return install_bundle(
-        folder, response.bundle, requires_sealed=True, accepts_weaker_privacy=accepts_weaker_privacy
-    )
+    if (admission := decode_admission(response.result)) is None:
+        raise SetupError("the operator's response is malformed; use the same version of veilgrid")
+    return msgspec.structs.replace(admission, log_id=invitation.log_id or admission.log_id)
 
 
-def _has_another_operator(folder: Path, invitation: MemberInvitation) -> bool:
+def _is_of_another_community(folder: Path, invitation: MemberInvitation) -> bool:
     if not (folder / DEPLOYMENT_FILE).exists():
         return False
-    processes = read_deployment(folder / DEPLOYMENT_FILE).process
-    keys = {entry.verify_key for entry in processes if entry.role == "operator"}
+    entries = Host.open(folder).state().processes().values()
+    keys = {entry.verify_key for entry in entries if entry.role == "operator"}
     return invitation.operator_key.hex() not in keys

@@ -8,8 +8,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.member_data import needing_attention
 from veilgrid.deploy.members.add_device import with_row
+from veilgrid.deploy.next_day import PUBLIC_SCENARIO_FOLDER
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import check_name
 from veilgrid.scenario.scenario import Scenario
@@ -17,6 +19,13 @@ from veilgrid.tables.reader import suggest_name
 
 FLAT_LINE: Final = {"r_ohm": "0", "x_ohm": "0"}
 """The wiring inside a house, which has neither losses nor a rating of its own."""
+
+
+def public_scenario(charter: Charter) -> Scenario:
+    """Return a charter's network, horizon and tariff."""
+    prefix = f"{PUBLIC_SCENARIO_FOLDER}/"
+    names = [name for name in charter.files if name.startswith(prefix)]
+    return Scenario.from_files({name.removeprefix(prefix): charter.files[name] for name in names})
 
 
 def with_connection(public: Scenario, bus: str, parent: str, line: Mapping[str, str]) -> Scenario:

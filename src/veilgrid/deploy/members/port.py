@@ -10,28 +10,87 @@ import socketserver
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, Literal
 
+import msgspec
+
+from veilgrid.deploy.http_client import connection_problem
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import SetupError, VeilgridError
+from veilgrid.errors import SetupError, Unreachable, VeilgridError
 from veilgrid.pki import anonymous_client_context
+from veilgrid.signature import Signer, verify
 
 _TIMEOUT_S: Final = 20.0
 _DOWNLOAD_TIMEOUT_S: Final = 600.0
 _REQUEST_MAX: Final = 64 << 10
 _RESPONSE_MAX: Final = 256 << 20
 _CLIENTS_MAX: Final = 256
+REQUEST_DOMAIN: Final = "join-request/1"
+RESPONSE_DOMAIN: Final = "join-response/1"
 
 
-def exchange(host: str, port: int, request: bytes) -> bytes:
-    """Send a request to a joining port and return the response; a failure raises ``OSError``."""
-    with (
-        socket.create_connection((host, port), _TIMEOUT_S) as tcp_socket,
-        anonymous_client_context(None).wrap_socket(tcp_socket) as connection,
-    ):
-        _send(connection, request)
-        connection.settimeout(_DOWNLOAD_TIMEOUT_S)
-        return _receive(connection, _RESPONSE_MAX, _DOWNLOAD_TIMEOUT_S)
+class Signed(msgspec.Struct, frozen=True):
+    """An encoded message with its signature."""
+
+    content: bytes
+    signature: bytes
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A request that is signed with the invitation of ``name``, or to leave with its own key.
+
+    ``application`` is the request file of a member that joins.
+    """
+
+    kind: Literal["preview", "join", "leave"]
+    name: str
+    time_s: float
+    application: bytes = b""
+
+
+class Response(msgspec.Struct, frozen=True):
+    """The result of the request with the signature ``request``, or the reason for its rejection.
+
+    ``is_temporary`` says that the same request may succeed later.
+    """
+
+    request: bytes
+    result: bytes = b""
+    error: str = ""
+    is_temporary: bool = False
+
+
+def sign(message: Request | Response, signer: Signer) -> Signed:
+    """Encode and sign a message."""
+    content = msgspec.msgpack.encode(message)
+    domain = REQUEST_DOMAIN if isinstance(message, Request) else RESPONSE_DOMAIN
+    return Signed(content, signer.sign(domain, content))
+
+
+def call_operator(address: tuple[str, int], operator_key: bytes, request: Signed) -> Response:
+    """Send a request to a joining port, and return the verified response.
+
+    Raises
+    ------
+    Unreachable
+        There is no response to this request that is signed with the operator's key.
+    """
+    try:
+        with (
+            socket.create_connection(address, _TIMEOUT_S) as tcp_socket,
+            anonymous_client_context(None).wrap_socket(tcp_socket) as connection,
+        ):
+            _send(connection, msgspec.msgpack.encode(request))
+            data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_TIMEOUT_S)
+        signed = msgspec.msgpack.decode(data, type=Signed)
+        if verify(operator_key, RESPONSE_DOMAIN, signed.content, signed.signature):
+            response = msgspec.msgpack.decode(signed.content, type=Response)
+            if response.request == request.signature:
+                return response
+        problem = "gives a response without the expected signature"
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        problem = connection_problem(error)
+    raise Unreachable(f"the operator at {address[0]}:{address[1]} {problem}")
 
 
 @contextlib.contextmanager

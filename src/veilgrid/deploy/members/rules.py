@@ -1,7 +1,7 @@
 """Parse, validate and compare a community's rules, which are the keys of ``deployment.toml``."""
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar, get_origin
+from typing import Any, Final, TypeVar, get_args, get_origin
 
 import msgspec
 
@@ -15,11 +15,15 @@ from veilgrid.tables.reader import Diagnostics, suggest_name
 
 MEMBERS_FILE: Final = "members.csv"
 SHARES_FILE: Final = "shares.csv"
+LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
+"""The keys that describe the files of one host, and are no rules."""
 T = TypeVar("T", bound=msgspec.Struct)
 
 
 def with_values(record: T, texts: Mapping[str, str], prefix: str = "") -> T:
-    """Return a record with values from the command line; commas separate the items of a list.
+    """Return a record with values from the command line.
+
+    Commas separate the items of a list, and a key such as ``buy.factor`` is a key of a table.
 
     Raises
     ------
@@ -28,20 +32,34 @@ def with_values(record: T, texts: Mapping[str, str], prefix: str = "") -> T:
     """
     fields = {field.encode_name: field for field in msgspec.structs.fields(record)}
     values, findings = dict[str, Any](), []
+    tables: dict[str, dict[str, str]] = {}
     for key, text in texts.items():
-        if (field := fields.get(key)) is None:
-            advice = suggest_name(key, fields) or "`veilgrid charter show` lists the rules"
+        head, _, rest = key.partition(".")
+        if (field := fields.get(head)) is None or (rest and _table_type(field.type) is None):
+            advice = suggest_name(head, fields) or "`veilgrid charter show` lists the rules"
             findings.append(Finding(prefix + key, "is not a rule", advice))
-            continue
-        items = [item.strip() for item in text.split(",") if item.strip()]
-        try:
-            given = items if get_origin(field.type) is tuple else text
-            values[field.name] = msgspec.convert(given, field.type, strict=False)
-        except msgspec.ValidationError as error:
-            findings.append(Finding(prefix + key, f"cannot be {text!r}", str(error)))
+        elif rest:
+            tables.setdefault(head, {})[rest] = text
+        else:
+            items = [item.strip() for item in text.split(",") if item.strip()]
+            try:
+                given = items if get_origin(field.type) is tuple else text
+                values[field.name] = msgspec.convert(given, field.type, strict=False)
+            except msgspec.ValidationError as error:
+                findings.append(Finding(prefix + key, f"cannot be {text!r}", str(error)))
     if findings:
         raise InputError(findings)
+    for head, inner in tables.items():
+        field = fields[head]
+        table = getattr(record, field.name) or _table_type(field.type)()
+        values[field.name] = with_values(table, inner, f"{prefix}{head}.")
     return msgspec.structs.replace(record, **values)
+
+
+def _table_type(annotation: Any) -> Any:
+    """Return the record type of a field that holds a table, or None for any other field."""
+    options = (annotation, *(get_args(annotation) if get_origin(annotation) is not tuple else ()))
+    return next((option for option in options if hasattr(option, "__struct_fields__")), None)
 
 
 def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon: Horizon) -> None:

@@ -1,0 +1,329 @@
+"""``veilgrid charter``: show and change the rules, the parties and the network of a community.
+
+The *charter* holds them, in the community's replicated log. A change is proposed on the host of the
+operator or of a party, needs the approval of three parties of four, and then reaches everybody.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from veilgrid.deploy.daily.sources import OPERATOR_SOURCE
+from veilgrid.deploy.enrolment import read_request
+from veilgrid.deploy.log.records import Charter
+from veilgrid.deploy.members import charter as changes
+from veilgrid.deploy.members.descriptions import (
+    Description,
+    describe_process,
+    pending_changes,
+    printable,
+    rules_of,
+    trust_notice,
+    upcoming_changes,
+)
+from veilgrid.deploy.members.edits import edit_warning, edited_items
+from veilgrid.deploy.members.host import Host, Outcome
+from veilgrid.deploy.members.network import FLAT_LINE
+from veilgrid.deploy.members.rules import LOCAL_KEYS
+from veilgrid.deploy.settings import INPUTS_FILE
+from veilgrid.errors import Finding, InputError
+
+_Decorator = Callable[[Callable[..., int]], Any]
+FOLDER: _Decorator = click.argument(
+    "folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+SEED: _Decorator = click.option(
+    "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
+)
+JSON: _Decorator = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+
+
+def _iso_day(_context: click.Context, _parameter: click.Parameter, day: datetime | None) -> str:
+    return day.date().isoformat() if day else ""
+
+
+_FROM: _Decorator = click.option(
+    "--from",
+    "start_day",
+    type=click.DateTime(["%Y-%m-%d"]),
+    metavar="DATE",
+    callback=_iso_day,
+    help="First day of the change. Default: the end of the notice period, which is the earliest.",
+)
+_REQUEST: _Decorator = click.argument("request", type=click.Path(path_type=Path))
+
+
+@click.group()
+def charter() -> None:
+    """Show and change a community's rules, parties and network, with the parties' approval."""
+
+
+@charter.command()
+@FOLDER
+@SEED
+@JSON
+def show(folder: Path, as_json: bool) -> int:
+    """Print the rules, the processes, and the pending and coming changes, as DIR has verified them.
+
+    Example:
+      veilgrid charter show dso
+    """
+    host = Host.open(folder)
+    state = host.state()
+    deployment, is_founded = state.deployment_on(state.today), bool(state.founded_day)
+    rules = {key: value for key, value in rules_of(deployment).items() if key not in LOCAL_KEYS}
+    sources = state.charter_on(state.today).files.get(INPUTS_FILE, b"").decode(errors="replace")
+    pending, upcoming = pending_changes(state), upcoming_changes(state, state.today)
+    members = [
+        msgspec.structs.asdict(member.join)
+        | {"verify_key": member.entry().verify_key}
+        | {"first_day": member.first_day, "end_day": member.end_day}
+        for member in state.members.values()
+    ]
+    warnings = [
+        edit_warning(edited_items(host.main, state))
+        if is_founded
+        else "the parties have not founded the community yet, so these are the files of this host",
+        trust_notice(state, state.today),
+    ]
+    warnings = list(filter(None, warnings))
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
+    if as_json:
+        summary = {"day": state.today, "founded": is_founded, "rules": rules, "sources": sources}
+        summary |= {"processes": deployment.process, "members": members, "remarks": warnings}
+        click.echo(msgspec.json.encode(summary | {"pending": pending, "upcoming": upcoming}))
+        return 0
+    sections = {
+        f"rules on {state.today}": [f"{key} = {json.dumps(value)}" for key, value in rules.items()],
+        "sources of prices and limits": list(filter(None, sources.splitlines())),
+        "processes": list(map(describe_process, deployment.process)),
+        "members that join or leave": [
+            f"{node} {verb} on {day}"
+            for node, member in state.members.items()
+            for verb, day in (("joins", member.first_day), ("leaves", member.end_day))
+            if day > state.today
+        ],
+        "approved changes": [line for item in upcoming for line in _lines(item)],
+        "pending changes": [line for item in pending for line in _lines(item)],
+    }
+    for title, lines in sections.items():
+        click.echo("\n  ".join([f"{title}:", *map(printable, lines or ["none"])]))
+    return 0
+
+
+@charter.command("set")
+@FOLDER
+@click.argument("values", metavar="KEY=VALUE...", nargs=-1, required=True)
+@_FROM
+@SEED
+@JSON
+def set_rules(folder: Path, values: tuple[str, ...], start_day: str, as_json: bool) -> int:
+    """Propose other values for the rules that `charter show` lists.
+
+    Commas separate the items of a list. A key of a table is written as buy.factor.
+
+    Example:
+      veilgrid charter set dso "network_fee=4 ct/kWh" --from 2027-01-01
+    """
+    texts = _pairs(values)
+    return _propose(folder, lambda old: changes.with_rules(old, texts), start_day, as_json)
+
+
+@charter.command()
+@FOLDER
+@_FROM
+@SEED
+@JSON
+def propose(folder: Path, start_day: str, as_json: bool) -> int:
+    """Propose what you have edited in the files of DIR, such as members.csv or inputs.toml."""
+    host = Host.open(folder)
+    return _propose(folder, lambda _: changes.with_edits(host, host.state()), start_day, as_json)
+
+
+@charter.command("add-house")
+@FOLDER
+@click.argument("bus")
+@click.argument("parent")
+@click.argument("columns", metavar="COLUMN=VALUE...", nargs=-1, required=True)
+@_FROM
+@SEED
+@JSON
+def add_house(
+    folder: Path, bus: str, parent: str, columns: tuple[str, ...], start_day: str, as_json: bool
+) -> int:
+    """Propose the new connection BUS, with a line from the bus PARENT.
+
+    The columns describe the line as in branches.csv.
+
+    Example:
+      veilgrid charter add-house dso home-7 home-6 r_ohm=0.01 x_ohm=0.004
+    """
+    line = _pairs(columns)
+    return _propose(
+        folder, lambda old: changes.with_new_bus(old, bus, parent, line), start_day, as_json
+    )
+
+
+@charter.command("add-flat")
+@FOLDER
+@click.argument("bus")
+@click.argument("house")
+@_FROM
+@SEED
+@JSON
+def add_flat(folder: Path, bus: str, house: str, start_day: str, as_json: bool) -> int:
+    """Propose BUS as a further flat, with its own member, behind the connection of HOUSE."""
+    return _propose(
+        folder, lambda old: changes.with_new_bus(old, bus, house, FLAT_LINE), start_day, as_json
+    )
+
+
+@charter.command()
+@FOLDER
+@click.argument("node")
+@click.argument("address")
+@click.option("--port", type=click.IntRange(1, 65_535), help="New port. Default: the present one.")
+@SEED
+@JSON
+def move(folder: Path, node: str, address: str, port: int | None, as_json: bool) -> int:
+    """Propose a new ADDRESS for NODE, a party or the operator. It needs no notice."""
+    host = Host.open(folder)
+    outcome = changes.propose_move(host, node, address, port)
+    click.echo(f"after the approval, restart {node} at its new address", err=True)
+    return _report(host, outcome, as_json)
+
+
+@charter.command()
+@FOLDER
+@click.argument("node")
+@_REQUEST
+@_FROM
+@SEED
+@JSON
+def replace(folder: Path, node: str, request: Path, start_day: str, as_json: bool) -> int:
+    """Propose the organisation of a REQUEST from `veilgrid join` in place of NODE.
+
+    NODE is a party or the operator. A request for both roles replaces the party NODE and the
+    operator, as after the loss of the operator's host.
+
+    Example:
+      veilgrid charter replace coop party-1 town.request
+    """
+    return _propose_successor(folder, node, request, start_day, as_json)
+
+
+@charter.command("add-party")
+@FOLDER
+@_REQUEST
+@_FROM
+@SEED
+@JSON
+def add_party(folder: Path, request: Path, start_day: str, as_json: bool) -> int:
+    """Propose one more party, from a REQUEST of `veilgrid join --role party`."""
+    return _propose_successor(folder, "", request, start_day, as_json)
+
+
+@charter.command()
+@FOLDER
+@click.argument("identifier", metavar="ID")
+@SEED
+@JSON
+def approve(folder: Path, identifier: str, as_json: bool) -> int:
+    """Approve the pending change ID, such as a new member or a new price.
+
+    Read it with `charter show` first. Take the ID of a member's key from the member itself.
+    """
+    host = Host.open(folder)
+    before = {item.id: item for item in pending_changes(host.state())}
+    outcome, item = host.approve(identifier), before[identifier]
+    if item.kind != "charter" and not outcome.approvals_missing and not as_json:
+        click.echo("\n  ".join([item.title, *item.details]))
+    return _report(host, outcome, as_json, "" if item.kind == "charter" else None)
+
+
+@charter.command()
+@FOLDER
+@click.argument("identifier", metavar="ID")
+@SEED
+@JSON
+def withdraw(folder: Path, identifier: str, as_json: bool) -> int:
+    """Take back your approval of the pending change ID. A change without approvals is dropped."""
+    outcome = Host.open(folder).withdraw(identifier)
+    click.echo(msgspec.json.encode(outcome) if as_json else progress_text(outcome))
+    return 0
+
+
+def progress_text(outcome: Outcome) -> str:
+    """Return the state of a change, with the next step."""
+    command = f"`veilgrid charter approve DIR {outcome.id}`"
+    missing = f"{outcome.approvals_missing} more approval(s); a party gives one with {command}"
+    if outcome.status == "queued":
+        text = "it is queued, and takes its course when the community's processes run"
+        return f"{text}; it will need {missing}" if outcome.approvals_missing else text
+    return f"it needs {missing}" if outcome.status == "pending" else f"it is {outcome.status}"
+
+
+def _pairs(arguments: Sequence[str]) -> dict[str, str]:
+    pairs: dict[str, str] = {}
+    for argument in arguments:
+        key, sign, value = argument.partition("=")
+        if not key or not sign or key in pairs:
+            raise InputError([Finding(argument, "is not KEY=VALUE, or repeats a key")])
+        pairs[key] = value
+    return pairs
+
+
+def _propose(
+    folder: Path, change: Callable[[Charter], Charter], start_day: str, as_json: bool
+) -> int:
+    state = changes.founded_state(host := Host.open(folder))
+    outcome = changes.propose_charter(host, state, change(state.charters[-1].charter), start_day)
+    return _report(host, outcome, as_json, start_day=start_day)
+
+
+def _propose_successor(
+    folder: Path, node: str, request_path: Path, start_day: str, as_json: bool
+) -> int:
+    host, request = Host.open(folder), read_request(request_path)
+    outcome, bundle = changes.propose_successor(host, request, node, start_day)
+    sources = host.state().charters[-1].charter.files.get(INPUTS_FILE, b"")
+    if request.host_key and f'source = "{OPERATOR_SOURCE}"'.encode() in sources:
+        advice = f"the new operator must enter its own source of prices or limits in {INPUTS_FILE}"
+        click.echo(f"warning: {advice}", err=True)
+    if not as_json:
+        click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` installs it")
+    return _report(host, outcome, as_json, start_day=start_day, bundle=str(bundle))
+
+
+def _report(
+    host: Host, outcome: Outcome, as_json: bool, start_day: str | None = None, **more: str
+) -> int:
+    """Print a change's progress; ``start_day`` is the requested one, and None for no charter."""
+    state = host.expected_state()
+    items = [item for item in pending_changes(state) if item.id == outcome.id]
+    if not items and start_day is not None:
+        items = upcoming_changes(state, state.today)[-1:]
+    start = items[0].start if items else ""
+    if start_day and start > start_day:
+        click.echo(f"warning: the notice period delays the start to {start}", err=True)
+    if as_json:
+        click.echo(json.dumps(msgspec.structs.asdict(outcome) | {"start": start} | more))
+    else:
+        click.echo("\n".join([*(_lines(items[0]) if items else ()), progress_text(outcome)]))
+    return 0
+
+
+def _lines(item: Description) -> list[str]:
+    start = f"from {item.start}" + (" if it is approved today" if item.approvals_missing else "")
+    return [
+        f"{item.id}: {item.title}" if item.approvals_missing else item.title,
+        *(f"  {line}" for line in item.details),
+        *([f"  {start}"] if item.start else []),
+        f"  approved by {', '.join(item.approved_by)}",
+    ]

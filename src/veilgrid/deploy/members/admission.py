@@ -1,0 +1,222 @@
+"""Set up the folder of a host that joins a running community, from a copy of its log [deploy 6].
+
+The newcomer verifies that copy and derives every file from it. So the sender chooses neither the
+parties, nor the rules, nor where the newcomer's data go.
+"""
+
+import hashlib
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from veilgrid.deploy.daily.messages import toml_text
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
+from veilgrid.deploy.enrolment import HOST_SEED_FILE
+from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET, node_text
+from veilgrid.deploy.log import folder as log_folder
+from veilgrid.deploy.log.changes import enact
+from veilgrid.deploy.log.execution import first_configuration
+from veilgrid.deploy.log.records import (
+    ChangeCharter,
+    Found,
+    Join,
+    Leave,
+    ReplaceKey,
+    digest,
+    is_run_by_operator,
+)
+from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.maintenance import renew_certificate
+from veilgrid.deploy.member_data import SITES_FOLDER, write_template
+from veilgrid.deploy.members.host import Host, provisional_state
+from veilgrid.deploy.members.rules import MEMBERS_FILE, SHARES_FILE
+from veilgrid.deploy.next_day import (
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+    write_public_scenario,
+)
+from veilgrid.deploy.settings import (
+    DEPLOYMENT_FILE,
+    FORMAT,
+    INPUTS_FILE,
+    DeploymentFile,
+    NodeFile,
+    ProcessEntry,
+    read_deployment,
+    read_settings,
+)
+from veilgrid.deploy.state import LOG_OUTBOX
+from veilgrid.errors import SetupError
+from veilgrid.files import PRIVATE_FOLDER, make_folder
+from veilgrid.pki import write_private, write_public
+from veilgrid.runtime.audit_log import load_signer
+from veilgrid.secret import SystemRandomness
+from veilgrid.signature import KEY_LENGTH
+
+_HEADER: Final = (
+    "# The community when this host joined. `veilgrid charter show` prints what applies now.\n"
+)
+
+
+class Admission(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The bundle of a host that joins later than the founders.
+
+    Attributes
+    ----------
+    log, log_id
+        An export of the log, and the digest of its first configuration.
+    founding
+        Takes the place of the export before the founding. The newcomer's process later accepts
+        only a log that was founded with the same rules.
+    change
+        The change that names the newcomer's keys; the export need not hold it yet.
+    status_port
+        The port for the health check of a site process.
+    """
+
+    log_id: bytes
+    log: bytes = b""
+    founding: Found | None = None
+    change: Join | ReplaceKey | ChangeCharter | None = None
+    status_port: int = 0
+
+    def verify(self) -> LogState:
+        """Return the state that it proves, or raise a `SetupError`."""
+        if self.founding is None:
+            return log_folder.verify_export(self.log, self.log_id)
+        state = enact(_unfounded(self.founding), self.founding, ())
+        if not isinstance(state, LogState):
+            raise SetupError(f"the community's first charter is not acceptable: {state}")
+        if first_configuration(self.founding.charter.deployment.process).digest() != self.log_id:
+            raise SetupError("the first charter belongs to another community; ask for a new one")
+        return provisional_state(self.founding)
+
+
+def make_admission(
+    host: Host, change: Join | ReplaceKey | ChangeCharter | None, status_port: int = 0
+) -> bytes:
+    """Return the encoded admission for a change, with this host's latest copy of the log."""
+    informed = host.best_informed()
+    admission = Admission(
+        log_id=log_folder.log_id(host.main),
+        log=log_folder.export(informed[0]) if informed else b"",
+        founding=None if informed else host.founding(),
+        change=change,
+        status_port=status_port,
+    )
+    return msgspec.msgpack.encode(admission)
+
+
+def decode_admission(data: bytes) -> Admission | None:
+    """Return an admission; None for anything else, such as the bundle of a founder."""
+    try:
+        return msgspec.msgpack.decode(data, type=Admission)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
+    """Write the files for the keys that were generated in a folder; return their processes.
+
+    It may be repeated. The member's own data and process files are never replaced.
+
+    Raises
+    ------
+    SetupError
+        The admission is invalid, is for keys that are not here, or the folder belongs to another
+        community.
+    """
+    state = admission.verify()
+    if admission.change and isinstance(changed := enact(state, admission.change, ()), LogState):
+        state = changed
+    day, own = _own_entries(folder, state)
+    if not (folder / DEPLOYMENT_FILE).exists():
+        _write_files(folder, state, day, own, admission.status_port)
+    elif not _lists(read_deployment(folder / DEPLOYMENT_FILE), own):
+        raise SetupError(f"{folder} takes part in a deployment already; choose another folder")
+    for entry in own:
+        settings = read_settings(folder / "nodes" / f"{entry.node}.toml")
+        if log_folder.read_state(settings) is None:
+            if admission.log:
+                log_folder.install(settings, admission.log)
+        elif log_folder.log_id(settings) != admission.log_id:
+            raise SetupError(f"{folder} belongs to another community; choose another folder")
+        settings.state.delete(LOG_OUTBOX, digest(Leave()).hex())  # It may have left before.
+        renew_certificate(settings, time.time())
+    return own
+
+
+def _unfounded(found: Found) -> LogState:
+    try:
+        entries = (found.charter.operator, *found.charter.parties)
+    except (msgspec.DecodeError, UnicodeDecodeError, StopIteration):
+        entries = ()
+    return LogState(tuple((entry.node, entry.role, entry.verify_key) for entry in entries))
+
+
+def _lists(deployment: DeploymentFile, entries: list[ProcessEntry]) -> bool:
+    listed = {(entry.node, entry.verify_key, entry.role) for entry in deployment.process}
+    return listed.issuperset((entry.node, entry.verify_key, entry.role) for entry in entries)
+
+
+def _own_entries(folder: Path, state: LogState) -> tuple[str, list[ProcessEntry]]:
+    """Return the first day on which the log lists keys of this folder, and their processes."""
+    paths = [*(folder / "keys").glob("*.seed"), *(folder / "keys").glob(HOST_SEED_FILE)]
+    names = {load_signer(path).verify_key.hex(): path.name for path in paths}
+
+    def is_own(entry: ProcessEntry) -> bool:
+        name = names.get(entry.verify_key)
+        is_for_vacant_buses = name == HOST_SEED_FILE and is_run_by_operator(entry.node)
+        return name == f"{entry.node}.seed" or is_for_vacant_buses
+
+    starts = [item.start_day for item in state.charters]
+    starts += [member.first_day for member in state.members.values()]
+    for day in sorted({max(start, state.next_open_day) for start in starts}):
+        if own := list(filter(is_own, state.deployment_on(day).process)):
+            return day, own
+    raise SetupError(
+        f"the bundle is not for {folder}: it names no key that was made here, or its change is "
+        "no longer possible"
+    )
+
+
+def _write_files(
+    folder: Path, state: LogState, day: str, own: list[ProcessEntry], status_port: int
+) -> None:
+    """Write ``deployment.toml`` last, since it marks the folder as complete."""
+    files, prefix = state.charter_on(day).files, f"{PUBLIC_SCENARIO_FOLDER}/"
+    public = {name.removeprefix(prefix): files[name] for name in files if name.startswith(prefix)}
+    (folder / "nodes").mkdir(exist_ok=True)
+    for name in (PUBLIC_PARAMETERS_FILE, MEMBERS_FILE, SHARES_FILE):
+        if name in files:
+            write_public(folder / name, files[name])
+    for entry in own:
+        node, keys, is_site = entry.node, folder / "keys", entry.role == "site"
+        if is_run_by_operator(node):
+            shutil.copy(keys / HOST_SEED_FILE, keys / f"{node}.seed")
+            write_private(keys / f"{node}.journal-key", SystemRandomness().random_bytes(KEY_LENGTH))
+        if is_site:
+            write_template(folder, node, public)
+        if entry.role == "operator":
+            has_inputs = (folder / INPUTS_FILE).exists()
+            write_public_scenario(folder, public, "" if has_inputs else files[INPUTS_FILE].decode())
+            make_folder(folder / METER_FILES_FOLDER, mode=PRIVATE_FOLDER)
+        port = entry.port + STATUS_PORT_OFFSET if entry.port else status_port
+        file = NodeFile(
+            format=FORMAT,
+            node=node,
+            state=f"../state/{node}",
+            data=f"../{SITES_FOLDER}/{node}" if is_site else "",
+            status=f"127.0.0.1:{port if 0 < port <= PORT_MAX else 0}",
+        )
+        if not (path := folder / "nodes" / f"{node}.toml").exists():
+            write_public(path, node_text(file).encode())
+    deployment = msgspec.structs.replace(
+        state.deployment_on(day),
+        public_parameters_file=PUBLIC_PARAMETERS_FILE,
+        public_parameters_sha256=hashlib.sha256(files.get(PUBLIC_PARAMETERS_FILE, b"")).hexdigest(),
+    )
+    write_public(folder / DEPLOYMENT_FILE, (_HEADER + toml_text(deployment)).encode())

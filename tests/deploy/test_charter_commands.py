@@ -1,0 +1,208 @@
+"""Each ordinary change takes one command and the approvals, and then reaches every host."""
+
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.changing_community import ChangingCommunity, create_hosts
+from tests.support.community import veilgrid
+from tests.support.free_ports import free_ports
+from veilgrid.deploy.daily.prices import day_terms
+from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.members.service import check_edits
+from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.settings import DAILY_INPUTS_PORT_OFFSET
+from veilgrid.errors import InputError
+
+
+@pytest.fixture(scope="module")
+def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    home = tmp_path_factory.mktemp("founded")
+    create_hosts(home, "--join-approvals", 2, "--notice-days", 3)
+    ChangingCommunity(home).world.run(5)
+    return home
+
+
+@pytest.fixture
+def community(founded: Path, tmp_path: Path) -> Iterator[ChangingCommunity]:
+    with ChangingCommunity.copy(founded, tmp_path / "copy") as community:
+        yield community
+
+
+def edits(community: ChangingCommunity, name: str) -> str:
+    return check_edits(Host.open(community.home / name).main)
+
+
+def lose_host(community: ChangingCommunity, name: str) -> None:
+    for process in Host.open(community.home / name).processes:
+        community.world.world.crash(process.node)
+    shutil.rmtree(community.home / name)
+
+
+def test_a_second_organisation_confirms_each_household(community: ChangingCommunity) -> None:
+    token = community.invite("home-2", "cleo", "--metering-point", "DE001", "--power", 22)
+    joined = community.join("cleo", token)
+    community.start("cleo")
+    assert community.approve(joined, "dso")["approvals_missing"] == 1, "its party is no second one"
+    assert community.members() == {"anna-site"}
+    shown = veilgrid("charter", "show", community.home / "coop")
+    assert all(text in shown for text in (joined["id"], "point: DE001", "power: 22 kW"))
+    assert "you trust" not in shown
+    with pytest.raises(InputError, match="only they decide"):
+        community.approve(joined, "anna")
+    assert community.approve(joined, "coop")["status"] == "approved"
+    assert community.members("cleo") == {"anna-site", "cleo-site"}
+
+    unwanted = community.join("dora", token := community.invite("home-3", "dora"))
+    with pytest.raises(InputError, match="has no approval from this host"):
+        community.call("charter", "withdraw", "coop", unwanted["id"])
+    community.call("charter", "withdraw", "dso", unwanted["id"])
+    with pytest.raises(InputError, match="is not the ID of a pending change"):
+        community.approve(unwanted, "coop")
+    with pytest.raises(InputError, match="has been used"):
+        community.join("dora", token)
+
+    removal = community.call("member", "remove", "dso", "cleo")
+    assert community.approve(removal, "coop")["status"] == "pending"
+    community.approve(removal, "third")
+    assert community.members("cleo") == {"anna-site"}
+
+
+def test_a_new_price_is_shown_beforehand_and_needs_no_operator(
+    community: ChangingCommunity,
+) -> None:
+    lose_host(community, "dso")
+    values = ("network_fee=4 ct/kWh", "buy.source=https://api.awattar.de/v1", "buy.factor=1.1")
+    change = community.call("charter", "set", "coop", *values, "--from", "2026-10-06")
+    assert (change["approvals_missing"], change["start"]) == (2, "2026-10-08")
+    assert community.approve(change, "third", "fourth")["start"] == "2026-10-08"
+    shown = community.call("charter", "show", "anna")
+    assert (shown["rules"]["network_fee"], shown["remarks"]) == ("3 ct/kWh", [])
+    assert 'network_fee: "3 ct/kWh" -> "4 ct/kWh"' in shown["upcoming"][0]["details"]
+    community.world.skip_days(3)
+    shown = community.call("charter", "show", "anna")
+    assert (shown["rules"]["network_fee"], shown["upcoming"]) == ("4 ct/kWh", [])
+    assert day_terms(community.state("anna"), shown["day"]).sources.buy.factor == 1.1
+
+
+def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None:
+    for arguments, message in {
+        ("set", "network_fe=1"): "network_fee",
+        ("set", "network_fee=much"): "much",
+        ("set", "network_fee=3 ct/kWh"): "already",
+        ("set", "min_group_size=2"): "give 3 or more",
+        ("set", "join_approvals=5"): "only 4 organisation",
+        ("set", "zone=Europe/Rome"): "cannot change",
+        ("set", "register=x"): "is not a rule",
+        ("set", "hosted_members=nowhere"): "no customer's bus",
+        ("set", "buy.source=https://example.org/secret"): "only the operator can read",
+        ("add-flat", "home-2", "home-1"): "exists already",
+        ("add-house", "home-7", "nowhere", "r_ohm=1"): "does not exist",
+        ("move", "anna-site", "localhost"): "neither a party nor the operator",
+        ("replace", "party-1", community.home / "anna" / "anna.request"): "not for one party",
+        ("propose",): "no edits",
+    }.items():
+        with pytest.raises(InputError, match=message):
+            community.call("charter", arguments[0], "dso", *arguments[1:])
+    with pytest.raises(InputError, match="charter replace"):
+        veilgrid("key", "rotate", community.dso, "party-1", "--signature")
+    assert not community.state().proposals
+
+
+def test_an_edited_file_is_reported_until_it_is_approved_or_undone(
+    community: ChangingCommunity,
+) -> None:
+    path, inputs = community.dso / "deployment.toml", community.dso / "inputs.toml"
+    original = path.read_text()
+    path.write_text(original.replace("3 ct/kWh", "5 ct/kWh"))
+    inputs.write_text(inputs.read_text() + '[limit]\nsource = "limit.json"\n')
+    assert "deployment.toml, key network_fee; inputs.toml." in edits(community, "dso")
+    community.approve(community.call("charter", "propose", "dso"), "coop", "third")
+    assert [edits(community, name) for name in ("dso", "coop", "anna")] == [""] * 3
+    assert b"limit.json" not in community.state().charters[-1].charter.files["inputs.toml"]
+    path.write_text(original)  # The value of an earlier charter is an edit too.
+    assert "key network_fee" in edits(community, "dso")
+    path.write_text(original.rpartition("[[process]]")[0])
+    with pytest.raises(InputError, match="process anna-site: cannot be changed by an edit"):
+        community.call("charter", "propose", "dso")
+
+    veilgrid("key", "rotate", community.dso)
+    before = (community.home / "coop" / "deployment.toml").read_text()
+    output = veilgrid("join", community.home / "coop", community.dso / "bundles" / "coop.bundle")
+    assert "only the certificates were installed" in output
+    assert (community.home / "coop" / "deployment.toml").read_text() == before
+
+
+def test_a_new_house_and_a_flat_get_members(community: ChangingCommunity) -> None:
+    line = ("r_ohm=0.01", "x_ohm=0.004")
+    for command in (("add-house", "home-7", "home-6", *line), ("add-flat", "flat-1a", "home-1")):
+        community.approve(
+            community.call("charter", command[0], "dso", *command[1:]), "coop", "third"
+        )
+    community.approve(community.join("flat-1a", community.invite("flat-1a", "flat-1a")), "coop")
+    community.start("flat-1a")
+    state = community.state("flat-1a")
+    assert state.members["flat-1a-site"].first_day == "2026-10-08"
+    owners = {bus: p.node for p in state.deployment_on("2026-10-08").process for bus in p.buses}
+    assert (owners["home-7"], owners["flat-1a"]) == ("site-1", "flat-1a-site")
+    parents = {b.child: b.parent for b in day_terms(state, "2026-10-08").typical.network.branches}
+    assert (parents["home-7"], parents["flat-1a"]) == ("home-6", "home-1")
+    assert [edits(community, name) for name in ("dso", "flat-1a")] == ["", ""]
+    veilgrid("member", "add-device", community.home / "flat-1a", "gen", "generator", "p_max_kw=1")
+
+
+def test_a_party_moves_without_notice(community: ChangingCommunity) -> None:
+    move = community.call("charter", "move", "coop", "fourth-party", "localhost")
+    community.approve(move, "third", "fourth")
+    entry = community.state("anna").processes()["fourth-party"]
+    assert (entry.host, entry.port) == ("localhost", 4003)
+    assert edits(community, "anna") == ""
+
+
+def test_a_member_that_has_lost_its_disk_gets_a_new_key(community: ChangingCommunity) -> None:
+    old = community.state().members["anna-site"]
+    lose_host(community, "anna")
+    joined = community.join(
+        "anna", community.call("member", "restore", "dso", "anna")["invitations"]["anna"]
+    )
+    assert (joined["status"], community.state().members["anna-site"]) == ("pending", old)
+    assert "can read the member's statements" in veilgrid(
+        "charter", "show", community.home / "coop"
+    )
+    community.approve(joined, "coop")
+    community.start("anna")
+    settings, member = (
+        Host.open(community.home / "anna").main,
+        community.state("anna").members["anna-site"],
+    )
+    assert (member.join, member.entry().verify_key) == (old.join, settings.me.verify_key)
+    assert edits(community, "anna") == ""
+
+
+def test_the_operator_and_its_party_are_replaced_after_the_loss_of_its_host(
+    founded: Path, tmp_path: Path
+) -> None:
+    with ChangingCommunity.copy(founded, tmp_path / "copy") as community:
+        town = community.home / "town"
+        lose_host(community, "dso")
+        roles = ("--role", "operator", "--role", "party")
+        veilgrid("join", town, *roles, "--base-port", free_ports(1) - DAILY_INPUTS_PORT_OFFSET)
+        change = community.call("charter", "replace", "coop", "party-1", town / "town.request")
+        veilgrid("join", town, change["bundle"])
+        processes = Host.open(town).processes
+        assert [check_files(process, time.time()) for process in processes] == [[]] * 3
+        community.start("town")
+        community.approve(change, "third", "fourth")
+        community.world.skip_days(3)
+        lose_host(community, "fourth")  # From here on, the log needs the new party.
+        assert edits(community, "town") == ""
+        with community.joining_port("town"):
+            token = community.call("member", "invite", "town", "home-2")["invitations"]["home-2"]
+            community.approve(community.join("home-2", token), "coop")
+        assert community.members("anna") == {"anna-site", "home-2-site"}
+        assert (
+            community.state("anna").processes()["site-1"].verify_key == processes[0].me.verify_key
+        )
