@@ -21,6 +21,7 @@ from veilgrid.deploy.settings import (
     read_deployment,
     read_settings,
 )
+from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 RotationStep = Literal["introduce", "switch", "retire"]
 RENEW_DAYS: Final = 7.0
 _DAY_S: Final = 86_400
+_SUCCESSION: Final = "use `veilgrid charter replace`, or for a member `veilgrid member restore`"
 _CURRENT_CA, _NEXT_CA, _FORMER_CA = "authority", "authority-next", "authority-former"
 
 
@@ -189,6 +191,11 @@ class KeyFolder:
             )
             for entry in selected
             if entry.node in remote
+        ]
+        findings += [
+            Finding(settings.node, "is known to the community's log by its key", _SUCCESSION)
+            for settings in map(read_settings, node_files(self.folder))
+            if settings.node in nodes and settings.state.exists(LOG_BASE)
         ]
         if findings:
             raise InputError(findings)

@@ -93,6 +93,7 @@ LOG_BASE: Final = StateKind("log/base.msgpack", _FAIL, encoding="msgpack")
 LOG_SEGMENTS: Final = StateKind("log/segments/{}.msgpack", _FAIL, encoding="msgpack")
 LOG_OUTBOX: Final = StateKind("log/outbox/{}.msgpack", _SET_ASIDE, encoding="msgpack")
 LOG_ANSWERS: Final = StateKind("log/answers/{}.json", _IGNORE, _RUN_DAYS)
+UNEDITED_FILES: Final = StateKind("unedited-files.json", _SET_ASIDE)
 # Control.
 METER_HISTORY: Final = StateKind("meters/{}.json", _SET_ASIDE, _HISTORY_DAYS)
 METER_COUNTERS: Final = StateKind("meter-counters.json", _SET_ASIDE)

@@ -12,15 +12,11 @@ files, ``turn`` is the ID of the run and ``directory`` the text of the membershi
 import hashlib
 import json
 import math
-from typing import Any, Final, Literal, TypeVar
+from typing import Any
 
 import msgspec
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.signature import Signer, verify
-
-_DOMAIN: Final = "bulletin/1"
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
@@ -149,85 +145,3 @@ def _toml_value(item: object) -> str:
     if isinstance(item, float) and not math.isfinite(item):
         return str(item)
     return json.dumps(item, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A request for a run's daily inputs, for a renewed certificate, or to join or leave.
-
-    Attributes
-    ----------
-    kind
-        ``day`` asks for the daily inputs of ``run_id``, and ``renew`` for a new certificate.
-    certificate
-        To renew: the sender's present certificate, in PEM.
-    application
-        To join: the contents of the member's request file.
-    """
-
-    kind: Literal["day", "renew", "join", "leave"]
-    run_id: str = msgspec.field(default="", name="turn")
-    declaration: Declaration | None = None
-    certificate: bytes = b""
-    application: bytes = b""
-
-
-class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The operator's response; it is empty until the inputs of the run have been collected.
-
-    Attributes
-    ----------
-    bundle
-        For a member that joins: the archive with its certificate and configuration.
-    plans_next_day
-        The requested re-plan is replaced by the run for the next day, whose gate closed before it.
-    has_left
-        The sender is a former member.
-    """
-
-    inputs: OperatorInputs | None = None
-    daily_inputs: DailyInputs | None = msgspec.field(default=None, name="bulletin")
-    certificate: bytes = b""
-    bundle: bytes = b""
-    error: str = ""
-    plans_next_day: bool = False
-    has_left: bool = False
-
-
-class SignedMessage(msgspec.Struct, frozen=True):
-    """An encoded message with the name and the signature of its sender."""
-
-    sender: str
-    payload: bytes
-    signature: bytes
-
-
-def sign_message(message: Request | Response, sender: str, signer: Signer) -> bytes:
-    """Encode and sign a message."""
-    payload = msgspec.msgpack.encode(message)
-    return msgspec.msgpack.encode(SignedMessage(sender, payload, signer.sign(_DOMAIN, payload)))
-
-
-def claimed_sender(data: bytes) -> str:
-    """Return the unverified sender of a message, or an empty string if it is malformed."""
-    try:
-        return msgspec.msgpack.decode(data, type=SignedMessage).sender
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return ""
-
-
-def verify_message(data: bytes, kind: type[T], keys: dict[str, str]) -> tuple[str, T]:
-    """Return the sender and the message; ``keys`` are hexadecimal verification keys by name.
-
-    Raises
-    ------
-    ValueError
-        The message is malformed, or not signed by one of the keys.
-    """
-    try:
-        signed = msgspec.msgpack.decode(data, type=SignedMessage)
-        key = bytes.fromhex(keys.get(signed.sender, ""))
-        if not verify(key, _DOMAIN, signed.payload, signed.signature):
-            raise ValueError(f"the signature is not that of a member named {signed.sender[:64]!r}")
-        return signed.sender, msgspec.msgpack.decode(signed.payload, type=kind)
-    except msgspec.DecodeError as error:
-        raise ValueError(f"the message is malformed ({error})") from None

@@ -172,9 +172,13 @@ def _check_newcomer(state: LogState, join: Join) -> Rejection | None:
 def _join(
     state: LogState, join: Join, approvers: tuple[str, ...], first_day: str
 ) -> LogState | Rejection:
-    if rejection := _check_newcomer(state, join):
-        return rejection
-    staying = [m.join for m in state.members.values() if not m.end_day or m.end_day > first_day]
+    former = state.members.get(join.node)
+    if not (former and former.end_day and replace(former.join, verify_key=join.verify_key) == join):
+        former = None
+        if rejection := _check_newcomer(state, join):
+            return rejection
+    others = [member for member in state.members.values() if member is not former]
+    staying = [m.join for m in others if not m.end_day or m.end_day > first_day]
     if join.metering_point and any(join.metering_point == m.metering_point for m in staying):
         return Rejection.METER_TAKEN
     taken = {bus for member in staying for bus in member.buses}
@@ -183,9 +187,16 @@ def _join(
     days = [day for day in days if set(join.buses) <= set(state.charter_on(day).buses) - taken]
     if not days:
         return Rejection.BUS_TAKEN
-    joined = replace(
-        state, members=state.members | {join.node: Membership(join, days[0], approvers)}
-    )
+    member = Membership(join, days[0], approvers)
+    if former:  # It returns, and its account continues.
+        member = replace(former, end_day="", gaps=(*former.gaps, (former.end_day, days[0])))
+    joined = replace(state, members=state.members | {join.node: member})
+    if join.verify_key != member.entry().verify_key:
+        if isinstance(
+            new := _replace_key(joined, ReplaceKey(join.node, join.verify_key)), Rejection
+        ):
+            return new
+        joined = new
     return _checked(joined, first_day) if first_day else joined
 
 

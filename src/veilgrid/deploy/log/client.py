@@ -72,7 +72,8 @@ class LogClient:
 
     def read_outbox(self, service: Execution, now_s: float) -> None:
         """Queue what commands have posted, unless it was executed just before a crash."""
-        if self._posted.issuperset(self._store.keys(LOG_OUTBOX)):
+        # Before the founding, they would be rejected.
+        if not service.state.is_founded or self._posted.issuperset(self._store.keys(LOG_OUTBOX)):
             return
         for key, posted in waiting(self._store).items():
             if key not in self._posted:

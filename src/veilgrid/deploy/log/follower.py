@@ -154,7 +154,8 @@ def is_extension(old: LogState, new: LogState) -> bool:
         and all(
             (later := new.members.get(node)) is not None
             and (later.join, later.first_day) == (member.join, member.first_day)
-            and member.end_day in ("", later.end_day)
+            and member.end_day in ("", later.end_day, *(start for start, _ in later.gaps))
+            and member.gaps == later.gaps[: len(member.gaps)]
             and member.new_keys == later.new_keys[: len(member.new_keys)]
             for node, member in old.members.items()
         )

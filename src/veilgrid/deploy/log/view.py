@@ -44,7 +44,8 @@ class Membership(_Part, frozen=True):
     """A member from ``first_day`` until the day before ``end_day``.
 
     ``first_day`` is empty for a founder, and ``end_day`` until the member leaves. ``new_keys`` are
-    the keys that have replaced that of ``join``, each with its position.
+    the keys that have replaced that of ``join``, each with its position. ``gaps`` are the
+    end and the next first day for each time that it has left and returned.
     """
 
     join: Join
@@ -52,10 +53,12 @@ class Membership(_Part, frozen=True):
     approvers: tuple[str, ...]
     end_day: str = ""
     new_keys: tuple[tuple[int, str], ...] = ()
+    gaps: tuple[tuple[str, str], ...] = ()
 
     def includes(self, day: str) -> bool:
         """Return whether it is a member on a day."""
-        return self.first_day <= day and (not self.end_day or day < self.end_day)
+        is_away = any(start <= day < end for start, end in self.gaps)
+        return self.first_day <= day and (not self.end_day or day < self.end_day) and not is_away
 
     def entry(self, at: int | None = None) -> ProcessEntry:
         """Return the member's site process, with its latest key."""
@@ -245,7 +248,9 @@ class LogState(_Part, frozen=True):
         if isinstance(change, Remove) and needed > 1:
             return by_parties
         names = {entry.node: entry.organisation or entry.node for entry in charter.parties}
-        if isinstance(change, ReplaceKey):  # The new key can fetch the member's statements.
+        member = None if isinstance(change, Remove) else self.members.get(change.node)
+        # A new key can fetch the member's statements.
+        if member and getattr(change, "verify_key", "") != member.entry().verify_key:
             needed = max(needed, min(corrupt_max(len(parties)) + 1, len(set(names.values()))))
         operator = charter.operator
         if needed == 1 or operator.organisation in names.values():

@@ -18,6 +18,7 @@ from veilgrid.deploy.daily.ports import PlanningJob
 from veilgrid.deploy.daily.schedule import RETRY_S, LocalInputs, PlanningSchedule, Rehearsal
 from veilgrid.deploy.deployment_file import MPC_SCHEMES, DeploymentFile
 from veilgrid.deploy.log.folder import log_id, read_state, settings_on
+from veilgrid.deploy.members.service import serve_changes
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.main import Planner
@@ -66,7 +67,8 @@ def plan_daily(
         compile_storage_kernel()
     with _locked(settings), settling_in_background(planner.read_settings, planner.output_folder):
         if settings.deployment.daily_inputs_port:
-            return _LogDriver(planner, status, render, rehearsal).run()
+            with serve_changes(settings, partial(status.set_warning, "edited_files")):
+                return _LogDriver(planner, status, render, rehearsal).run()
         with running_services(settings, planner.output_folder(settings), render, status):
             return _plan_from_own_files(planner, rehearsal)
 
