@@ -16,7 +16,6 @@ import numpy as np
 import pandas as pd
 import pytest
 from click.testing import CliRunner
-from msgspec.structs import replace
 
 import veilgrid
 from tests.support.billing_oracle import allocate_by_definition
@@ -25,20 +24,14 @@ from veilgrid.billing.archive import load_revisions
 from veilgrid.cli import cli as veilgrid_cli
 from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily.calendar import move_to_horizon
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.service.billing.bill_messages import SuppliedMeter
-from veilgrid.deploy.service.billing.bills import Archive, PeriodRecords, check_delivery
+from veilgrid.deploy.log.records import Join, Leave
+from veilgrid.deploy.service.billing import bill_operator, hosted_history, supplied
+from veilgrid.deploy.service.billing.bills import Note
 from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
 from veilgrid.deploy.service.billing.meter_files import MeterFiles
-from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
 from veilgrid.deploy.service.billing.supplied import plan_supply
-from veilgrid.deploy.service.billing.terms_check import (
-    party_rejection_reason,
-    site_rejection_reason,
-)
-from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.forecasts import forecast_site
-from veilgrid.errors import InputError, SetupError
+from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.statement_links import create_statement_app
 
@@ -54,22 +47,22 @@ SHIFTED_KWH = (TRUE_KWH["home-1"].sum() * SUN / SUN.sum()).round(6)
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
-    street = BillingService(
+    street = BillingService.create(
         tmp_path_factory.mktemp("street"),
         INVITED,
         billing_period="day",
         billing_wait_hours=0,
-        patience_s=1,
         hosted_members=HOSTED,
         community_price="dynamic",
         network_fee="3 ct/kWh",
         member_power_max_kw=30,
     )
-    street.publish(DAY)
+    street.found(DAY)
     street.write_readings("anna", DAY, SHIFTED_KWH)
     for name in INVITED[1:]:
         street.write_readings(name, DAY, TRUE_KWH[BUSES[name]])
-    street.set_clock(NEXT, 1)
+    street.publish(DAY)
+    street.bill_monthly_after(DAY)
     return street
 
 
@@ -93,9 +86,10 @@ def true(*buses):
     return {bus: TRUE_KWH[bus] for bus in buses}
 
 
-def set_rule(street, key, value):
-    for path in street.home.glob("*/deployment.toml"):
-        path.write_text(set_toml_keys(path.read_text(), {key: json.dumps(value)}))
+def found_again(street, **rules):
+    street.set_rules(**rules)
+    street.found(DAY)
+    street.publish(DAY)
 
 
 def revisions(street, host="dso"):
@@ -103,9 +97,9 @@ def revisions(street, host="dso"):
     return load_revisions(folder) if folder.is_dir() else []
 
 
-def run_until_revision(street, count, host="anna"):
-    street.run(30, lambda: (street.home / host / "plans/bills" / str(DAY) / count).is_dir())
-    return revisions(street)[-1].bill
+def run_slot(street, index):
+    street.run_slot(DAY, index)
+    return revisions(street)[index].bill
 
 
 def statement_of(bill, member):
@@ -135,13 +129,12 @@ def billed(template, tmp_path_factory):
     street = template.copy_to(tmp_path_factory.mktemp("billed") / "copy")
     drop(street, "hosted_kwh.csv", true(*HOSTED))
     street.start(*street.nodes())
-    run_until_revision(street, "statements")
+    run_slot(street, 0)
     path = drop(street, "invited_kwh.csv", true(*ALL[:3]))
-    run_until_revision(street, "correction-1")
+    run_slot(street, 1)
     path.unlink()
     drop(street, "amended_kwh.csv", {"home-5": CORRECTED_KWH["home-5"]})
-    run_until_revision(street, "correction-2")
-    street.run(5)
+    run_slot(street, 2)
     return street
 
 
@@ -150,10 +143,10 @@ def test_a_correction_does_not_name_a_later_tenant(street):
     table.write_text("member,name,address\nhome-5,Old Tenant,Weg 5\nhome-6,Eva,Weg 6\n")
     drop(street, "all_kwh.csv", true(*ALL))
     street.start(*street.nodes())
-    run_until_revision(street, "statements")
+    run_slot(street, 0)
     table.write_text("member,name,address\nhome-5,New Tenant,Weg 5\nhome-6,Eva,Ring 1\n")
     drop(street, "amended_kwh.csv", {"home-5": CORRECTED_KWH["home-5"]})
-    bill = run_until_revision(street, "correction-1")
+    bill = run_slot(street, 1)
     assert statement_of(bill, "home-5").recipient.name == "Old Tenant"
     assert statement_of(bill, "home-6").recipient.lines == ("Ring 1",)
     assert "no longer names the recipient of home-5" in "".join(map(str, bill.remarks))
@@ -178,9 +171,9 @@ def test_the_statements_equal_those_of_the_bill_command(billed):
     assert {s.member: s.total_cents / 100 for s in statements} == totals_by_member(expected)
 
 
-def test_no_member_submits_readings_once_the_files_cover_everybody(billed):
-    for node in ("operator", "anna-site", "ben-site"):
-        assert PeriodRecords(billed.settings(node)).by_label[str(DAY)].round_count == 1
+def test_no_secret_input_is_used_once_the_files_cover_everybody(billed):
+    authors = [{header.node for header in slot.sources.values()} for slot in billed.slots(DAY)]
+    assert authors == [{"operator", *(f"{name}-site" for name in INVITED)}, *[{"operator"}] * 2]
 
 
 def test_a_member_gets_only_its_own_supplied_readings_and_a_warning_if_its_own_differ(billed):
@@ -191,31 +184,33 @@ def test_a_member_gets_only_its_own_supplied_readings_and_a_warning_if_its_own_d
     assert (rows["import [kWh]"] - rows["export [kWh]"]).tolist() == TRUE_KWH["home-1"].tolist()
     assert not list((billed.home / "anna").rglob("supplied*"))
     assert "differs from your own readings" in str(anna.bill.remarks[0])
-    assert "differs from your own readings" in str(billed.machines["anna-site"].status.warnings)
+    assert "differs from your own readings" in str(billed.status("anna-site").warnings)
     assert ben.bill.remarks == ()
     statement = table.with_name(table.name.replace(".readings.csv", ".json"))
     command(veilgrid_cli, "verify", statement, "--readings", table)
 
 
-def test_a_member_rejects_a_statement_that_does_not_follow_from_its_readings(billed):
-    directory = Directory(billed.settings("ben-site"))
-    job = PeriodRecords(directory.settings).by_label[str(DAY)].job
-    honest = Archive(billed.dso / "plans/bills", dict).load_delivery(job, "ben-site", 1)
-    archive = Archive(billed.home / "ben/plans/bills", dict)
-    assert check_delivery(directory, archive, honest) == []
-    for length, problem in ((24, "does not follow from the grid operator's"), (3, "malformed")):
-        forged = replace(honest, readings={"home-2": SuppliedMeter((1,) * length, (0,) * length)})
-        with pytest.raises(SetupError, match=problem):
-            check_delivery(directory, archive, forged)
+def test_a_member_is_warned_if_the_operator_shows_it_other_readings(street, monkeypatch):
+    def false_note(addresses, meters, *rest):
+        ben = meters.get("home-2") and {"home-2": supplied.SuppliedMeter((1,) * 24, (0,) * 24)}
+        cara = meters.get("home-3") and {"home-3": supplied.SuppliedMeter((1,), (0,))}
+        return Note(addresses, meters if rest else ben or cara or meters, *rest)
+
+    monkeypatch.setattr(bill_operator, "Note", false_note)
+    drop(street, "all_kwh.csv", TRUE_KWH)
+    street.start(*street.nodes())
+    assert_billed(run_slot(street, 0), TRUE_KWH)
+    warnings = [str(street.status(f"{name}-site").warnings) for name in INVITED]
+    assert ["but none came that give it" in text for text in warnings] == [False, True, True]
 
 
-def test_a_file_that_lacks_a_member_is_reported_and_used_only_by_agreement(street):
+def test_a_file_that_lacks_a_member_is_reported_and_not_used(street):
     drop(street, "some_kwh.csv", true("home-1", *HOSTED) | {"home-9": TRUE_KWH["home-3"] + 1})
     (street.dso / "inputs" / "meters" / "letter.pdf").write_bytes(b"%PDF")
     street.start(*street.nodes())
-    bill = run_until_revision(street, "statements")
+    bill = run_slot(street, 0)
     assert_billed(bill, TRUE_KWH | {"home-1": SHIFTED_KWH})
-    health = street.machines["operator"].status.warnings["meter_files"]
+    health = street.status("operator").warnings["meter_files"]
     for text in (
         "home-1 are not used, because the files lack home-2, home-3",
         "readings of home-9",
@@ -223,26 +218,23 @@ def test_a_file_that_lacks_a_member_is_reported_and_used_only_by_agreement(stree
         assert text in health
         assert text in "".join(map(str, bill.remarks))
     assert "not read as meter files: letter.pdf" in health
-    set_rule(street, "partial_meter_files", True)
-    street.start(*street.nodes())
-    assert_billed(run_until_revision(street, "correction-1"), TRUE_KWH)
 
 
 @pytest.mark.parametrize("has_agreed", [False, True])
-def test_an_operator_cannot_probe_a_member_through_the_readings_of_another(street, has_agreed):
+def test_an_operator_cannot_probe_a_member_through_the_readings_of_another(
+    street, has_agreed, monkeypatch
+):
     """The operator's file gives ben a surplus in one hour, so that cara receives her draw of it."""
-    set_rule(street, "hosted_members", [])
-    set_rule(street, "partial_meter_files", has_agreed)
-    path = street.dso / "deployment.toml"
-    path.write_text(set_toml_keys(path.read_text(), {"partial_meter_files": "true"}))
-    drop(street, "probe_kwh.csv", {"home-1": _LOADS[0], "home-2": -25.0 * (np.arange(24) == 3)})
+    found_again(street, hosted_members=[], partial_meter_files=has_agreed)
+    monkeypatch.setattr(supplied, "exposed_members", lambda *_: [])  # The operator's own check.
+    probe = {"home-1": _LOADS[0].round(3), "home-2": -25.0 * (np.arange(24) == 3)}
+    drop(street, "probe_kwh.csv", probe)
     street.start(*street.nodes())
-    street.run(10, lambda: revisions(street))
-    received = [closed.bill.statements[2].totals.received / 1e6 for closed in revisions(street)]
-    assert received == pytest.approx([TRUE_KWH["home-3"][3]] * has_agreed, abs=1e-5)
-    if not has_agreed:
-        assert "let it probe yours" in street.machines["cara-site"].status.failures["billing"]
-        assert PeriodRecords(street.settings("cara-site")).by_label[str(DAY)].round_count == 0
+    bill = run_slot(street, 0)
+    assert street.slots(DAY)[0].headers["operator"].claims.members == tuple(probe)
+    assert_billed(bill, TRUE_KWH | (probe if has_agreed else {"home-1": SHIFTED_KWH}))
+    received_kwh = bill.statements[2].totals.received / 1e6
+    assert (abs(received_kwh - TRUE_KWH["home-3"][3]) < 1e-5) == has_agreed
 
 
 def test_a_gap_in_the_file_is_estimated_and_never_filled_with_the_members_own_reading(street):
@@ -250,20 +242,18 @@ def test_a_gap_in_the_file_is_estimated_and_never_filled_with_the_members_own_re
     with_gap = np.where(np.arange(24) == 3, np.nan, TRUE_KWH["home-3"])
     drop(street, "all_kwh.csv", TRUE_KWH | {"home-3": with_gap})
     street.start("operator", *PARTIES)
-    cara = statement_of(run_until_revision(street, "statements", "dso"), "home-3").totals
+    cara = statement_of(run_slot(street, 0), "home-3").totals
     estimate_kwh = (with_gap[2] + with_gap[4]) / 2
     assert cara.drawn / 1e6 == pytest.approx(np.nansum(with_gap) + estimate_kwh)
     assert cara.estimated_intervals == 1
 
 
 def test_a_file_of_one_direction_leaves_the_billed_readings_of_the_other_in_force(street):
-    operator = Directory(street.settings("operator"))
-    deployment, files = operator.settings.deployment, MeterFiles(operator.settings, "Europe/Berlin")
-    job = make_bill_job(operator, period_of(deployment, DAY))
+    job, files = street.job(DAY), MeterFiles(street.settings("operator"), "Europe/Berlin")
 
     def supply(billed):
         files.refresh()
-        return plan_supply(deployment, job, files, billed, frozenset()).meters
+        return plan_supply(job, files, billed).meters
 
     path = drop(street, "first_kwh.csv", true("home-6"))
     billed = supply({})
@@ -275,25 +265,27 @@ def test_a_file_of_one_direction_leaves_the_billed_readings_of_the_other_in_forc
     assert supply({})["home-6"].fed_in == (0,) * 24
 
 
-def test_a_bill_waits_for_a_file_that_has_begun_and_stops_at_an_invalid_one(street):
-    set_rule(street, "billing_wait_hours", 48)
-    drop(street, "morning_kwh.csv", {bus: kwh[:12] for bus, kwh in TRUE_KWH.items()})
-    street.start(*street.nodes())
+def test_a_bill_without_other_readings_waits_for_a_whole_and_valid_file(street):
+    street.start("operator", *PARTIES)
 
     def status():
-        street.run(5)
+        street.run_slot(DAY, 0)
         return street.statuses()[str(DAY)]
 
-    assert re.search(r"home-1 in inputs/meters.* are missing", status().detail)
+    assert "anna-site, ben-site, cara-site, site-1 are missing" in status().detail
+    drop(street, "morning_kwh.csv", {bus: kwh[:12] for bus, kwh in TRUE_KWH.items()})
+    assert status().state == "failed"
+    assert "cover less than 90 %" in street.status("operator").warnings["meter_files"]
     path = drop(street, "whole_kwh.csv", TRUE_KWH | {"home-5": TRUE_KWH["home-5"] * 40})
     assert "member_power_max_kw is 30" in status().detail
     path.write_text("time,home-1\nyesterday,many\n")
     assert "whole_kwh.csv" in status().detail
-    assert "whole_kwh.csv" in street.machines["operator"].status.failures["meter_files"]
+    assert "whole_kwh.csv" in street.status("operator").failures["meter_files"]
     assert not revisions(street)
     drop(street, "whole_kwh.csv", TRUE_KWH)
     assert status().state == "closed"
-    assert not street.machines["operator"].status.failures
+    assert not street.status("operator").failures
+    assert_billed(revisions(street)[0].bill, TRUE_KWH)
 
 
 CONTRACTS = """member,meter,start,factor,price [ct/kWh],role
@@ -307,13 +299,12 @@ home-6,,2026-10-21T12:00,,,
 
 
 def test_contracts_give_the_statements_of_the_bill_command(street):
-    set_rule(street, "shared_only", True)
-    for host in ("dso", *INVITED):
-        (street.home / host / "members.csv").write_text(CONTRACTS)
+    (street.dso / "members.csv").write_text(CONTRACTS)
+    found_again(street, shared_only=True)
     meters = {"AT0010001": TRUE_KWH["home-5"], "AT0010002": _LOADS[1].round(3)}
     path = drop(street, "all_kwh.csv", true(*ALL[:3], "home-6") | meters)
     street.start(*street.nodes())
-    bill = run_until_revision(street, "statements")
+    bill = run_slot(street, 0)
     times = pd.DatetimeIndex(horizon_of(DAY).local_times())
     expected = veilgrid.bill(
         path,
@@ -329,30 +320,38 @@ def test_contracts_give_the_statements_of_the_bill_command(street):
     assert len(revisions(street, "anna")) == 1
 
 
-def test_members_derive_the_contracts_from_their_own_table(street):
-    operator, anna, party = (
-        Directory(street.settings(n)) for n in ("operator", "anna-site", PARTIES[0])
-    )
-    period = period_of(operator.settings.deployment, DAY)
+def test_the_contracts_come_from_the_charter_and_not_from_a_later_file(street):
+    def job(table):
+        (street.dso / "members.csv").write_text(table)
+        street.found(DAY)
+        (street.dso / "members.csv").write_text("member\nhome-1\n")
+        return street.job(DAY)
+
     later = CONTRACTS.replace("2026-10-21T12:00", "2026-11-01")
-    (street.dso / "members.csv").write_text(later)
-    job = make_bill_job(operator, period)
-    assert list(job.accounts) == ["home-5", *ALL[:3]]
-    assert party_rejection_reason(party, job) == ""
-    assert "leave out home-6" in site_rejection_reason(anna, job, street.now_s)
-    for table, reason in ((later.replace("50 %", "60 %"), "contracts differ"), (later, "^$")):
-        (street.home / "anna" / "members.csv").write_text(table)
-        assert re.search(reason, site_rejection_reason(anna, job, street.now_s))
+    assert list(job(later).accounts) == ["home-5", *ALL[:3]]
     for table, problem in (
         ("member,start\nhome-1,2026-11-01\n", "none for the days on which it is a member"),
         ("member,meter\nhome-1,home-2\n", "would bill the meter home-2 twice"),
     ):
-        (street.dso / "members.csv").write_text(table)
         with pytest.raises(InputError, match=problem):
-            make_bill_job(operator, period)
+            job(table)
 
 
-def test_late_files_give_hosted_members_a_history_with_the_same_weekdays(street):
+def test_a_hosted_bus_is_not_billed_twice_while_a_member_runs_it(street):
+    found_again(street, billing_period="week")
+    street.publish(NEXT)
+    street.log.approve(Join("eva-site", "e" * 64, ("home-5",)))
+    street.publish(NEXT + timedelta(1))
+    street.log.execute("eva-site", Leave())
+    members = [m for m in street.job(DAY).terms.members if m.name.startswith("home-5")]
+    assert [(member.name, member.first, member.end) for member in members] == [
+        ("home-5 (site-1)", 0, 24),
+        ("home-5 (eva-site)", 24, 48),
+        ("home-5 (site-1) 2", 48, 121),
+    ]
+
+
+def test_late_files_give_hosted_members_a_history_with_the_same_weekdays(street, monkeypatch):
     first = date(2026, 9, 1)
     kwh = np.random.default_rng(5).uniform(-2, 3, 30 * 24).round(3)
     drop(street, "september_kwh.csv", {"home-5": kwh, "home-1": kwh[::-1]}, first)
@@ -361,6 +360,10 @@ def test_late_files_give_hosted_members_a_history_with_the_same_weekdays(street)
     assert list(demand) == ["home-5"]
     assert 1e3 * demand["home-5"] == pytest.approx([*kwh[28 * 24 :], *kwh[16 * 24 : 28 * 24]])
     assert hosted_net_demand(street.settings("anna-site"), past) == {}
+    (street.dso / "members.csv").write_text("member,meter\nhome-6,home-5\nhome-5,AT001\n")
+    street.found(DAY)
+    monkeypatch.setattr(hosted_history, "read_state", lambda _: street.log.state)
+    assert list(hosted_net_demand(street.settings("site-1"), past)) == ["home-6"]
 
 
 def test_a_hosted_member_is_forecast_from_last_months_file(street):

@@ -15,29 +15,21 @@ from tests.support.billing_oracle import expected_totals, traces
 from tests.support.billing_service import (
     BUSES,
     PARTIES,
+    SLOT_S,
     BillingService,
     buying_prices,
-    horizon_of,
     readings_table,
 )
-from tests.support.community import veilgrid
 from tests.support.web_client import application, get
-from veilgrid.billing.archive import load_revisions
-from veilgrid.deploy.daily import member
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Join, Leave, digest
 from veilgrid.deploy.service.billing.bill_tables import SubstationMeter
 from veilgrid.deploy.service.billing.contracts import read_member_shares
-from veilgrid.deploy.service.billing.periods import make_bill_job, period_of
-from veilgrid.deploy.service.billing.terms_check import (
-    site_rejection_reason,
-)
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.errors import InputError, Unreachable
+from veilgrid.errors import InputError
 from veilgrid.tables.reader import Diagnostics
 from veilgrid.web.processes import ProcessMonitor
 
 DAYS = [date(2026, 10, 22) + timedelta(number) for number in range(4)]
-"""Thursday to Sunday. The Sunday has 25 hours, and the operator misses it."""
+"""Thursday to Sunday. The Sunday has 25 hours, and its prices come after the first bill."""
 MONDAY, WEEK, FOLDER = date(2026, 10, 26), "2026-10-19", "2026-10-22_2026-10-25"
 STARTS = [0, 24, 48, 72, 97]
 SHARES = "member,share\nhome-1,40 %\nhome-2,0 %\nhome-3,30 %\nothers,15 %\n"
@@ -61,49 +53,54 @@ class LogBook(logging.Handler):
 
 def run_week(street, net_kwh):
     """Let emil join on Friday and dora leave before Saturday, while cara's host is offline."""
+    path, emil = street.dso / "deployment.toml", street.settings("emil-site").me
+    tables = path.read_text().split("[[process]]")
+    path.write_text("[[process]]".join(t for t in tables if '"emil-site"' not in t))
     (street.dso / "shares.csv").write_text(SHARES)
-    veilgrid("key", "rotate", street.dso)
-    for name in street.members:
-        veilgrid("join", street.home / name, street.dso / "bundles" / f"{name}.bundle")
+    street.found(DAYS[0])
+    charter = street.log.state.charters[0].charter
+    street.log.approve(
+        ChangeCharter(replace(charter, buses=(*charter.buses, "home-5")), digest(charter))
+    )
     for number, day in enumerate(DAYS):
-        if number == 1:
-            street.admit("emil")
-        if number == 2:
-            street.dismiss("dora")
         if number < 3:
             street.publish(day)
-        for name in street.members:
-            row = list(BUSES).index(name)
+        if number == 1:
+            street.log.approve(Join(emil.node, emil.verify_key, emil.buses))
+        if number == 2:
+            street.log.execute("dora-site", Leave())
+        for row, name in enumerate(BUSES):
             street.write_readings(name, day, net_kwh[row, STARTS[number] : STARTS[number + 1]])
     (street.dso / "inputs").mkdir(exist_ok=True)
-    states, online = {}, ["anna-site", "ben-site", "dora-site", "emil-site"]
+    states = {}
 
-    def note(step, seconds=12):
+    def note(step, seconds=30):
         street.run(seconds)
         states[step] = street.statuses()[WEEK]
 
     street.set_clock(MONDAY, 1)
-    street.start("operator", *PARTIES[:2], *online)
-    note("no plan since", 3)
-    street.publish(MONDAY)
-    street.start("operator")
-    note("late", 3)
+    street.start("operator", PARTIES[0], "anna-site", "ben-site")
+    note("early")
     street.set_clock(MONDAY, 3)
-    note("no party", 3)
-    (street.dso / "inputs" / "addresses.csv").write_text(ADDRESSES + "home-1,Twice,\n")
-    street.start(PARTIES[2])
-    note("bad table", 3)
+    note("no party")
     (street.dso / "inputs" / "addresses.csv").write_text(ADDRESSES)
-    note("running", 3)
+    street.start(*PARTIES[1:])
+    note("too few", SLOT_S)
+    states["failures"] = dict(street.status("operator").failures)
+    street.start("dora-site", "emil-site")
+    note("late")
+    (street.dso / "inputs" / "addresses.csv").write_text(ADDRESSES + "home-1,Twice,\n")
+    note("bad table", SLOT_S)
+    (street.dso / "inputs" / "addresses.csv").write_text(ADDRESSES)
     note("closed")
     return states, note
 
 
 @pytest.fixture(scope="module")
 def week(tmp_path_factory):
-    """Bill a week with an estimate; then the substation's readings and cara's arrive."""
+    """Bill a week with an estimate; then the substation's readings, cara's and a price arrive."""
     rules = {"sharing_key": "static", "billing_period": "week", "billing_wait_hours": 2, **RULES}
-    street = BillingService(tmp_path_factory.mktemp("week"), list(BUSES)[:4], **rules)
+    street = BillingService.create(tmp_path_factory.mktemp("week"), list(BUSES), **rules)
     net_kwh = np.random.default_rng(3).uniform(100, 240, (5, 97)).round(6)
     net_kwh[1] *= -2
     net_kwh[3, 48:] = net_kwh[4, :24] = 0
@@ -115,16 +112,17 @@ def week(tmp_path_factory):
         states, note = run_week(street, net_kwh)
         substation = readings_table("import", DAYS[0], net_kwh.sum(axis=0) + LOSSES_KWH)
         (street.dso / "inputs" / "substation_kwh.csv").write_text(substation)
-        note("metered", 3)
-        del street.machines["dora-site"]
+        note("metered")
+        street.stop("dora-site")  # A member that has left blocks no correction.
         street.start("cara-site")
-        note("dora offline", 5)
+        street.publish(DAYS[3])
+        street.run_slot(DAYS[0], 1)
         street.start("dora-site")
         note("corrected")
     finally:
         logger.removeHandler(log)
         logger.setLevel(level)
-    bills = [closed.bill for closed in load_revisions(street.dso / "plans" / "bills" / FOLDER)]
+    bills = street.bills(FOLDER)
     return SimpleNamespace(street=street, net=net_kwh, states=states, bills=bills, log=log.lines)
 
 
@@ -132,7 +130,7 @@ def totals_of(bill):
     return np.array([msgspec.structs.astuple(s.totals)[:8] for s in bill.statements]) / 1e6
 
 
-def test_the_terms_have_the_shares_the_memberships_and_prices_for_the_missed_day(week):
+def test_the_terms_have_the_shares_the_memberships_and_in_the_end_the_final_prices(week):
     terms = week.bills[0].terms
     assert [msgspec.structs.astuple(member)[:4] for member in terms.members] == [
         ("home-1", 0.4, 0, 97),
@@ -143,8 +141,9 @@ def test_the_terms_have_the_shares_the_memberships_and_prices_for_the_missed_day
     ]
     published = np.concatenate([buying_prices(day) for day in DAYS[:3]])
     assert terms.buy == pytest.approx([*published, *(buying_prices(DAYS[3]) - 0.001)])
-    warning = "2026-10-25: has no published prices, so the prices and members of 2026-10-24 apply"
-    assert all(warning in map(str, bill.remarks) for bill in week.bills)
+    assert week.bills[1].terms.buy == pytest.approx([*published, *buying_prices(DAYS[3])])
+    warning = "2026-10-25: has estimated prices"
+    assert [warning in map(str, bill.remarks) for bill in week.bills] == [True, False]
 
 
 def test_a_missing_member_is_estimated_and_corrected_when_it_returns(week):
@@ -153,7 +152,7 @@ def test_a_missing_member_is_estimated_and_corrected_when_it_returns(week):
     expected = expected_totals(first.terms, without_cara)
     np.testing.assert_allclose(totals_of(first), expected, atol=1e-4, rtol=0)
     assert [statement.missing for statement in first.statements] == ["", "", "missing", "", ""]
-    expected = expected_totals(first.terms, week.net)
+    expected = expected_totals(corrected.terms, week.net)
     np.testing.assert_allclose(totals_of(corrected), expected, atol=2e-6, rtol=0)
     assert not any(statement.totals.estimated_intervals for statement in corrected.statements)
     assert corrected.statements[2].previous_cents == first.statements[2].total_cents
@@ -161,10 +160,10 @@ def test_a_missing_member_is_estimated_and_corrected_when_it_returns(week):
 
 def test_each_member_receives_its_own_statements_with_fees_tax_and_address(week):
     for row, name in enumerate(BUSES):
-        received = load_revisions(week.street.home / name / "plans" / "bills" / FOLDER)
-        assert [closed.bill.statements for closed in received] == [
-            (bill.statements[row],) for bill in week.bills
-        ]
+        for own, whole in zip(week.street.bills(FOLDER, name), week.bills, strict=True):
+            (statement,), copy = own.statements, whole.statements[row]
+            assert statement.proof.entry == copy.proof.entry  # Any two parties may have signed.
+            assert replace(statement, proof=copy.proof) == copy
     statements = week.bills[1].statements
     assert [statement.cents("membership_fee") for statement in statements] == [40, 40, 40, 20, 30]
     anna = statements[0]
@@ -189,18 +188,18 @@ def test_the_substation_is_reconciled_also_if_its_readings_come_after_the_bill(w
 
 def test_the_status_says_what_a_run_waits_for(week):
     expected = {
-        "no plan since": ("waiting", "no prices until the next plan"),
-        "late": ("waiting", "cara-site, dora-site are missing. From 26 October, 02:00"),
-        "no party": ("waiting", "missing: party-3"),
+        "early": ("waiting", "The bill is due on 26 October at 02:00"),
+        "no party": ("waiting", "missing: party-2, party-3, party-4"),
+        "too few": ("failed", "cara-site, dora-site, emil-site are missing"),
+        "late": ("waiting", "cara-site are missing. They are estimated shortly"),
         "bad table": ("failed", "addresses.csv row 5, column member: repeats home-1"),
-        "running": ("running", ""),
-        "closed": ("closed", ""),
-        "dora offline": ("waiting", "A correction needs the readings of dora-site"),
+        "closed": ("closed", "cara-site are estimated. The next correction is due on 9 November"),
         "corrected": ("closed", ""),
     }
     for step, (state, detail) in expected.items():
         assert (step, week.states[step].state) == (step, state)
         assert detail in week.states[step].detail
+    assert week.states["failures"] == {f"billing_{WEEK}": week.states["too few"].detail}
 
 
 def test_the_pages_show_what_the_services_have_written(week):
@@ -214,9 +213,11 @@ def test_the_pages_show_what_the_services_have_written(week):
     _, view, html = show("dso", "operator")
     (period,) = view["periods"]
     assert (period["title"], period["revision"]) == ("22 to 25 October 2026", 1)
-    assert (period["substation_difference_kwh"], view["billing_runs"]) == (12.125, [])
-    assert view["next_bill"] == "2026-11-02"
-    assert "2026-10-25: has no published prices" in html
+    assert (period["substation_difference_kwh"], len(view["billing_runs"])) == (12.125, 2)
+    assert "The bill is due on 9 November" in view["billing_runs"][0]["detail"]
+    assert view["next_bill"] == "2026-11-16"
+    assert "The bill is due on 9 November" in html
+    assert "sum by 12.1" in html
     app, view, _ = show("cara", "member")
     assert [entry["is_estimated"] for entry in view["statements"]] == [False, True]
     assert not any("not computed by" in warning for warning in view["visibility"]["warnings"])
@@ -233,11 +234,10 @@ def test_marked_readings_are_in_no_message_log_or_file_of_another_host(week):
     public = frames + "\n".join(week.log).encode() + files_of("dso")
     sample = week.net[:, 30:48:12]
     assert traces([*sample.ravel(), *sample.sum(axis=0)], public) == []
-    # The search does find a member's readings on its own host, and the totals in the messages.
+    # The search does find a member's readings on its own host.
     for row, name in enumerate(BUSES):
         assert traces(sample.ravel(), files_of(name)) == sample[row].tolist()
-    drawn = week.net[0].sum()
-    assert traces([drawn], frames) == [drawn]
+    assert traces([week.net[0].sum()], frames) == []  # Even the totals travel under pads.
 
 
 @pytest.fixture
@@ -249,60 +249,22 @@ def anna(week, tmp_path):
     return replace_field(settings, path=path, deployment_path=folder / "deployment.toml")
 
 
-def objection_of(week, settings):
-    operator = Directory(week.street.settings("operator"))
-    job = make_bill_job(operator, period_of(settings.deployment, DAYS[0]))
-    return site_rejection_reason(Directory(settings), job, week.street.now_s)
+def test_unlisted_unknown_and_unused_shares_are_reported(week):
+    accounts, diagnostics = week.street.slots(DAYS[0])[0].job.accounts, Diagnostics()
 
+    def shares(table, key="static"):
+        deployment = replace(week.street.settings("operator").deployment, sharing_key=key)
+        charter = Charter.of(deployment, (), {"shares.csv": table})
+        return list(read_member_shares(charter, accounts, diagnostics).values())
 
-def test_a_member_rejects_shares_that_differ_from_its_own_copy(week, anna):
-    table = anna.deployment_path.with_name("shares.csv")
-    assert objection_of(week, anna) == ""
-    table.write_text(SHARES.replace("40", "45"))
-    assert "the shares or contracts differ" in objection_of(week, anna)
-    table.unlink()
-    assert "the shares or contracts differ" in objection_of(week, anna)
-
-
-def test_unlisted_unknown_and_unused_shares_are_reported(week, anna):
-    job = make_bill_job(Directory(anna), period_of(anna.deployment, DAYS[0]))
-    table, diagnostics = anna.deployment_path.with_name("shares.csv"), Diagnostics()
-    table.write_text("member,share\nhome-1,2\nhome2,1\n")
-    assert list(read_member_shares(anna, job.accounts, diagnostics).values()) == [2, 0, 0, 0, 0]
-    pro_rata = replace_field(anna, deployment=replace(anna.deployment, sharing_key="pro-rata"))
-    assert set(read_member_shares(pro_rata, job.accounts, diagnostics).values()) == {1}
+    assert shares(b"member,share\nhome-1,2\nhome2,1\n") == [2, 0, 0, 0, 0]
+    assert shares(b"member,share\nhome-1,2\n", "pro-rata") == [1] * 5
     problems = ("home2 is not a member", "has no row for home-2", "is not used by the pro-rata")
     assert all(
         text in str(warning) for text, warning in zip(problems, diagnostics.warnings, strict=True)
     )
-    table.write_text("member,share\nanna,1\n")
     with pytest.raises(InputError, match="gives no member a share"):
-        read_member_shares(anna, job.accounts, diagnostics)
-
-
-def test_a_member_that_planned_with_old_inputs_accepts_the_published_prices(
-    week, anna, monkeypatch
-):
-    def call_operator(*_):
-        raise Unreachable("the link is down")
-
-    monkeypatch.setattr(member, "call_operator", call_operator)
-    shutil.rmtree(anna.state_folder / "bulletins" / str(DAYS[2]))
-    impatient = replace_field(anna, deployment=replace(anna.deployment, timeout_s=0))
-    bulletin = member.fetch_daily_inputs(impatient, PlanningRun(0.0, str(DAYS[2])), lambda *_: None)
-    assert bulletin.inputs.buy == pytest.approx(1e3 * buying_prices(DAYS[1]))
-    assert objection_of(week, anna) == ""
-
-
-def test_prices_are_not_carried_over_more_than_a_week(anna):
-    directory, later = Directory(anna), MONDAY + timedelta(9)
-    inputs, sites, _ = recorded = directory.days[MONDAY]
-    directory.days[later] = type(recorded)(replace(inputs, horizon=horizon_of(later)), sites)
-    diagnostics = Diagnostics()
-    assert make_bill_job(directory, period_of(anna.deployment, MONDAY), diagnostics).terms.period()
-    assert sum("no published prices" in str(warning) for warning in diagnostics.warnings) == 6
-    with pytest.raises(InputError, match="2026-11-03: has no published prices"):
-        make_bill_job(directory, period_of(anna.deployment, later))
+        shares(b"member,share\nanna,1\n")
 
 
 @pytest.mark.parametrize(
@@ -329,24 +291,3 @@ def test_the_substation_is_compared_only_if_its_files_cover_the_period(week, ann
         assert problem in str(diagnostics.warnings[0])
     else:
         assert (reconciliation.difference, diagnostics.warnings) == (0, [])
-
-
-def test_a_run_with_too_few_members_fails_visibly_and_is_repeated_with_new_readings(tmp_path):
-    street = BillingService(tmp_path, list(BUSES)[:3], billing_period="day", billing_wait_hours=0)
-    street.publish(DAYS[0])
-    for name in street.members:
-        street.write_readings(name, DAYS[0], np.ones(24))
-    street.set_clock(DAYS[1], 1)
-    street.start(*street.nodes()[:-1])
-    street.run(20)
-    status = street.statuses()[str(DAYS[0])]
-    street.run(10)
-    assert street.statuses()[str(DAYS[0])] == status
-    assert status.state == "failed"
-    assert "fewer than 3 members have submitted valid readings" in status.detail
-    assert status.detail in street.machines["operator"].status.failures[f"billing_{DAYS[0]}"]
-    assert not (street.dso / "plans").exists()
-    street.start("cara-site")
-    street.run(8)
-    assert street.statuses()[str(DAYS[0])].state == "closed"
-    assert not street.machines["operator"].status.failures

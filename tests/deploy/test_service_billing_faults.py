@@ -1,6 +1,5 @@
-"""Billing in a deployment with a corrupt operator or member, with all services in memory."""
+"""Billing in a deployment with a corrupt or absent operator, member or party, all in memory."""
 
-import math
 import os
 import shutil
 from dataclasses import replace as replace_field
@@ -8,445 +7,381 @@ from datetime import date, timedelta
 
 import msgspec
 import numpy as np
+import pandas as pd
 import pytest
 from msgspec.structs import replace
 
-from tests.support.billing_service import BUSES, PARTIES, BillingService
-from veilgrid.billing.archive import load_revisions
-from veilgrid.billing.terms import Assignment, Member
+import veilgrid
+from tests.support.billing_service import (
+    BUSES,
+    PARTIES,
+    SLOT_S,
+    BillingService,
+    buying_prices,
+    horizon_of,
+)
+from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
-from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.store import load_record, save_record
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.service.billing import bill_runs, bill_site
-from veilgrid.deploy.service.billing.bill_limit import ROUNDS_PER_RUN_MAX, next_run_s
-from veilgrid.deploy.service.billing.bill_messages import Account, StatementDelivery
-from veilgrid.deploy.service.billing.bills import (
-    Archive,
-    PeriodRecord,
-    PeriodRecords,
-    check_delivery,
+from veilgrid.deploy.log.records import Close, Rejection, ReplaceKey, Report, Submit
+from veilgrid.deploy.service.billing import bill_site
+from veilgrid.deploy.service.billing.bill_client import Draft
+from veilgrid.deploy.service.billing.bill_messages import (
+    Account,
+    BillDelivery,
+    BillIndex,
+    BillInput,
+    BillReceipt,
+    BillRequest,
+    BillRound,
+    BillSlot,
+    CertifiedInput,
+    Claims,
 )
-from veilgrid.deploy.service.billing.periods import (
-    make_bill_job,
-    period_of,
-)
-from veilgrid.deploy.service.billing.terms_check import (
-    party_rejection_reason,
-    site_rejection_reason,
-)
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import SiteStatus
-from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.state import BILLING_RETENTION_DAYS
-from veilgrid.errors import SetupError
+from veilgrid.deploy.service.billing.periods import recent_periods
+from veilgrid.deploy.service.billing.slots import bill_topic, terms_topic
+from veilgrid.deploy.service.messages import Message
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
 from veilgrid.machine import Send
-from veilgrid.mpc import Submission
-from veilgrid.mpc.session.messages import RoundCall, signed_call
+from veilgrid.mpc.inputs.client import Mailbox
+from veilgrid.runtime.codec import Codec
+from veilgrid.secret import Secret
+from veilgrid.signature import Signer
 
-DAY, NEXT = date(2026, 10, 22), date(2026, 10, 23)
-LATER_S = 2e9
-NET_KWH = {"anna": 1.0, "ben": -2.0, "cara": 3.0, "dora": 0.5}
+DAY = date(2026, 10, 22)
+FIRST = BillSlot(str(DAY), 0)
+NAMES = ("anna", "ben", "cara", "dora")
+_KWH = np.random.default_rng(1).uniform(0.1, 2.0, (4, 24)).round(3) * [[1], [-1], [1], [1]]
+NET_KWH = dict(zip(NAMES, _KWH, strict=True))
 
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
-    """Return a street with readings of two days, on the second of which dora has left."""
-    home = tmp_path_factory.mktemp("street")
-    street = BillingService(home, list(NET_KWH), billing_period="day", billing_wait_hours=0)
-    for day in (DAY, NEXT):
-        street.publish(day)
-        for name in street.members:
-            street.write_readings(name, day, np.full(24, NET_KWH[name]))
-        if day == DAY:
-            street.dismiss("dora")
+    rules = {"billing_period": "day", "billing_wait_hours": 0, "member_power_max_kw": 15}
+    street = BillingService.create(tmp_path_factory.mktemp("street"), list(NAMES), **rules)
+    street.found(DAY)
+    street.publish(DAY)
+    street.bill_monthly_after(DAY)
+    for name, net_kwh in NET_KWH.items():
+        street.write_readings(name, DAY, net_kwh)
     return street
 
 
 @pytest.fixture
 def street(template, tmp_path):
-    street = template.copy_to(tmp_path / "copy")
-    street.set_clock(NEXT, 1)
-    return street
+    return template.copy_to(tmp_path / "copy")
 
 
-def weekly(street, node):
-    settings = street.settings(node)
-    deployment = replace(settings.deployment, billing_period="week")
-    return Directory(replace_field(settings, deployment=deployment))
+def assert_statements(street, *revisions):
+    """Check that each member holds one statement for each set of readings, as billed in clear."""
+    times = pd.DatetimeIndex(horizon_of(DAY).local_times())
+    tariff = pd.DataFrame({"buy [EUR/kWh]": buying_prices(DAY), "sell [EUR/kWh]": 0.08}, times)
+    expected = [
+        veilgrid.bill(pd.DataFrame(kwh, times), tariff, unit="kWh", community_price="0.15 EUR/kWh")
+        for kwh in revisions
+    ]
+    for row, name in enumerate(NAMES):
+        stored = [s for bill in street.bills(DAY, name) for s in bill.statements]
+        cents = [bill.statements[row].total_cents for bill in expected]
+        assert [(s.member, s.total_cents) for s in stored] == [(BUSES[name], c) for c in cents]
+        assert [statement.previous_cents for statement in stored] == [0, *cents[:-1]]
 
 
-def weekly_job(street):
-    operator = weekly(street, "operator")
-    return make_bill_job(operator, period_of(operator.settings.deployment, DAY))
+def sent(street, node, kind):
+    messages = map(Codec(Message).decode, street.frames[node])
+    return [message for message in messages if isinstance(message, kind)]
 
 
-def with_terms(job, **changes):
-    return replace(job, terms=replace(job.terms, **changes))
+def new_identity(settings, node=""):
+    """Return the settings of a process with a new key and an empty disk."""
+    signer = Signer(Secret(bytes(range(32))))
+
+    class NewSettings(Settings):
+        def signer(self):
+            return signer
+
+    me = replace(settings.me, node=node or settings.node, verify_key=signer.verify_key.hex())
+    fields = {name: getattr(settings, name) for name in settings.__dataclass_fields__}
+    return replace_field(NewSettings(**fields), me=me, disk=MemoryDisk())
 
 
-def with_member(job, account, first, end):
-    job = with_terms(job, members=(Member("probe", 1.0, first, end), *job.terms.members))
-    return replace(job, accounts={"probe": account, **job.accounts})
+def test_statements_arrive_without_the_operator_which_collects_its_copy_later(street):
+    street.start(*street.nodes("operator", PARTIES[0]))
+    street.run_slot(DAY, 0)
+    assert_statements(street, NET_KWH)
+    assert not street.bills(DAY)
+    street.set_clock(DAY + timedelta(150), 12)  # The log has forgotten the period by now.
+    street.stop(*(f"{name}-site" for name in NAMES))
+    street.start("operator")
+    street.run(1)
+    (copy,) = street.bills(DAY)
+    own = [street.bills(DAY, name)[0].statements[0] for name in NAMES]
+    assert [s.total_cents for s in copy.statements] == [s.total_cents for s in own]
 
 
-def with_quarter_hours(job):
-    """Keep the published prices in the first quarter of the intervals, and choose the others."""
-    terms = job.terms
-    return with_terms(
-        job,
-        horizon=replace_field(terms.horizon, interval_minutes=15, interval_count=192),
-        buy=(*terms.buy[:24], *[9.0] * 72, *terms.buy[24:], *[9.0] * 72),
-        sell=terms.sell * 4,
-        members=tuple(replace(member, end=4 * member.end) for member in terms.members),
-    )
+def test_a_probe_account_reads_one_interval_in_each_of_only_three_slots(street):
+    """The operator controls dora, who floods one hour at a time so that anna's totals show it."""
+    street.write_readings("ben", DAY, np.ones(24))
+    street.start(*street.nodes())
+    for hour in range(6):
+        street.write_readings("dora", DAY, -15.0 * (np.arange(24) == hour))
+        street.start(*street.nodes())  # A restart gives no further slot.
+        street.run_slot(DAY, hour // 2)
+    received = [bill.statements[0].totals.received / 1e6 for bill in street.bills(DAY)]
+    assert received == pytest.approx(NET_KWH["anna"][[0, 2, 4]], abs=1e-5)
+    assert len({message.header for message in sent(street, "anna-site", BillInput)}) == 1
+    assert [len(street.bills(DAY, name)) for name in NAMES] == [3] * 4
 
 
-def with_axis(job, **changes):
-    return with_terms(job, horizon=replace_field(job.terms.horizon, **changes))
+def test_a_correction_is_skipped_unless_an_input_has_changed(street):
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    street.frames.clear()
+    street.run_slot(DAY, 1)
+    assert not any(sent(street, party, BillRound) for party in PARTIES)
+    changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
+    street.write_readings("cara", DAY, changed["cara"])
+    shutil.rmtree(street.settings("ben-site").owner_folder / str(DAY))  # His input stays in force.
+    street.run_slot(DAY, 2)
+    assert_statements(street, NET_KWH, changed)
 
 
-def with_dora_staying(job):
-    return with_terms(job, members=tuple(replace(member, end=48) for member in job.terms.members))
+def test_the_operator_and_its_party_cannot_choose_terms_or_accounts(street):
+    """With one account for each interval, one bill would reveal all of anna's readings."""
+    job, ghosts = street.job(DAY), [f"x{hour}" for hour in range(24)]
+    members = (*job.terms.members, *(Member(name, 1.0, 0, 24) for name in ghosts))
+    accounts = job.accounts | {name: Account("site-1", name) for name in ghosts}
+    forged = replace(job, terms=replace(job.terms, members=members), accounts=accounts)
+    street.now_s, execute = street.period(DAY).due_s(0), street.log.execute
+    for index in range(3):
+        vote = Report(terms_topic(BillSlot(str(DAY), index)), msgspec.msgpack.encode(forged))
+        close = Close(bill_topic(BillSlot(str(DAY), index)))
+        for operation in (vote, close):
+            assert execute("operator", operation) == Rejection.NOT_ALLOWED
+            assert execute("site-1", operation) == Rejection.NOT_ALLOWED
+            assert execute(PARTIES[0], operation) is None
+    street.start(*street.nodes(PARTIES[0], *(f"{name}-site" for name in NAMES[1:])))
+    street.run(1)
+    (slot,), operator = street.slots(DAY), street.machines["operator"].services["bills"]
+    assert slot.job == job
+
+    # It then offers the accounts as an input, to the parties and directly to the log.
+    probes = {name: MeterSeries(-15.0 * np.eye(24)[hour]) for hour, name in enumerate(ghosts)}
+    for members in (ghosts, ["home-2"]):
+        probe = operator._seal(slot, Draft(Claims(members=tuple(members)), probes)).input
+        for party in PARTIES:
+            street.send("operator", Send(party, probe))
+    certified = CertifiedInput(probe.header, dict.fromkeys(PARTIES, bytes(64)))
+    assert execute("operator", Submit(bill_topic(FIRST), msgspec.msgpack.encode(certified))) is None
+    street.frames.clear()
+    street.run(SLOT_S)
+    assert not any(sent(street, party, BillReceipt | BillRound) for party in PARTIES)
+    street.start(*(f"{name}-site" for name in NAMES[1:]))
+    street.run(SLOT_S)
+    assert_statements(street, NET_KWH)
+    assert [len(bill.statements) for bill in street.bills(DAY)] == [4]
 
 
-def without_ben(job):
-    job = with_terms(job, members=tuple(m for m in job.terms.members if m.name != "home-2"))
-    return replace(job, accounts={m.name: job.accounts[m.name] for m in job.terms.members})
+def test_a_wrong_clock_and_a_corrupt_party_open_no_slot_early(street):
+    street.set_clock(DAY, 12)
+    street.start(PARTIES[1])
+    party = street.machines[PARTIES[1]].services["bills"]
+    party.context = replace_field(party.context, clock=lambda: street.now_s + 86_400)
+    street.run(1)
+    assert not street.log.state.topics_of("terms")
 
 
-ANNA, PHANTOM = Account("anna-site", "home-1"), Account("site-1", "nowhere")
-
-
-@pytest.mark.parametrize(
-    ("forge", "reason"),
-    [
-        (lambda job: with_member(job, ANNA, 5, 6), "an account twice"),
-        (lambda job: with_member(job, PHANTOM, 5, 6), "does not consist of whole days"),
-        (lambda job: with_member(job, PHANTOM, 24, 72), "does not consist of whole days"),
-        (lambda job: with_member(job, PHANTOM, 0, 24), "probe was not a member on 2026-10-22"),
-        (with_dora_staying, "home-4 was not a member on 2026-10-23"),
-        (without_ben, "leave out home-2"),
-        (with_quarter_hours, "interval length"),
-        (lambda job: with_axis(job, time_zone="Africa/Cairo"), "whole days"),
-        (lambda job: with_axis(job, time_zone="Nowhere"), "time axis is invalid"),
-        (lambda job: with_terms(job, power_max_kw=0.5), "bound on readings"),
-        (lambda job: with_terms(job, members=job.terms.members[::-1]), "another order"),
-    ],
-)
-def test_sites_and_parties_reject_terms_that_single_out_readings(template, forge, reason):
-    job = replace(forge(weekly_job(template)), issued_s=101.0)
-    assert reason in site_rejection_reason(weekly(template, "anna-site"), job, LATER_S)
-    clock = iter([100.0])
-    party = PartyService(weekly(template, PARTIES[0]), set, lambda: next(clock, 101.0))
-    party.on_message("operator", job)
-    assert not party.jobs
-    assert reason in party.status.failures["billing"]
-
-
-def test_missed_daily_inputs_block_no_bill_and_the_other_checks_remain(template):
-    job = weekly_job(template)
-    site, party = weekly(template, "anna-site"), weekly(template, PARTIES[0])
-    assert (site_rejection_reason(site, job, LATER_S), party_rejection_reason(party, job)) == (
-        "",
-        "",
-    )
-    del site.days[NEXT]
-    assert site_rejection_reason(site, job, LATER_S) == ""
-    alias = with_member(job, Account("anna-site", "HOME-1"), 24, 48)
-    assert "never had" in site_rejection_reason(site, alias, LATER_S)
-    for day in (DAY, NEXT):
-        del party.days[day]
-        assert party_rejection_reason(party, job) == ""
-        assert party_rejection_reason(party, with_member(job, PHANTOM, 5, 6))
-
-
-@pytest.mark.parametrize("account", [PHANTOM, Account("eve-site", "home-6")])
-@pytest.mark.parametrize("missed", [[DAY], [NEXT], [DAY, NEXT]])
-def test_withheld_days_admit_no_account_that_no_stored_day_lists(template, account, missed):
-    """With one such account for each interval, one bill would reveal all of anna's readings."""
-    site, party = weekly(template, "anna-site"), weekly(template, PARTIES[0])
-    for directory in (site, party):
-        directory.days[date(2026, 10, 18)] = directory.days[DAY]
-        directory.days = {day: d for day, d in directory.days.items() if day not in missed}
-    operator = weekly(template, "operator")
-    operator.days[date(2026, 10, 18)] = operator.days[DAY]  # It has missed the days between.
-    job = make_bill_job(operator, period_of(operator.settings.deployment, DAY))
-    assert site_rejection_reason(site, job, LATER_S) == party_rejection_reason(party, job) == ""
-    for first, end in ((0, 120), (0, 24), (72, 120)):
-        forged = with_member(job, account, first, end)
-        assert "probe was not a member" in site_rejection_reason(site, forged, LATER_S)
-        assert "probe was not a member" in party_rejection_reason(party, forged)
-
-
-def test_a_new_member_accepts_accounts_that_ended_before_its_own_began(template):
-    job, site = weekly_job(template), weekly(template, "anna-site")
-    del site.days[DAY]
-    anna, *others = job.terms.members
-    stranger = {"home-6": Account("eve-site", "home-6")}
-
-    def reason(anna_first, stranger_end):
-        members = (Member("home-6", 1.0, 0, stranger_end), *others, replace(anna, first=anna_first))
-        forged = replace(with_terms(job, members=members), accounts=job.accounts | stranger)
-        return site_rejection_reason(site, forged, LATER_S)
-
-    assert reason(24, 24) == ""
-    assert "home-6 was not a member on 2026-10-22" in reason(0, 24)
-    assert "home-6 was not a member on 2026-10-23" in reason(24, 48)
-
-
-def test_a_site_rejects_a_change_to_any_field_of_the_terms(template):
-    job, site = weekly_job(template), weekly(template, "anna-site")
-    spike = (9.0, *[0.0] * 47)
-    anna, *others = job.terms.members
-    single_hour = replace(anna, assignments=(Assignment("home-1", 5, 6, 1.0),))
-    changes = {
-        "members": (single_hour, *others),
-        "horizon": replace_field(job.terms.horizon, interval_count=24),
-        "key": "static",
-        "price_rule": "mean",
-        "share_total": 9.0,
-        "party_keys": job.terms.party_keys[::-1],
-        "producers": ("home-1",),
+def test_a_member_gets_no_result_of_another_and_cannot_submit_for_it(street):
+    street.start(*street.nodes("anna-site"))
+    street.now_s = street.period(DAY).due_s(0)
+    street.run(1)
+    dora, (slot,) = street.machines["dora-site"].services["bills"], street.slots(DAY)
+    draft = Draft(Claims(members=("home-1",)), {"home-1": MeterSeries(np.full(24, 9.0))})
+    forged = dora._seal(slot, draft).input
+    for party in PARTIES:
+        street.send("dora-site", Send(party, forged))
+        as_anna = replace(forged, header=replace(forged.header, node="anna-site"))
+        street.send("dora-site", Send(party, as_anna))
+    street.run(1)
+    street.start("anna-site")
+    deliveries = []
+    street.tamper = lambda _, send: deliveries.append(send) or send
+    street.send("site-1", Send(PARTIES[1], BillRequest(FIRST)))
+    street.run(SLOT_S)
+    for party in PARTIES:
+        street.send("site-1", Send(party, BillRequest(FIRST)))
+    street.run(1)
+    assert_statements(street, NET_KWH)
+    seen = {
+        (send.to, *send.message.seeds, *send.message.bill.outputs)
+        for send in deliveries
+        if isinstance(send.message, BillDelivery) and send.to != "operator"
     }
-    for name, value in msgspec.structs.asdict(job.terms).items():
-        if name not in changes:  # A field that is added later is tried as well.
-            by_type = {str: "other", tuple: spike, float: 2.0, bool: not value}
-            changes[name] = by_type[type(value)]
-        assert site_rejection_reason(site, with_terms(job, **{name: changes[name]}), LATER_S), name
+    assert seen == {(f"{name}-site", BUSES[name], BUSES[name]) for name in NAMES}
+
+
+def stop_before_the_last_round(message, rounds):
+    """Learn the padded result, and then keep the others from finishing."""
+    is_last = isinstance(message, BillRound) and getattr(message.message, "round", 0) >= rounds
+    return None if is_last else message
+
+
+def lie(message, _rounds):
+    match message:
+        case BillDelivery(bill):
+            outputs = {name: replace(out, cents=bytes(16)) for name, out in bill.outputs.items()}
+            return replace(message, bill=replace(bill, outputs=outputs))
+        case BillIndex():
+            return BillIndex((BillSlot(str(DAY), 2),))
+        case BillReceipt():
+            return replace(message, signature=bytes(64))
+    return message
+
+
+def withhold_seeds(message, _rounds):
+    return replace(message, seeds={}) if isinstance(message, BillDelivery) else message
+
+
+@pytest.fixture(scope="module")
+def first_attempt(template, tmp_path_factory):
+    """Return a party of the first attempt, and the number of that attempt's last round."""
+    street = template.copy_to(tmp_path_factory.mktemp("honest") / "copy")
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    party = next(party for party in PARTIES if sent(street, party, BillRound))
+    return party, sent(street, party, BillRound)[-1].message.round
+
+
+@pytest.mark.parametrize("fault", [stop_before_the_last_round, lie, withhold_seeds])
+def test_a_slot_has_one_result_despite_a_corrupt_party(street, first_attempt, fault):
+    (corrupt, rounds), results = first_attempt, set()
+
+    def tamper(sender, send):
+        message = fault(send.message, rounds) if sender == corrupt else send.message
+        if sender != corrupt and isinstance(message, BillDelivery):
+            results.update(output.cents for output in message.bill.outputs.values())
+        return message and Send(send.to, message)
+
+    street.tamper = tamper
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    assert_statements(street, NET_KWH)
+    assert len(results) == len(NAMES)
+    attempts = {message.attempt for party in PARTIES for message in sent(street, party, BillRound)}
+    assert (len(attempts) > 1) == (fault is stop_before_the_last_round)
+    assert not any(street.settings(party).state.keys(BILL_ATTEMPTS) for party in PARTIES)
+    assert not any(street.status(node).failures for node in street.nodes())
+
+
+@pytest.mark.parametrize("is_denying", [False, True])
+def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(street, monkeypatch, is_denying):
+    """If a corrupt party denies its seeds too, nobody may be estimated for that reason."""
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    new = new_identity(street.settings(PARTIES[0]), "party-5")
+    entries = street.log.state.charters[-1].charter.deployment.process
+    street.change(process=tuple(new.me if p.node == PARTIES[0] else p for p in entries))
+    street.stop(PARTIES[0], "anna-site")
+    street.start_as(new)
+    honest = Mailbox._valid_seeds
+
+    def valid_seeds(mailbox, submission):
+        is_denied = is_denying and (mailbox.party, submission.client) == (2, "home-1")
+        return {} if is_denied else honest(mailbox, submission)
+
+    monkeypatch.setattr(Mailbox, "_valid_seeds", valid_seeds)
+    changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
+    street.write_readings("cara", DAY, changed["cara"])
+    street.now_s = street.period(DAY).due_s(1) + 75  # The first attempt has parties 5, 2 and 3.
+    street.run(SLOT_S)
+    street.start("anna-site")
+    street.run(1)
+    assert_statements(street, NET_KWH, changed)
+    assert sent(street, "party-5", BillRound)
+
+
+def test_a_member_that_has_lost_its_disk_gets_its_statements_again(street):
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    revisions = [NET_KWH, *(NET_KWH | {"cara": NET_KWH["cara"] + more} for more in (1, 2))]
+    street.write_readings("cara", DAY, revisions[1]["cara"])
+    street.run_slot(DAY, 1)
+    anna = new_identity(street.settings("anna-site"))
+    for folder in (street.home / "anna" / "plans", anna.owner_folder / str(DAY)):
+        shutil.rmtree(folder)
+    street.log.approve(ReplaceKey("anna-site", anna.me.verify_key))
+    street.start_as(anna)
+    street.run(1)
+    assert_statements(street, *revisions[:2])
+    street.write_readings("cara", DAY, revisions[2]["cara"])
+    street.run_slot(DAY, 2)
+    assert_statements(street, *revisions)
 
 
 def test_readings_beyond_the_connection_are_not_billed(street, monkeypatch):
     """Dora's process skips its own check, so the parties have to find the 16 kW on shares."""
-    for path in street.home.glob("*/deployment.toml"):
-        path.write_text(set_toml_keys(path.read_text(), {"member_power_max_kw": "15"}))
     honest = bill_site.load_local_readings
 
-    def load(directory, *arguments):
-        is_dora = directory.settings.node == "dora-site"
+    def load(settings, *arguments):
+        is_dora = settings.node == "dora-site"
         return (
-            {"home-4": MeterSeries(np.full(24, -16.0))}
-            if is_dora
-            else honest(directory, *arguments)
+            {"home-4": MeterSeries(np.full(24, -16.0))} if is_dora else honest(settings, *arguments)
         )
 
     monkeypatch.setattr(bill_site, "load_local_readings", load)
-    street.start(*street.nodes(), "dora-site")
-    street.run(5)
-    dora = revisions(street, "dso")[0].statements[3]
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    dora = street.bills(DAY)[0].statements[3]
     assert (dora.missing, dora.totals.fed_in) == ("out of range", 0)
 
 
 def test_a_bill_is_on_the_disk_before_the_record_that_says_so(street, monkeypatch):
-    flushed, at_record, save = set(), [], PeriodRecords.save
+    flushed, at_record, save = set(), [], StateStore.save
     monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.add(os.fstat(descriptor).st_ino))
 
-    def save_and_check(records, label, record):
-        for host, is_closed in (("dso", record.billed_versions), ("anna", record.stored_revisions)):
-            bills = street.home / host / "plans" / "bills"
-            if is_closed and bills.exists():
-                at_record.extend(p.stat().st_ino in flushed for p in (bills, *bills.rglob("*")))
-        save(records, label, record)
+    def save_and_check(store, kind, *arguments):
+        if kind is BILLS_COLLECTED:
+            bills = store.path(kind).resolve().parents[3] / "plans" / "bills"
+            at_record.extend(p.stat().st_ino in flushed for p in (bills, *bills.rglob("*")))
+        save(store, kind, *arguments)
 
-    monkeypatch.setattr(PeriodRecords, "save", save_and_check)
-    street.start(*street.nodes(), "dora-site")
-    street.run(5)
+    monkeypatch.setattr(StateStore, "save", save_and_check)
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
     assert len(at_record) > 20
     assert all(at_record)
 
 
-def test_a_party_that_missed_a_replan_accepts_its_prices(template):
-    party, job = weekly(template, PARTIES[0]), with_terms(weekly_job(template), sell=(0.0,) * 48)
-    assert "prices of 2026-10-22" in party_rejection_reason(party, job)
-    deployment = replace(party.settings.deployment, replans=("12:00",))
-    party.settings = replace_field(party.settings, deployment=deployment)
-    assert party_rejection_reason(party, job) == ""
-
-
-def revisions(street, host, day=DAY):
-    folder = street.home / host / "plans" / "bills" / str(day)
-    return [closed.bill for closed in load_revisions(folder)]
-
-
-def report_versions(street, next_version):
-    """Let anna's process report other versions of its readings of the first day."""
-    site = street.machines["anna-site"]
-    honest_tick = site.on_tick
-
-    def forge(status: SiteStatus):
-        return replace(status, readings=status.readings | {str(DAY): next_version()})
-
-    site.on_tick = lambda: [Send(send.to, forge(send.message)) for send in honest_tick()]
-
-
-def test_a_version_that_is_not_a_number_leaves_the_records_readable(street):
-    street.start(*street.nodes(), "dora-site")
-    report_versions(street, lambda: math.nan)
-    street.run(10)
-    record = PeriodRecords(street.settings("operator")).by_label[str(DAY)]
-    assert record.billed_versions.keys() == {"ben-site", "cara-site", "dora-site"}
-
-
-def test_ever_changing_readings_cause_few_runs_and_delay_no_later_bill(street):
-    street.set_clock(NEXT + timedelta(1), 1)
-    street.start(*street.nodes(), "dora-site")
-    report_versions(street, lambda: street.now_s)
-    operator, periods = street.machines["operator"], []
-    start = operator.start
-    operator.start = lambda job, machine: periods.append(job.terms.period()) or start(job, machine)
-    street.run(30)
-    assert periods == [str(DAY), str(NEXT), *[str(DAY)] * 7]
-    assert "has been computed 8 times" in street.statuses()[str(DAY)].detail
-    street.write_readings("ben", DAY, np.full(24, -1.0))
-    street.now_s += 4000
-    street.run(8)
-    assert periods[9:] == [str(DAY)]
-    assert revisions(street, "ben")[-1].statements[0].totals.fed_in == 24e6
-
-
-def test_an_operator_with_a_probe_account_reads_only_a_few_intervals(street, monkeypatch):
-    """The operator controls dora, who floods one hour in each run so that anna's totals show it."""
-    anna_kwh = np.random.default_rng(1).uniform(0.1, 2.0, 24).round(3)
-    street.write_readings("anna", DAY, anna_kwh)
-    street.write_readings("ben", DAY, np.ones(24))
-    monkeypatch.setattr(bill_runs, "next_run_s", lambda _: -math.inf)
-    street.start(*street.nodes(), "dora-site")
-
-    def is_read(hour):
-        street.write_readings("dora", DAY, -100.0 * (np.arange(24) == hour))
-        street.run(7)
-        received_kwh = revisions(street, "dso")[-1].statements[0].totals.received / 1e6
-        return received_kwh == pytest.approx(anna_kwh[hour], abs=1e-5)
-
-    assert [is_read(hour) for hour in range(9)] == [True] * 8 + [False]
-    assert "submitted 8 times" in street.machines["anna-site"].status.failures["billing"]
-    street.start(*street.nodes(), "dora-site")
-    assert not is_read(9)  # The count survives a restart.
-
-
-def test_a_site_submits_in_at_most_four_rounds_of_one_run(street):
-    directory = Directory(street.settings("operator"))
-    street.start("operator", "anna-site")
-    operator, site = street.machines["operator"], street.machines["anna-site"]
-    job = make_bill_job(directory, period_of(directory.settings.deployment, DAY))
-    job = replace(job, issued_s=street.now_s + 1)
-    site.on_message("operator", job)
-    ((_, gateway),) = site.jobs.values()
-    committee = operator.roster(job).committee()
-    submitted = []
-    for number in range(1, 7):
-        call = signed_call(
-            RoundCall(committee.committee, number, 0, [1, 2, 3], 1, []), operator.signer
-        )
-        submitted.append(
-            any(isinstance(e.message, Submission) for e in gateway.respond_to_call(call))
-        )
-    assert submitted == [True] * 4 + [False] * 2
-
-
-def test_the_limit_allows_36_rounds_while_a_period_can_be_corrected(template):
-    """Search all choices of the number of rounds in each run."""
-    job, earliest_s = weekly_job(template), {0: 0.0}
-    for count in range(100):
-        if count in earliest_s:
-            record = PeriodRecord(job, round_count=count, last_round_s=earliest_s[count])
-            if (start_s := max(next_run_s(record), 0.0)) <= BILLING_RETENTION_DAYS * 86_400:
-                for total in range(count + 1, count + ROUNDS_PER_RUN_MAX + 1):
-                    earliest_s[total] = min(earliest_s.get(total, math.inf), start_s)
-    assert max(earliest_s) == 36
-
-
-def test_terms_that_cannot_be_computed_stop_the_run_but_not_the_party(street, monkeypatch):
-    """Parties leave fees to the sites, and an exception would also end their live signal."""
-
-    def forged_job(*arguments):
-        return with_terms(make_bill_job(*arguments), network_fees=(0.0, 0.0))
-
-    monkeypatch.setattr(bill_runs, "make_bill_job", forged_job)
-    street.start(*street.nodes())
-    party = street.machines[PARTIES[0]]
-    street.run(30, lambda: "billing" in party.status.failures)
-    assert "cannot be computed" in party.status.failures["billing"]
-
-
-def test_a_restarted_party_rejects_a_replayed_run(street):
-    job = replace(weekly_job(street), issued_s=120.0)
-    for is_first in (True, False):
-        party = PartyService(weekly(street, PARTIES[0]), set, lambda: 100.0)
-        party.on_message("operator", job)
-        assert bool(party.jobs) == is_first
-
-
-def test_a_site_rejects_a_period_that_overlaps_a_billed_one(street):
-    """Another label for the same days would have a limit of its own."""
-    PeriodRecords(street.settings("anna-site")).save("2026-10-19", PeriodRecord(weekly_job(street)))
-    street.start(*street.nodes(), "dora-site")
-    street.run(3)
-    assert "overlap a period" in street.machines["anna-site"].status.failures["billing"]
-
-
-def test_a_member_that_has_left_blocks_no_correction_and_keeps_its_totals(street):
-    street.start(*street.nodes(), "dora-site")
-    street.run(5)
-    del street.machines["dora-site"]
-    street.write_readings("anna", DAY, np.full(24, 2.0))
-    street.run(25)
-    first, partial = revisions(street, "dso")
-    assert partial.statements[0].totals.drawn == 48e6
-    assert [s.totals for s in partial.statements[1:]] == [s.totals for s in first.statements[1:]]
-    assert "lacks the readings of home-4" in str(partial.remarks[0])
-    assert street.statuses()[str(DAY)].state == "closed"
-    street.start("dora-site")
-    street.run(10)
-    full = revisions(street, "dso")[2]
-    received = [statement.totals.received / 1e6 for statement in full.statements]
-    assert received == pytest.approx(np.array([2, 0, 3, 0.5]) * 48 / 5.5)
-    assert [len(revisions(street, name)) for name in NET_KWH] == [3] * 4
-
-
-def test_a_site_rejects_false_statements_and_warns_of_an_estimate_of_its_readings(street):
-    street.start(*street.nodes()[:-3], "ben-site", "cara-site", "dora-site")
-    street.run(15)
-    street.start("anna-site")
-    street.run(10)
-    estimated, corrected = revisions(street, "anna")
+def test_full_disks_delay_a_bill_and_an_estimate_of_known_readings_is_reported(street):
+    disks = {node: MemoryDisk() for node in ("anna-site", *PARTIES[:2])}
+    street.start(*street.nodes(*disks))
+    for node, disk in disks.items():
+        disk.is_full = True
+        street.start_as(replace_field(street.settings(node), disk=disk))
+    street.run_slot(DAY, 0)
+    assert not street.slots(DAY)[0].headers
+    assert "No space left" in street.status("anna-site").failures["bills"]
+    for party in PARTIES[:2]:
+        disks[party].is_full = False
+    street.run(SLOT_S)
+    disks["anna-site"].is_full = False
+    street.run_slot(DAY, 1)
+    estimated, corrected = street.bills(DAY, "anna")
     assert "is an estimate, but you have readings" in str(estimated.remarks[0])
-    assert (corrected.remarks, street.machines["anna-site"].status.warnings) == ((), {})
-
-    settings = street.settings("anna-site")
-    job = PeriodRecords(settings).by_label[str(DAY)].job
-    archive = Archive(street.home / "anna" / "plans" / "bills", lambda _: {})
-    (estimate,), (metered,) = estimated.statements, corrected.statements
-    assert metered.member == BUSES["anna"]
-
-    def check(statement, revision):
-        return check_delivery(
-            Directory(settings), archive, StatementDelivery(job, (statement,), revision)
-        )
-
-    for statement, revision in ((estimate, 0), (metered, 1)):
-        with pytest.raises(SetupError, match="amount billed before"):
-            check(replace(statement, previous_cents=-50_000), revision)
-    replayed = replace(estimate, corrects=metered.number, previous_cents=metered.total_cents)
-    with pytest.raises(SetupError, match="replaces billed readings with an estimate"):
-        check(replayed, 2)
-    shutil.rmtree(archive.folder)
-    assert "is unchecked" in str(check(metered, 1)[0])
+    assert corrected.statements[0].totals.drawn == round(1e6 * NET_KWH["anna"].sum())
+    status = street.status("anna-site")
+    assert (corrected.remarks, status.warnings, status.failures) == ((), {}, {})
 
 
-def test_unreadable_daily_inputs_do_not_stop_the_services(street):
-    settings = street.settings("anna-site")
-    stored = load_record(settings, str(NEXT), DailyInputs)
-    broken = replace(stored, inputs=replace(stored.inputs, membership_text="= no TOML"))
-    save_record(settings, str(NEXT), broken)
-    assert list(Directory(settings).days) == [DAY]
-
-
-def test_too_few_readings_do_not_use_up_the_runs_of_a_first_bill(street):
-    street.start("operator", *PARTIES, "anna-site", "ben-site")
-    street.run(30)
-    assert street.statuses()[str(DAY)].state == "failed"
-    assert not PeriodRecords(street.settings("anna-site")).by_label
-    street.start("cara-site")
-    street.run(60, lambda: street.statuses()[str(DAY)].state == "closed")
-    assert street.statuses()[str(DAY)].state == "closed"
+def test_a_change_of_the_rules_ends_a_period_and_no_day_is_in_two(street):
+    street.set_clock(date(2026, 11, 9), 12)
+    street.change(network_fee="2 ct/kWh")
+    street.set_clock(date(2026, 11, 19), 12)
+    street.change(signal_period_s=30.0)
+    periods = list(recent_periods(street.log.state, date(2026, 12, 5)))
+    assert [period.end for period in periods[:-1]] == [period.first for period in periods[1:]]
+    labels = ["2026-10-22", "2026-10-23", "2026-11-01", "2026-11-10", "2026-12-01"]
+    assert [period.label for period in periods[-5:]] == labels
+    assert [period.deployment.network_fee for period in periods[-3:-1]] == ["", "2 ct/kWh"]
+    days = [(periods[-2].due_s(index) - periods[-1].start_s) // 86_400 for index in range(3)]
+    assert (days, periods[-2].due_s(3)) == ([0, 30, 90], np.inf)

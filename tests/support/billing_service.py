@@ -1,7 +1,7 @@
-"""The services of a deployment in one process, on a simulated clock, for tests of its billing.
+"""The billing services of a deployment in one process, on a simulated clock.
 
-The folders are made by the real commands, and the operator, the parties and the sites are the
-machines that the processes run. Planning is replaced by storing each day's bulletin on all hosts.
+The folders are made by the real commands. The log has the real rules and the real founding record,
+but no consensus unless a test asks for it. Nothing is planned; the parties only report prices.
 """
 
 import copy
@@ -17,28 +17,42 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import save_record
+from tests.support.community_log import LocalLog
+from veilgrid.billing.archive import load_revisions
+from veilgrid.billing.statements import Bill
+from veilgrid.deploy.daily.messages import Reading
+from veilgrid.deploy.daily.prices import price_topic
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Report, Tick, digest
 from veilgrid.deploy.next_day import set_toml_keys
+from veilgrid.deploy.service.billing.bill_messages import BillJob
+from veilgrid.deploy.service.billing.bill_operator import OperatorBilling
+from veilgrid.deploy.service.billing.bill_party import PartyBilling
+from veilgrid.deploy.service.billing.bill_site import SiteBilling
 from veilgrid.deploy.service.billing.bill_status import RunStatus, status_path
 from veilgrid.deploy.service.billing.bills import Archive
-from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.billing.periods import Period, make_bill_job, period_of
+from veilgrid.deploy.service.billing.slots import SlotState, read_slots
+from veilgrid.deploy.service.community import common_services, open_context
 from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.service.operator import OperatorService
-from veilgrid.deploy.service.party import PartyService
-from veilgrid.deploy.service.site import SiteService
+from veilgrid.deploy.service.process import WAKE, Context, ProcessMachine
+from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.grid.horizon import Horizon
-from veilgrid.machine import START, Compute, Computed, Received, Send, SetTimer, TimerFired
+from veilgrid.machine import START, Received, Send, SetTimer, TimerFired
 from veilgrid.report.statements import render_files
 from veilgrid.runtime.codec import Codec
+from veilgrid.secret import SeededRandomness
 
 ZONE = ZoneInfo("Europe/Berlin")
 BUSES = {"anna": "home-1", "ben": "home-2", "cara": "home-3", "dora": "home-4", "emil": "home-5"}
-PARTIES = ("party-1", "party-2", "party-3")
+PARTIES = ("party-1", "party-2", "party-3", "party-4")
+SLOT_S = 500
+"""Enough time for a slot to wait for inputs, and for an attempt by each triple of parties."""
 
 
 def horizon_of(day: date) -> Horizon:
@@ -57,76 +71,89 @@ def buying_prices(day: date) -> np.ndarray:
 
 
 class BillingService:
-    """The operator `dso` with three parties, and members with a folder and a site process each.
+    """The operator `dso` with its parties, and members with a folder and a site process each.
 
     Attributes
     ----------
+    log
+        The `LocalLog` after `found`. Without one, the processes run the log on pBFT.
     frames
         The encoded messages that each node has sent.
+    tamper
+        Returns what is sent in place of a sender's `Send`, or None to lose it.
     """
 
-    def __init__(self, home: Path, members: list[str], **rules: object) -> None:
-        self.home, self.dso, self.members = home, home / "dso", list(members)
+    def __init__(self, home: Path) -> None:
+        self.home, self.dso, self.members = home, home / "dso", list[str]()
         self.frames: dict[str, list[bytes]] = defaultdict(list)
-        self.machines, self.now_s = {}, 0.0
+        self.tamper: Callable[[str, Send], Send | None] = lambda _sender, send: send
+        self.machines, self.now_s, self.log = {}, 0.0, None
         self._events, self._timers, self._order = [], {}, itertools.count()
-        self._codec = Codec(Message)
+        self._codec, self._seen = Codec(Message), None
+
+    @classmethod
+    def create(cls, home: Path, members: list[str], **rules: object) -> "BillingService":
+        """Make the folders. The members are named in `BUSES`."""
+        street = cls(home)
         veilgrid("new", "street", home / "street", "--time-zone", ZONE.key)
         options = ["--closes", "13:30", "--zone", ZONE.key, "--community-price", "15 ct/kWh"]
         for name in members:
             veilgrid("join", home / name, "--bus", BUSES[name])
             options += ["--request", home / name / f"{name}.request"]
-        veilgrid("init", self.dso, "--scenario", home / "street", *options)
-        path, rules = self.dso / "deployment.toml", {"patience_s": 5, **rules}
-        path.write_text(
-            set_toml_keys(path.read_text(), {k: json.dumps(v) for k, v in rules.items()})
-        )
-        veilgrid("key", "rotate", self.dso)
+        veilgrid("init", street.dso, "--scenario", home / "street", "--parties", 4, *options)
         for name in members:
-            veilgrid("join", home / name, self.dso / "bundles" / f"{name}.bundle")
+            veilgrid("join", home / name, street.dso / "bundles" / f"{name}.bundle")
+        street.members = list(members)
+        street.set_rules(**{"patience_s": 5, "notice_days": 1, **rules})
+        return street
 
     def copy_to(self, home: Path) -> "BillingService":
-        """Return a street with copies of all folders; no service may have been started yet."""
-        other = copy.copy(self)
-        other.home, other.dso = shutil.copytree(self.home, home), home / "dso"
-        other.members, other.frames = list(self.members), defaultdict(list)
-        other.machines, other._events, other._timers = {}, [], {}
+        """Return a street with copies of all folders and of the log, in which nothing runs."""
+        other = BillingService(shutil.copytree(self.home, home))
+        other.members, other.now_s, other.log = list(self.members), self.now_s, copy.copy(self.log)
+        if other.log:
+            other.log.clock = lambda: other.now_s
         return other
+
+    def set_rules(self, **rules: object) -> None:
+        """Change ``deployment.toml`` on all hosts, which counts only before the founding."""
+        keys = {key: json.dumps(value) for key, value in rules.items()}
+        for path in self.home.glob("*/deployment.toml"):
+            path.write_text(set_toml_keys(path.read_text(), keys))
+
+    def found(self, first_day: date) -> None:
+        """Found the log from the operator's folder, on the eve of the first day."""
+        self.set_clock(first_day - timedelta(1), 12)
+        operator = self.settings("operator")
+        files = founding_record(operator).charter.files
+        self.log = LocalLog(operator.deployment, lambda: self.now_s, files)
+
+    def change(self, **fields: object) -> None:
+        """Have the parties approve other settings, from tomorrow on."""
+        old = self.log.state.charters[-1].charter
+        new = Charter.of(replace(old.deployment, **fields), old.buses, old.files)
+        self.log.approve(ChangeCharter(new, digest(old)))
+
+    def bill_monthly_after(self, last_day: date) -> None:
+        """Spare the corrections of a day from passing dozens of empty periods."""
+        self.set_clock(last_day, 12)
+        self.change(billing_period="month")
 
     def settings(self, node: str) -> Settings:
         folder = self.home / node.removesuffix("-site") if node.endswith("-site") else self.dso
         return read_settings(folder / "nodes" / f"{node}.toml")
 
-    def nodes(self) -> list[str]:
-        return ["operator", *PARTIES, *(f"{name}-site" for name in self.members)]
-
-    def admit(self, name: str) -> None:
-        veilgrid("join", self.home / name, "--bus", BUSES[name])
-        veilgrid("member", "add", self.dso, self.home / name / f"{name}.request")
-        veilgrid("join", self.home / name, self.dso / "bundles" / f"{name}.bundle")
-        self.members.append(name)
-
-    def dismiss(self, name: str) -> None:
-        veilgrid("member", "remove", self.dso, f"{name}-site")
-        self.members.remove(name)
+    def nodes(self, *absent: str) -> list[str]:
+        nodes = ["operator", *PARTIES, *(f"{name}-site" for name in self.members)]
+        return [node for node in nodes if node not in absent]
 
     def publish(self, day: date) -> None:
-        """Store a day's bulletin on the hosts of the operator, the parties and the members."""
-        horizon = horizon_of(day)
-        inputs = OperatorInputs(
-            run_id=str(day),
-            name="street",
-            membership_text=(self.dso / "deployment.toml").read_text(),
-            horizon=horizon,
-            buy=tuple((1e3 * buying_prices(day)).tolist()),
-            sell=(80.0,) * horizon.interval_count,
-            limit_mw=(np.inf,) * horizon.interval_count,
-            estimated={},
-            warnings=(),
-        )
-        bulletin = DailyInputs(inputs=inputs, encoded_parameters=b"", excluded={})
-        for node in self.nodes():
-            save_record(self.settings(node), str(day), bulletin)
+        """Have two parties report a day's buying prices, not earlier than on its eve."""
+        self.now_s = max(self.now_s, horizon_of(day).local_time(-12).timestamp())
+        reading = Reading(values=tuple((1e3 * buying_prices(day)).tolist()))
+        report = Report(price_topic(str(day), "buy"), msgspec.msgpack.encode(reading))
+        for party in self.log.state.parties()[:2]:
+            assert self.log.execute(party, report) is None
 
     def write_readings(self, name: str, day: date, net_kwh: np.ndarray) -> None:
         folder = self.settings(f"{name}-site").owner_folder / str(day)
@@ -136,31 +163,66 @@ class BillingService:
     def start(self, *nodes: str) -> None:
         """Start or restart the services of some processes."""
         for node in nodes:
-            settings = self.settings(node)
-            common = Directory(settings), self.machines.keys, lambda: self.now_s
-            archive = Archive(settings.deployment_path.parent / "plans" / "bills", render_files)
-            if node == "operator":
-                self.machines[node] = OperatorService(*common, archive)
-            elif node in PARTIES:
-                self.machines[node] = PartyService(*common)
-            else:
-                controller = Controller(settings, lambda: self.now_s)
-                self.machines[node] = SiteService(*common, archive, controller)
-            self._schedule(node, TimerFired(START))
+            self.start_as(self.settings(node))
+
+    def start_as(self, settings: Settings) -> None:
+        """Start a process with settings that need not be those of its folder."""
+        context = self._context(settings)
+        archive = Archive(settings.deployment_path.parent / "plans" / "bills", render_files)
+        if settings.me.role == "operator":
+            billing = OperatorBilling(context, archive)
+        elif settings.me.role == "party":
+            billing = PartyBilling(context)
+        else:
+            billing = SiteBilling(context, archive, lambda: None)
+        services = common_services(context) | {"bills": billing}
+        self.machines[settings.node] = ProcessMachine(context, services, idle_s=300)
+        self._schedule(settings.node, TimerFired(START))
+
+    def stop(self, *nodes: str) -> None:
+        for node in nodes:
+            del self.machines[node]
+
+    def status(self, node: str) -> ServiceStatus:
+        return self.machines[node].context.status
 
     def set_clock(self, day: date, hour: int) -> None:
         self.now_s = horizon_of(day).local_time(hour).timestamp()
+
+    def period(self, day: date) -> Period:
+        return period_of(self.settings("operator").deployment, day)
+
+    def job(self, day: date) -> BillJob:
+        """Return the terms that the parties derive for the period of a day."""
+        directory = Directory(self.settings(PARTIES[0]), self.log.port(PARTIES[0]))
+        return make_bill_job(self.log.state, directory, self.period(day))
+
+    def slots(self, day: date) -> list[SlotState]:
+        log = self.log or next(iter(self.machines.values())).context.log
+        return read_slots(log.state, self.period(day))
+
+    def bills(self, period: object, host: str = "dso") -> list[Bill]:
+        """Return a host's bill and corrections of the period with this name."""
+        folder = self.home / host / "plans" / "bills" / str(period)
+        return [closed.bill for closed in load_revisions(folder)] if folder.is_dir() else []
 
     def statuses(self) -> dict[str, RunStatus]:
         path = status_path(self.settings("operator"))
         content = path.read_bytes() if path.exists() else b"{}"
         return msgspec.json.decode(content, type=dict[str, RunStatus])
 
-    def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> None:
-        """Deliver messages and fire timers for some simulated time, or until a condition holds."""
-        end_s = self.now_s + seconds
-        while self._events and self._events[0][0] <= end_s:
-            if self._events[0][0] > self.now_s and until():
+    def run_slot(self, day: date, index: int) -> None:
+        """Let the clock jump to a slot of the period of a day, and run until that has ended."""
+        self.now_s = max(self.now_s, self.period(day).due_s(index))
+        self.run(SLOT_S)
+
+    def run(self, seconds: float) -> None:
+        """Deliver messages and fire timers for some simulated time."""
+        end_s, self._seen = self.now_s + seconds, None
+        while True:
+            self._follow_log()
+            if not self._events or self._events[0][0] > end_s:
+                self.now_s = end_s
                 return
             due_s, number, node, event = heapq.heappop(self._events)
             self.now_s = max(self.now_s, due_s)
@@ -169,17 +231,40 @@ class BillingService:
                 for effect in self.machines[node].handle(event):
                     self._carry_out(node, effect)
 
+    def send(self, sender: str, send: Send) -> None:
+        """Put a message on the network."""
+        self.frames[sender].append(frame := bytes(self._codec.encode(send.message)))
+        self._schedule(send.to, Received(sender, self._codec.decode(frame)))
+
+    def _context(self, settings: Settings) -> Context:
+        clock, randomness = lambda: self.now_s, SeededRandomness(next(self._order))
+        if self.log is None:
+            return open_context(settings, clock, self.machines.keys, randomness=randomness)
+        port = self.log.port(settings.node)
+        return Context(
+            directory=Directory(settings, port),
+            log=port,
+            signer=settings.signer(),
+            clock=clock,
+            connected=self.machines.keys,
+            randomness=randomness,
+            status=ServiceStatus(),
+        )
+
+    def _follow_log(self) -> None:
+        """Keep the day of the local log, and wake everybody when it has changed."""
+        if self.log and self.log.state.day_at(self.now_s) > self.log.state.today:
+            self.log.execute(self.log.state.parties()[0], Tick())
+        if (state := self.log.state if self.log else True) is not self._seen:
+            self._seen = state
+            for node in self.machines:
+                self._schedule(node, TimerFired(WAKE))
+
     def _carry_out(self, node: str, effect: object) -> None:
-        match effect:
-            case Send(to, message):
-                self.frames[node].append(frame := bytes(self._codec.encode(message)))
-                self._schedule(to, Received(node, self._codec.decode(frame)))
-            case SetTimer(name, delay_ns):
-                self._schedule(node, TimerFired(name), delay_ns / 1e9)
-            case Compute(job, kernel, arguments):
-                self._schedule(node, Computed(job, kernel(*arguments)))
-            case _:
-                raise AssertionError(f"the services have no journal and no outcomes: {effect}")
+        if isinstance(effect, SetTimer):
+            self._schedule(node, TimerFired(effect.name), effect.delay_ns / 1e9)
+        elif send := self.tamper(node, effect):
+            self.send(node, send)
 
     def _schedule(self, node: str, event: object, delay_s: float = 0.0) -> None:
         number = next(self._order)

@@ -177,7 +177,8 @@ class BillingClient(BillingService):
         if state.billed and state.billed.slot not in self.collected:
             return []
         if slot not in self._receipts:
-            if not self._is_due(("draft", slot, state.may_close), self.draft_patiences):
+            patiences = self.draft_patiences if state.may_close else self.idle_patiences
+            if not self._is_due(("draft", slot, state.may_close), patiences):
                 return []
             self._prepare(state)
         if slot not in self._receipts or not self._is_due(("send", slot)):

@@ -140,8 +140,9 @@ class OperatorBilling(BillingClient):
             if last.billed or not (absent := last.absent_nodes()):
                 return "running", ""
             when = "shortly" if last.may_close else "once three members have submitted theirs"
+            is_stuck = self.context.clock() > period.due_s(0) + self.window_s and not last.may_close
             return (
-                "waiting",
+                "failed" if is_stuck else "waiting",
                 f"The readings of {format_names(absent)} are missing. They are estimated {when}.",
             )
         is_overdue = self.context.clock() >= due_s
