@@ -11,9 +11,10 @@ from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 -
 from tests.support.community import OPTIONS, PARTIES, Community
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
-from veilgrid.deploy.node.main import DayRunner
+from veilgrid.deploy.node.main import DayRunner, is_usable_plan
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.serve import serve
+from veilgrid.masked.messages import DayClosed
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 RUN = PlanningRun(0.0, "2026-06-01")
@@ -50,6 +51,11 @@ def test_a_site_that_falls_silent_midway_is_named(
         _, health = query_health(server.address)
     assert day.result["left_out"] == health["left_out"] == {"home": "it sent nothing"}
     assert "site home is left out of the plan: it sent nothing" in caplog.text
+
+
+def test_the_end_of_a_masked_day_is_a_usable_plan_for_a_site() -> None:
+    assert is_usable_plan(DayClosed(3, b""))
+    assert not is_usable_plan(SiteOutcome({}, {}, {}, {}, {}, {})), "a sealed day needs a status"
 
 
 def test_a_members_ignored_file_is_a_warning_of_its_planning_run(tmp_path: Path) -> None:

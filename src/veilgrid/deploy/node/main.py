@@ -51,7 +51,7 @@ from veilgrid.errors import (
     VeilgridError,
 )
 from veilgrid.grid.horizon import Horizon
-from veilgrid.masked.messages import DayResult, StepEnded
+from veilgrid.masked.messages import DayClosed, DayResult, StepEnded
 from veilgrid.pki import write_private
 from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.listener import Listener
@@ -469,7 +469,9 @@ class SealedVerdict:
 
     @classmethod
     def of(cls, outcome: Any) -> "SealedVerdict":
-        """Read the outcome of any role."""
+        """Read the outcome of any role. In a masked day, only the operator learns more."""
+        if isinstance(outcome, DayClosed):
+            return cls(status="closed")
         public = getattr(outcome, "public", {})
         return cls(status=public.get("status"), certificate=public.get("certificate") or None)
 
