@@ -2,18 +2,23 @@
 
 import asyncio
 import json
+import threading
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import OPTIONS, PARTIES, Community
+from veilgrid.deploy.daily.ports import PlanningJob
 from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.node.daily import _PlanningThreads
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
 from veilgrid.deploy.node.main import DayRunner, is_usable_plan
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.serve import serve
+from veilgrid.machine import START, Compute, Computed, TimerFired
 from veilgrid.masked.messages import DayClosed
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
@@ -51,6 +56,23 @@ def test_a_site_that_falls_silent_midway_is_named(
         _, health = query_health(server.address)
     assert day.result["left_out"] == health["left_out"] == {"home": "it sent nothing"}
     assert "site home is left out of the plan: it sent nothing" in caplog.text
+
+
+def test_a_planning_run_outlives_a_restart_of_the_machine() -> None:
+    threads, release, runs, stale = _PlanningThreads(), threading.Event(), [], []
+    job = "planning", PlanningJob("plan", RUN.run_id)
+    effects = [Compute(job, lambda: (runs.append(1), release.wait(60))[1]), Compute("bill", int)]
+    machine = SimpleNamespace(handle=lambda _: effects)
+
+    async def main() -> Computed:
+        results = asyncio.Queue()
+        for post in (stale.append, results.put_nowait):
+            threads.attach(machine, post)
+            assert threads.handle(TimerFired(START)) == effects[1:]
+        release.set()
+        return await asyncio.wait_for(results.get(), 60)
+
+    assert (asyncio.run(main()), runs, stale) == (Computed(job, True), [1], [])
 
 
 def test_the_end_of_a_masked_day_is_a_usable_plan_for_a_site() -> None:

@@ -135,9 +135,8 @@ class SourceReporter:
             submitted = (state.topic(item).submissions.get(operator) for item in topics)
             return decode_reading(next(filter(None, submitted), None), quantity, terms.horizon)
         fetch = self._fetches.setdefault(topic.key, _Fetch(day))
-        reading = decode_reading(
-            fetch.reading and msgspec.msgpack.encode(fetch.reading), quantity, terms.horizon
-        )
+        data = None if fetch.reading is None else msgspec.msgpack.encode(fetch.reading)
+        reading = decode_reading(data, quantity, terms.horizon)
         if reading is not None and reading.values and quantity != "limit":
             known = known_prices(state, day, quantity)[0].tolist()
             values = tuple(

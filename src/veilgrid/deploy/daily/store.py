@@ -58,14 +58,9 @@ class _StoredDailyInputs(msgspec.Struct, frozen=True):
 
 def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
-    if issubclass(kind, OperatorInputs):
-        daily_inputs = load_record(settings, run_id, DailyInputs)
-        return (
-            daily_inputs.inputs
-            if daily_inputs is not None
-            else settings.state.load(OPERATOR_INPUTS, kind, run_id)
-        )
     stored = settings.state.load(DAILY_INPUTS, _StoredDailyInputs, run_id)
+    if issubclass(kind, OperatorInputs):
+        return stored.inputs if stored else settings.state.load(OPERATOR_INPUTS, kind, run_id)
     return None if stored is None else stored.migrate()
 
 
