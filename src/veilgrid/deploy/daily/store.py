@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import msgspec
 
@@ -60,7 +60,9 @@ def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
     stored = settings.state.load(DAILY_INPUTS, _StoredDailyInputs, run_id)
     if issubclass(kind, OperatorInputs):
-        return stored.inputs if stored else settings.state.load(OPERATOR_INPUTS, kind, run_id)
+        if stored is None:
+            return settings.state.load(OPERATOR_INPUTS, kind, run_id)
+        return cast(T, stored.inputs)
     return None if stored is None else stored.migrate()
 
 
@@ -87,11 +89,6 @@ def latest_inputs(settings: Settings) -> Iterator[DailyInputs]:
 def run_deployment(inputs: OperatorInputs) -> DeploymentFile:
     """Return the members and the settings of a run."""
     return _parse_membership(inputs.membership_text)
-
-
-def announced_deployment(_: Settings, inputs: OperatorInputs) -> DeploymentFile:
-    """Return the :func:`run_deployment`."""
-    return run_deployment(inputs)
 
 
 @lru_cache(maxsize=8)
