@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -62,7 +62,7 @@ def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     if issubclass(kind, OperatorInputs):
         if stored is None:
             return settings.state.load(OPERATOR_INPUTS, kind, run_id)
-        return cast(T, stored.inputs)
+        return stored.inputs  # type: ignore[return-value, unused-ignore]
     return None if stored is None else stored.migrate()
 
 
