@@ -237,6 +237,15 @@ def test_an_operator_cannot_probe_a_member_through_the_readings_of_another(
     assert (abs(received_kwh - TRUE_KWH["home-3"][3]) < 1e-5) == has_agreed
 
 
+def test_hosted_members_do_not_complete_the_group_of_a_bill(street):
+    drop(street, "hosted_kwh.csv", true(*HOSTED))
+    street.start(*street.nodes("cara-site"))
+    street.run_slot(DAY, 0)
+    assert not revisions(street)
+    street.start("cara-site")
+    assert_billed(run_slot(street, 0), TRUE_KWH | {"home-1": SHIFTED_KWH})
+
+
 def test_a_gap_in_the_file_is_estimated_and_never_filled_with_the_members_own_reading(street):
     """Otherwise the operator could subtract the file's hours from the total."""
     with_gap = np.where(np.arange(24) == 3, np.nan, TRUE_KWH["home-3"])
