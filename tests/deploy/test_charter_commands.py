@@ -8,10 +8,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
-from tests.support.community import veilgrid
+from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
 from veilgrid.deploy.daily.prices import day_terms
+from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.deploy.log.records import ChangeCharter, digest
+from veilgrid.deploy.members.charter import with_new_bus
 from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.members.network import FLAT_LINE
 from veilgrid.deploy.members.service import check_edits
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import DAILY_INPUTS_PORT_OFFSET
@@ -206,3 +210,17 @@ def test_the_operator_and_its_party_are_replaced_after_the_loss_of_its_host(
         assert (
             community.state("anna").processes()["site-1"].verify_key == processes[0].me.verify_key
         )
+
+
+def test_a_new_bus_is_planned_although_no_data_folder_has_it(tmp_path: Path) -> None:
+    street = Community(tmp_path, more_members=[("cleo", "home-2")], options=("--notice-days", 0))
+    run, sites = PlanningRun(1.0, "2026-10-26"), ("site-1", "anna-site", "ben-site", "cleo-site")
+    street.begin(run)
+    old = street.log.state.charters[0].charter
+    street.log.approve(ChangeCharter(with_new_bus(old, "flat", "home-1", FLAT_LINE), digest(old)))
+    inputs = street.open(run, sites)
+    assert (inputs.excluded, inputs.no_joint_plan) == ({}, "")
+    planned = [
+        str(s.name) for node in sites for s in street.known(node, run, inputs).sites.values()
+    ]
+    assert sorted(planned) == sorted((*old.buses, "flat"))

@@ -187,7 +187,10 @@ def test_a_member_installs_nothing_from_another_operator_or_log(
     with pytest.raises(SetupError, match="belongs to another community"):
         community.join("cleo", other_log)
     assert not (community.home / "cleo" / "deployment.toml").exists()
-    community.join("cleo", token)  # The first responses count as lost.
+    # The first responses count as lost. An invitation of an earlier release lacks the log's ID.
+    community.join(
+        "cleo", encode_invitation(msgspec.structs.astuple(decode_invitation(token))[:-1])
+    )
     with pytest.raises(InputError, match="takes part in a deployment already"):
         community.join("cleo", foreign)
     for length in range(0, len(token), 7):
@@ -216,7 +219,8 @@ def test_the_operators_first_commands_work_as_the_manual_has_them(
     *commands, last = re.findall(r"^    veilgrid (.*)$", page.split("\n## ")[1], re.MULTILINE)
     output = "".join(veilgrid(*shlex.split(command)) for command in commands)
     assert (len(commands), last, output.count("--invitation")) == (3, "up dso", 3)
-    assert "need --surcharge, net of VAT" in output
+    assert "warning" not in output
+    assert "surcharge_per_kwh = 0.18" in Path("dso/inputs.toml").read_text()
     assert "new certificates for coop-party, " in veilgrid("key", "rotate", "dso")
     printed_keys = re.findall("[0-9a-f]{32}", veilgrid("join", "third", "dso/bundles/third.bundle"))
     assert json.loads(veilgrid("key", "show", "third", "--json"))["sound"]

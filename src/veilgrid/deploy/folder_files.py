@@ -141,7 +141,8 @@ Scenario: {scenario}.
 
 ## Files
 
-- `deployment.toml` lists the members. It is the same on every host.
+- `deployment.toml` lists the members. It is the same on every host. With daily inputs it founds the
+  community's log at the first start; from then on, `veilgrid charter` shows and changes the rules.
 - `nodes/NODE.toml` holds the settings of one process and belongs on its host.
 - `keys/` holds keys and certificates. Each host gets only the files of its own processes, `NODE.*`,
   and `software.root` if `deployment.toml` says `attested = true`.

@@ -1,8 +1,8 @@
 """Create the folder of a new deployment, with its processes, keys and policy [deploy 2].
 
 In the generated ``deployment.toml``, the key ``register`` names the file of public parameters,
-``closes`` is the time of gate closure, and ``bulletin_port`` is the port on which the operator
-publishes each day's prices and limits.
+``closes`` is the time of gate closure, and ``bulletin_port`` is the port on which new members
+reach the operator.
 """
 
 import hashlib
@@ -396,9 +396,7 @@ def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) ->
         )
         lines.append(f"zone = {toml_string(spec.zone)}")
     if spec.inputs_text:
-        lines.append(
-            f"bulletin_port = {spec.base_port + DAILY_INPUTS_PORT_OFFSET}  # daily inputs, renewals"
-        )
+        lines.append(f"bulletin_port = {spec.base_port + DAILY_INPUTS_PORT_OFFSET}  # for joining")
     rules = {**spec.rules, **spec.services}
     lines += [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in rules.items()]
     if parties:

@@ -323,7 +323,7 @@ def _lines(item: Description) -> list[str]:
     start = f"from {item.start}" + (" if it is approved today" if item.approvals_missing else "")
     return [
         f"{item.id}: {item.title}" if item.approvals_missing else item.title,
-        *(f"  {line}" for line in item.details),
+        *(f"  {line}" for line in item.details if line != item.title),
         *([f"  {start}"] if item.start else []),
         f"  approved by {', '.join(item.approved_by)}",
     ]

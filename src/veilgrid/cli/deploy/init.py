@@ -616,7 +616,6 @@ def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEn
             f"{roles['party']}, one failed party stops the day"
         )
     if spec.services:
-        click.echo(f"live control and billing use the port {SERVICE_OFFSET} above each listed port")
         if "member_power_max_kw" not in spec.services:
             click.echo(
                 "members' readings and offers are bounded only by 1000 kW; set "
