@@ -55,6 +55,18 @@ def test_the_firm_limit_holds_at_its_confidence_by_exact_enumeration(seed) -> No
             assert firm.shed_kw > 0.6 * losses.sum()
 
 
+def test_a_loose_bound_on_the_members_power_costs_little_of_the_statement() -> None:
+    names = [*"abcdefgh"]
+    headroom = {name: [Headroom(1.0, (-4.0, 1.0), (5.0, 0.0), 0.1)] * 2 for name in names}
+    tight, loose = (
+        FlexibilityQuery(FlexibilitySettings(), dict.fromkeys(names, kw))
+        .firm_in_the_clear(headroom, Availability().rates(names))[0]
+        .shed_kw
+        for kw in (30.0, 1000.0)
+    )
+    assert 28 <= tight <= loose + 1
+
+
 def test_members_that_drop_out_together_count_as_one_common_failure() -> None:
     names, lone, common = [*"abcdefgh"], Availability(), Availability()
     for quarter, slot in itertools.product(range(200), range(15)):
@@ -155,9 +167,10 @@ def test_no_member_whose_devices_deliver_pays_more_than_without_the_request(mixe
 
 
 @pytest.mark.slow
-def test_requests_for_the_stated_amount_are_delivered_despite_failing_devices() -> None:
-    trials = flexibility_campaign.run_campaign(12, 1)
-    count, delivered, ratio = flexibility_campaign.summarise(trials)
-    assert count == 12
-    assert delivered >= 11 / 12
-    assert ratio >= 0.5
+def test_a_stated_amount_is_missed_only_with_exhausted_devices_or_a_silent_member() -> None:
+    """Twelve requests cannot measure a rate of 95 %; `make flexibility` does that."""
+    trials = flexibility_campaign.run_campaign(12, 1, finds_deliverable=False)
+    assert sum(trial.stated_kw >= 10.0 for trial in trials) == 12
+    missed = [trial for trial in trials if trial.is_delivered is False]
+    assert all(trial.is_reported or "" in trial.failures for trial in missed)
+    assert sum(bool(trial.is_delivered) for trial in trials if any(trial.failures)) >= 3

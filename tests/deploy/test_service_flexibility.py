@@ -40,8 +40,8 @@ from veilgrid.machine import START, Compute, Computed, TimerFired
 from veilgrid.secret import SeededRandomness
 
 NAMES = ["anna", "ben", "cara", "dora", "emil"]
-TOTAL_KW, RANGE_KW, POWER_KW = 31.0, 4.0, 30.0
-"""The sites' total demand, how far each can move from its own, and the bound on each."""
+RANGE_KW, POWER_KW = 4.0, 1000.0
+"""How far each site can move from its demand, and the bound on its power. They total 31 kW."""
 DAILY = {
     "scenario": "street",
     "gate_closure_time": "13:00",

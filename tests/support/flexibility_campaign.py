@@ -37,6 +37,8 @@ class Trial:
     stated_kw: float
     deliverable_kw: float
     is_delivered: bool | None  # None if nothing has been stated, and so nothing requested.
+    is_reported: bool  # Whether the signal has shown that all devices were at their limits.
+    failures: tuple[str, ...]  # The devices that have stopped; an empty name is a silent member.
 
 
 class Branch(Operation):
@@ -105,7 +107,7 @@ def draw_failures(trunk, draw, start_s, duration_s):
     return failures
 
 
-def run_campaign(count, day_count, seed=0):
+def run_campaign(count, day_count, seed=0, *, finds_deliverable=True):
     """Return trials until ``count`` requests have been made, or the days are over."""
     generator, trials = random.Random(seed), []
     quarters = [(day, t) for day in range(day_count) for t in range(1, 93) if day or t > 8]
@@ -129,7 +131,10 @@ def run_campaign(count, day_count, seed=0):
             self.day_number += t == 0
             for index, (*time, product) in enumerate(draws):
                 if time == [self.day_number, t]:
-                    trials.append((index, run_trial(self, t, product, random.Random(seed + index))))
+                    trial = run_trial(
+                        self, t, product, random.Random(seed + index), finds_deliverable
+                    )
+                    trials.append((index, trial))
             super().run_interval(t)
 
     history = open_history("street", None)
@@ -152,7 +157,7 @@ def run_campaign(count, day_count, seed=0):
     return ordered[: int(np.searchsorted(made, count)) + 1]
 
 
-def run_trial(trunk, t, product, generator):
+def run_trial(trunk, t, product, generator, finds_deliverable):
     firm, is_shed = trunk.stated[product // 2], product % 2 == 0
     start_s, duration_s = trunk._day.start_s + t * trunk._day.interval_s, 60.0 * firm.minutes
     failures = draw_failures(trunk, generator.random, start_s, duration_s)
@@ -166,12 +171,15 @@ def run_trial(trunk, t, product, generator):
         )
 
     # No constant limit can be tighter than the mean that the utmost effort gives.
-    utmost_kw = np.mean(list(run(1000.0).windows.values()))
+    utmost_kw = np.mean(list(run(1000.0).windows.values())) if finds_deliverable else np.nan
+    outcome = run(stated_kw) if stated_kw else None
     return Trial(
         f"{'shed' if is_shed else 'absorb'} {firm.minutes} min",
         stated_kw,
         max(sign * (firm.baseline_kw - utmost_kw), 0.0),
-        run(stated_kw).is_met if stated_kw else None,
+        outcome and outcome.is_met,
+        outcome is not None and outcome.reported_s is not None,
+        tuple(name for _, _, name in failures),
     )
 
 
@@ -182,7 +190,7 @@ def summarise(trials):
     return len(made), float(np.mean(made)), ratio
 
 
-def main(count=500, day_count=7, seed=0):
+def main(count=500, day_count=7, seed=2812):
     trials = run_campaign(count, day_count, seed)
     for product in [*sorted({trial.product for trial in trials}), "all"]:
         part = [trial for trial in trials if product in (trial.product, "all")]

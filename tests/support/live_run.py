@@ -47,7 +47,7 @@ _VEILGRID = [sys.executable, "-c", "import sys; from veilgrid.cli import main; s
 class LiveRun:
     """The deployment, the households, and the record of what they did."""
 
-    def __init__(self, folder: Path, local_hour: int, hardware: str) -> None:
+    def __init__(self, folder: Path, local_hour: int, hardware: str, *init_options: str) -> None:
         self.folder, self.dso, self.hardware = folder, folder / "dso", HARDWARE[hardware]
         ahead = (local_hour - datetime.now(UTC).hour + 12) % 24 - 12
         self.zone = ZoneInfo(f"Etc/GMT{-ahead:+d}")
@@ -58,9 +58,9 @@ class LiveRun:
         self.series: dict[str, list[float]] = defaultdict(list)
         self.changes: dict[str, list[tuple[float, str, float]]] = defaultdict(list)
         self.messages, self.rejections = Counter[str](), set[str]()
-        self._set_up()
+        self._set_up(init_options)
 
-    def _set_up(self) -> None:
+    def _set_up(self, init_options: tuple[str, ...]) -> None:
         street, today = self.folder / "street", datetime.now(self.zone).date()
         veilgrid("new", "street", street, "--time-zone", self.zone.key, "--day", today)
         settings = street / "scenario.toml"
@@ -82,6 +82,7 @@ class LiveRun:
         veilgrid(
             *("init", self.dso, "--scenario", street, "--base-port", ports, *requests),
             *("--closes", "23:59", "--zone", self.zone.key, "--community-price", "dynamic"),
+            *init_options,
         )
         keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET, "patience_s": 300}
         path = self.dso / "deployment.toml"

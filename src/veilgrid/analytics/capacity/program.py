@@ -53,7 +53,7 @@ _TABLE_SCALE: Final = 2**36
 SECRET_CAPACITY_BITS: Final = 26
 """The fractional bits of :func:`secret_capacity`."""
 
-_SECRET_POINTS: Final = 0.125 * 1.5 ** np.arange(20)
+_SECRET_POINTS: Final = 0.125 * np.cumprod([1.0, *[1.5] * 47])
 """The points of its Chernoff bound, in the inverse of the largest capacity."""
 
 _WAIVED_FRACTION: Final = 0.75
@@ -500,7 +500,9 @@ def secret_capacity(
     waived = float(weights[order[is_waived]].sum())
     log_shortfall = logarithm(np.array([(1.0 - confidence - waived) / (1.0 - waived)]))
     classes = [_classify_failures(failure[scenario]) for scenario in order[~is_waived]]
+    # The points reach the scale of the smallest bin, since most devices may be far below the bound.
     count, points = failure.shape[1], _SECRET_POINTS / bins.max_kw
+    points = points[points * bins.edges_kw[1] < 0.75]
     sums = sum_inputs(batch, classes, np.arange(count), count, (bin_part, 0), bin_part)
     unit, bounds = 2**SECRET_CAPACITY_BITS, []
     spread = variance.repeat(len(points)) * np.ceil(unit * points / 2).astype(np.int64).tolist()

@@ -1,7 +1,7 @@
 """Firm flexibility and delivered power from the members' secret inputs.
 
 The programs run on shares in a deployment, and on cleartext in a backtest. They reveal only results
-that are rounded to the resolution, and inputs are integers in sixteenths of it.
+that are rounded to the resolution, and inputs are integers in steps of 1/32 of it.
 """
 
 import math
@@ -28,7 +28,7 @@ from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.inputs.batch import BulkBatch, cleartext_batch
 from veilgrid.mpc.inputs.layout import Layout, Number, OneHot
 
-_STEP_BITS: Final = 4
+_STEP_BITS: Final = 5
 _SIGNS: Final = (1, -1)
 """These turn the net demand into a power that is to be low, for shedding and for absorbing."""
 
@@ -51,7 +51,7 @@ class FlexibilityQuery:
 
     @cached_property
     def _bins(self) -> Bins:
-        return make_bins(2.0, max(2.0 * float(self._bounds.max()), 4.0))
+        return make_bins(4.0, max(2.0 * float(self._bounds.max()), 8.0))
 
     @cached_property
     def headroom_layout(self) -> Layout:
