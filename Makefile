@@ -90,6 +90,10 @@ service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 
 flexibility: $(READY)  ## request the stated firm amount 500 times, with typical hardware and devices that fail
 	$(BIN)/python -m tests.support.flexibility_campaign
 
+openadr: $(READY)  ## time the response of real processes to an OpenADR event, in twelve minutes (mosquitto)
+	rm -rf out/openadr
+	$(BIN)/python -m tests.support.openadr_run out/openadr
+
 home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the connector on it (root, uv, Python 3.14)
 	$(BIN)/python -m tests.support.real_home_assistant out/home-assistant $(if $(HA_PYTHON),--python $(HA_PYTHON))
 

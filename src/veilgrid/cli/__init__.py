@@ -39,12 +39,12 @@ _COMMANDS = {
     "verify": "veilgrid.cli.verify:verify",
     "init": "veilgrid.cli.deploy.init:init",
     "join": "veilgrid.cli.deploy.join:join",
+    "flexibility": "veilgrid.cli.deploy.flexibility:flexibility",
     "member": "veilgrid.cli.deploy.member:member",
     "charter": "veilgrid.cli.deploy.charter:charter",
     "key": "veilgrid.cli.deploy.key:key",
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
-    "flexibility": "veilgrid.cli.deploy.flexibility:flexibility",
     "connect": "veilgrid.cli.deploy.connect:connect",
     "help": "veilgrid.cli.manual:help_",
 }
