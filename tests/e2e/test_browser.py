@@ -1,11 +1,10 @@
 """The dashboard and a statement in Chromium, at the widths of a desktop and a phone."""
 
-import base64
-import shutil
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +12,12 @@ import httpx
 import pandas as pd
 import pytest
 import uvicorn
-from selenium.common.exceptions import TimeoutException
-from selenium.webdriver import Chrome, ChromeOptions, ChromeService
+from selenium.webdriver import Chrome
 from selenium.webdriver.common.by import By
-from selenium.webdriver.support.ui import WebDriverWait
 
+from tests.support.browser import BROWSER, DRIVER, SCREENS, Householder, User, chromium
+from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
+from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.running_community import NOW_S, RunningCommunity
 from tests.support.web_client import TOKEN
 from veilgrid.cli.serve import job_command
@@ -31,11 +31,6 @@ from veilgrid.secret import Secret
 from veilgrid.web.app import PlanningSettings, create_app
 from veilgrid.web.middleware import ServerLimits, Token
 from veilgrid.web.processes import ProcessMonitor
-
-BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
-SCREENS = ((1280, 800), (390, 844))
-"""The width and height of a desktop and of a phone. Every page is checked on both."""
-TIMEOUT_S = 120
 
 pytestmark = pytest.mark.skipif(
     BROWSER is None or DRIVER is None, reason="needs Chromium and its driver (make browser)"
@@ -71,69 +66,8 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture(scope="module")
 def browser(server: Server) -> Iterator[Chrome]:
-    options = ChromeOptions()
-    options.binary_location = str(BROWSER)
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    for switch in (
-        "--headless=new",
-        "--no-sandbox",  # The sandbox does not work as root, and all pages are our own.
-        "--disable-gpu",
-        "--disable-background-networking",
-        "--disable-component-update",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    ):
-        options.add_argument(switch)
-    chrome = Chrome(options, ChromeService(str(DRIVER)))
-    yield chrome
-    chrome.quit()
-
-
-class User:
-    """A person who follows links by their text, and checks the layout of each page."""
-
-    def __init__(self, browser: Chrome, folder: Path) -> None:
-        self.browser, self.folder = browser, folder
-
-    def resize(self, width: int, height: int) -> None:
-        screen = {"width": width, "height": height, "deviceScaleFactor": 1}
-        metrics = {**screen, "mobile": width < height}
-        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
-
-    def check_page(self) -> None:
-        """Assert that the page fits every screen and has logged no error."""
-        for width, height in SCREENS:
-            self.resize(width, height)
-            try:  # Charts are redrawn a moment after a resize.
-                self.wait(lambda expected=width: self._widths() == [0, expected])
-            except TimeoutException:
-                self._save_screenshot()
-            assert self._widths() == [0, width], self.browser.current_url
-        assert self.browser.get_log("browser") == [], self.browser.current_url
-
-    def _widths(self) -> list[int]:
-        """Return by how much the page is wider than the screen, and the screen's width."""
-        page = "const page = document.documentElement;"
-        script = f"{page} return [page.scrollWidth - page.clientWidth, window.innerWidth]"
-        return self.browser.execute_script(script)
-
-    def _save_screenshot(self) -> None:
-        options = {"captureBeyondViewport": True}
-        screenshot = self.browser.execute_cdp_cmd("Page.captureScreenshot", options)
-        (self.folder / "page.png").write_bytes(base64.b64decode(screenshot["data"]))
-
-    def follow(self, text: str) -> None:
-        """Click the link or button with this text, and wait for the next page."""
-        condition = f"[normalize-space()='{text}']"
-        element = self.browser.find_element(By.XPATH, f"//a{condition} | //button{condition}")
-        page = self.browser.find_element(By.TAG_NAME, "html")
-        element.click()
-        self.wait(lambda: self.browser.find_element(By.TAG_NAME, "html") != page)
-
-    def wait(self, condition: Callable[[], object]) -> None:
-        WebDriverWait(self.browser, TIMEOUT_S, 0.1).until(lambda _: condition())
-
-    def field(self, name: str) -> Any:
-        return self.browser.find_element(By.ID, name)
+    with chromium() as chrome:
+        yield chrome
 
 
 @pytest.fixture
@@ -231,9 +165,10 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     community.store_billing_status(state="failed", detail="shares.csv gives no member a share.")
     server.show(community.anna, watch=ProcessMonitor(community.anna), clock=lambda: NOW_S)
     user.browser.get(server.url)
-    assert "Now and today" in user.field("devices").text
+    for title in ("Now and today", "Your statements"):
+        user.browser.find_element(By.XPATH, f"//summary[.='{title}']").click()
     assert "Discharging 0.8 kW" in user.field("devices").text
-    user.browser.find_element(By.TAG_NAME, "summary").click()
+    user.browser.find_element(By.XPATH, "//summary[.='Show as a table']").click()
     user.check_page()
     earlier, later = (a.rect for a in user.browser.find_elements(By.CSS_SELECTOR, ".day-links a"))
     assert later["x"] - earlier["x"] - earlier["width"] >= 16, "the links are apart on a phone"
@@ -254,3 +189,32 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     user.follow("home-2")
     user.check_page()
     assert "Partly estimated" in user.browser.page_source
+
+
+def test_from_an_invitation_to_the_first_command_with_one_command(
+    user: User, tmp_path: Path
+) -> None:
+    mock, member = HomeAssistantMock(Clock(time.time())), Householder(user, tmp_path)
+    battery = {"stat_energy_from": "sensor.discharged", "stat_energy_to": "sensor.charged"}
+    battery |= {"power_config": {"stat_rate_inverted": "sensor.charging"}}
+    mock.sources = [
+        {"type": "grid", "stat_energy_from": "sensor.in", "stat_rate": "sensor.grid"},
+        {"type": "battery", "stat_soc": "sensor.level", "capacity": 10, **battery},
+    ]
+    with closing(mock), member.running() as process:
+        member.join()
+        assert "rejects the token" in member.connect(mock.url, TOKEN)
+        assert "Confirm your devices" in member.connect(mock.url, ACCESS_TOKEN)
+        member.add_battery()
+        member.set_reserve(100)
+        user.wait(lambda: member.sees("(not sent)") and member.sees("80 %"))
+        assert mock.writes == []
+        member.allow_control(("number.setpoint", "select.mode:Manual"), ("select.mode:Auto",))
+        user.wait(lambda: mock.state("select.mode") == "Manual")
+        assert float(mock.state("number.setpoint")) < 0.0
+        user.follow("Pause control")
+        user.wait(lambda: mock.state("select.mode") == "Auto")
+        process.terminate()
+        assert process.wait(60) == 0
+    log = member.log.read_text()
+    assert not [word for word in (ACCESS_TOKEN, member.token, "vg1_", "Traceback") if word in log]

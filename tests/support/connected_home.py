@@ -41,7 +41,7 @@ def settings_of(member: Path) -> Settings:
     return read_settings(member / "nodes" / "anna-site.toml")
 
 
-def bid(settings: Settings, day: date) -> Settings:
+def bid(settings: Settings, day: date, evening_price: float = 300.0) -> Settings:
     """Return the settings of a day's planning run, with the snapshot of its forecast."""
     typical = open_member_data(settings.owner_folder, settings.me.buses)
     horizon = horizon_on(typical.horizon, str(day), ZONE)
@@ -50,7 +50,7 @@ def bid(settings: Settings, day: date) -> Settings:
         name=typical.name,
         membership_text=settings.deployment_path.read_text(),
         horizon=horizon,
-        buy=(300.0,) * horizon.interval_count,
+        buy=tuple(evening_price if t.hour >= 18 else 300.0 for t in horizon.local_times()),
         sell=(80.0,) * horizon.interval_count,
         limit_mw=(np.inf,) * horizon.interval_count,
         estimated={},
@@ -59,9 +59,9 @@ def bid(settings: Settings, day: date) -> Settings:
     return snapshot_at_gate_closure(settings, PlanningRun(0.0, str(day)), inputs)
 
 
-def plan(settings: Settings, day: date) -> None:
+def plan(settings: Settings, day: date, evening_price: float = 300.0) -> None:
     """Store a plan in which the devices are not controlled."""
-    closed = bid(settings, day)
+    closed = bid(settings, day, evening_price)
     scenario = open_scenario(closed.data_folder)
     models = [model for model in scenario.day().sites if model.name in settings.me.buses]
     base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}

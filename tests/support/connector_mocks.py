@@ -330,6 +330,9 @@ class EvccMock(_Mock):
                 self.loadpoint |= {"planTime": time, "effectivePlanTime": effective}
                 self.loadpoint["planEnergy"] = float(kwh)
                 answer = {"energy": float(kwh), "time": time}
+            case "DELETE", ["loadpoints", "1", "plan", "energy"]:
+                self.loadpoint |= {"planTime": None, "effectivePlanTime": None, "planEnergy": 0}
+                answer = {}
             case _:
                 return 404, {}
         return 200, {"result": answer} if self.is_old else answer

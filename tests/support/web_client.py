@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import sys
 from collections.abc import Callable, Coroutine, MutableMapping
 from contextlib import aclosing
@@ -91,6 +92,38 @@ def get(app: Starlette, *paths: str, **more: Any) -> list[httpx.Response]:
         return [await client.get(path, **more) for path in paths]
 
     return with_client(app, session)
+
+
+class Browser:
+    """A client at some address that keeps its cookies and follows redirections."""
+
+    def __init__(self, app: Starlette, address: str = "127.0.0.1", host: str = "127.0.0.1") -> None:
+        self._transport = httpx.ASGITransport(app=app, client=(address, 1))
+        self._base_url, self.cookies = f"http://{host}", httpx.Cookies()
+
+    def request(self, method: str, path: str, **more: Any) -> httpx.Response:
+        async def send() -> httpx.Response:
+            options = {"base_url": self._base_url, "cookies": self.cookies}
+            async with httpx.AsyncClient(transport=self._transport, **options) as client:
+                response = await client.request(method, path, follow_redirects=True, **more)
+                self.cookies = client.cookies
+                return response
+
+        return asyncio.run(send())
+
+    def get(self, path: str, **more: Any) -> httpx.Response:
+        return self.request("GET", path, **more)
+
+    def post(self, path: str, **more: Any) -> httpx.Response:
+        return self.request("POST", path, **more)
+
+    def log_in(self) -> None:
+        assert self.post("/login", data={"token": TOKEN}).status_code == 200
+
+    def submit(self, path: str, files: Any = None, **fields: Any) -> httpx.Response:
+        """Post a form with the key that its page holds."""
+        key = re.findall('name="token" value="([0-9a-f]+)"', self.get(path).text)[0]
+        return self.post(path, data={"token": key, **fields}, files=files)
 
 
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:

@@ -21,16 +21,14 @@ import hmac
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from functools import cache
 from importlib import resources
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs, quote
+from urllib.parse import quote
 
 import msgspec
-from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
 from plotly.offline import get_plotlyjs
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -40,76 +38,49 @@ from starlette.responses import RedirectResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.report import text as run_text
 from veilgrid.report.file_names import file_names
-from veilgrid.report.page import read_asset, script_safe_json
-from veilgrid.report.plots.style import format_fixed
+from veilgrid.report.page import read_asset
 from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.web.bill_files import MEDIA_TYPES, bill_file
 from veilgrid.web.catalogue import Catalogue, NotFound
 from veilgrid.web.committee import committee_view
 from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow_event_file
-from veilgrid.web.host import HostFiles
-from veilgrid.web.jobs import Command, Job, JobQueue, QueueFull, parse_job_request
+from veilgrid.web.forms.administration import administer, administration_page, upload_meter_files
+from veilgrid.web.forms.joining import join_step, joining_page
+from veilgrid.web.forms.login import change, log_in, login_page, media_type, read_form, text_of
+from veilgrid.web.forms.wishes import change_wishes, member_page
+from veilgrid.web.jobs import Job, JobQueue, QueueFull, parse_job_request
 from veilgrid.web.member import member_view
 from veilgrid.web.middleware import (
     HEADERS,
+    METER_FILES_ROUTE,
     REPORT_POLICY,
+    SESSION_COOKIE,
     UPLOAD_ROUTE,
     SecurityMiddleware,
     ServerLimits,
     Token,
     bearer_token,
 )
-from veilgrid.web.model import ChartView, Health, Process, Scenarios, Version
+from veilgrid.web.model import Health, Scenarios, Version
 from veilgrid.web.operator import operator_view
 from veilgrid.web.processes import POLL_INTERVAL_S, ProcessMonitor
+from veilgrid.web.rendering import (
+    AppState,
+    Home,
+    committee_folder,
+    form_key,
+    host_state,
+    local_roles,
+    render_page,
+    state_of,
+)
+from veilgrid.web.rendering import PlanningSettings as PlanningSettings
 from veilgrid.web.upload import FILE_COUNT_MAX, save_upload, uploaded_files
-from veilgrid.web.wording import FILTERS
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
-SESSION_COOKIE = "veilgrid"
-"""The session cookie of an authenticated browser. Forms also need an anti-forgery key."""
-FORM_MEDIA_TYPE = "application/x-www-form-urlencoded"
 PREFILLED_FIELDS = ("scenario", "scheme", "name", "folder")
 """The fields of the planning form that query parameters may fill in."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PlanningSettings:
-    """The settings that enable planning: the token, the schemes and the job command."""
-
-    token: Token
-    schemes: Sequence[str]
-    command: Command
-
-
-@dataclass(slots=True)
-class AppState:
-    """The state that all routes share.
-
-    Attributes
-    ----------
-    catalogue
-        The index of the results in the served folder.
-    bounds
-        The server's resource limits.
-    planning, jobs
-        The settings and the queue of planning jobs; None on a read-only server.
-    stream_count
-        The number of event streams that are open.
-    """
-
-    catalogue: Catalogue
-    feed: EventFeed
-    bounds: ServerLimits
-    planning: PlanningSettings | None
-    jobs: JobQueue | None
-    heartbeat_s: float = HEARTBEAT_S
-    monitor: ProcessMonitor | None = None
-    clock: Callable[[], float] = time.time
-    stream_count: int = 0
-    tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
 
 def create_app(
@@ -159,12 +130,47 @@ def create_app(
     )
     state = AppState(catalogue, event_feed, limits, planning, jobs, heartbeat_s, watch, clock)
 
+    security = Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, read_token=read_token)
+    return _application(state, _routes(), security, events)
+
+
+def create_home_app(
+    home: Home,
+    hosts: Collection[str] = LOOPBACK,
+    *,
+    is_exposed: bool = False,
+    clock: Callable[[], float] = time.time,
+) -> Starlette:
+    """Build a member's own pages. If other machines can reach them, reading needs a login too."""
+    limits = ServerLimits()
+    monitor = ProcessMonitor(home.folder) if home.joined.is_set() else None
+    state = AppState(
+        Catalogue(home.folder), EventFeed(), limits, None, None, HEARTBEAT_S, monitor, clock, home
+    )
+    security = Middleware(
+        SecurityMiddleware,
+        bounds=limits,
+        hosts=hosts,
+        read_token=home.token if is_exposed else None,
+        has_login_page=True,
+        trusted_proxy=home.trusted_proxy,
+    )
+    routes = [
+        Route("/", _member),
+        Route("/join", joining_page),
+        Route("/join", change(join_step), methods=["POST"]),
+        *_member_routes(),
+    ]
+    return _application(state, routes, security, None)
+
+
+def _application(
+    state: AppState, routes: list[Route], security: Middleware, events: Path | None
+) -> Starlette:
     app = Starlette(
-        routes=_routes(),
+        routes=routes,
         lifespan=_lifespan(state, events),
-        middleware=[
-            Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, read_token=read_token)
-        ],
+        middleware=[security],
         exception_handlers={
             HTTPException: _on_http_error,
             InputError: _on_input_error,
@@ -186,8 +192,8 @@ def _lifespan(
     async def running(_app: Starlette) -> AsyncIterator[None]:
         if events is not None:
             state.tasks.append(asyncio.create_task(follow_event_file(events, state.feed)))
-        if state.monitor is not None:
-            state.tasks.append(asyncio.create_task(_poll_processes(state.monitor)))
+        if state.monitor is not None or state.home is not None:
+            state.tasks.append(asyncio.create_task(_poll_processes(state)))
         yield
         state.feed.close()
         for task in state.tasks:
@@ -200,20 +206,38 @@ def _lifespan(
     return running
 
 
-async def _poll_processes(monitor: ProcessMonitor) -> None:
+async def _poll_processes(state: AppState) -> None:
     """Poll a deployment's processes until cancelled."""
     while True:
-        await asyncio.to_thread(monitor.poll)
+        if state.monitor is not None:
+            await asyncio.to_thread(state.monitor.poll)
         await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _member_routes() -> list[Route]:
+    return [
+        Route("/member", _member),
+        Route("/member", change(change_wishes), methods=["POST"]),
+        Route("/login", login_page),
+        Route("/login", log_in, methods=["POST"]),
+        Route("/bills/{name:path}", _bill_file),
+        Route("/static/{name}", _static),
+        Route("/api/health", _health),
+        Route("/api/version", _version),
+        Route("/api/member", _member),
+    ]
 
 
 def _routes() -> list[Route]:
     return [
+        *_member_routes(),
         Route("/", _home),
         Route("/plans", _overview),
-        Route("/member", _member),
         Route("/operator", _operator),
-        Route("/bills/{name:path}", _bill_file),
+        Route("/administration", administration_page),
+        Route("/administration", change(administer), methods=["POST"]),
+        Route(METER_FILES_ROUTE, upload_meter_files, methods=["POST"]),
+        Route(METER_FILES_ROUTE, administration_page),
         Route("/runs/{id:path}", _run),
         Route("/sites/{number:int}/{id:path}", _site),
         Route("/rounds/{id:path}", _round),
@@ -228,9 +252,6 @@ def _routes() -> list[Route]:
         Route("/processes", _processes),
         Route("/figures", _committee_results),
         Route("/report/{id:path}", _report),
-        Route("/static/{name}", _static),
-        Route("/api/health", _health),
-        Route("/api/version", _version),
         Route("/api/runs", _overview),
         Route("/api/runs", _start_job, methods=["POST"]),
         Route("/api/runs/{id:path}", _run),
@@ -246,18 +267,12 @@ def _routes() -> list[Route]:
         Route("/api/live", _live),
         Route("/api/processes", _processes),
         Route("/api/figures", _committee_results),
-        Route("/api/member", _member),
         Route("/api/operator", _operator),
         Route("/api/events", _events),
     ]
 
 
 # -- responses -------------------------------------------------------------------------
-
-
-def _state(request: Request) -> AppState:
-    state: AppState = request.app.state.web
-    return state
 
 
 def _is_api(request: Request) -> bool:
@@ -272,39 +287,7 @@ def _respond(request: Request, value: Any, template: str, status: int = 200) -> 
     """Return a structure as JSON, or as the page that renders it."""
     if _is_api(request):
         return _json(value, status)
-    return _render_page(request, template, value, status)
-
-
-def _render_page(
-    request: Request, template: str, value: Any, status: int = 200, **context: Any
-) -> Response:
-    charts: list[ChartView] = getattr(value, "pictures", [])
-    text = (
-        _environment()
-        .get_template(template)
-        .render(
-            view=value,
-            charts=charts,
-            figures=script_safe_json({chart.name: chart.figure for chart in charts})
-            if charts
-            else "",
-            can_start=_state(request).planning is not None,
-            has_processes=_state(request).monitor is not None,
-            has_committee=_committee_folder(request) is not None,
-            roles=_local_roles(request),
-            template=template,
-            path=request.url.path,
-            **{
-                "form_key": _form_key(request),
-                "form_values": {},
-                "problems": [],
-                "warnings": (),
-                "saved_name": "",
-                **context,
-            },
-        )
-    )
-    return Response(text, status, media_type="text/html; charset=utf-8")
+    return render_page(request, template, value, status)
 
 
 class ErrorPage(msgspec.Struct, frozen=True):
@@ -319,7 +302,7 @@ def _error_response(
 ) -> Response:
     if _is_api(request):
         return _json({"findings": list(findings)}, status)
-    return _render_page(request, "problem.html.j2", ErrorPage(title, list(findings)), status)
+    return render_page(request, "problem.html.j2", ErrorPage(title, list(findings)), status)
 
 
 async def _on_http_error(request: Request, error: Exception) -> Response:
@@ -341,7 +324,7 @@ async def _on_input_error(request: Request, error: Exception) -> Response:
 
 def _without_folder(request: Request, text: str) -> str:
     """Remove the served folder's absolute path from a message."""
-    return text.replace(f"{_state(request).catalogue.folder}/", "")
+    return text.replace(f"{state_of(request).catalogue.folder}/", "")
 
 
 async def _on_not_found(request: Request, _error: Exception) -> Response:
@@ -352,7 +335,7 @@ async def _on_not_found(request: Request, _error: Exception) -> Response:
 
 
 async def _on_queue_full(request: Request, _error: Exception) -> Response:
-    limit = _state(request).bounds.queue_count
+    limit = state_of(request).bounds.queue_count
     finding = Finding(
         "queue", f"{limit} jobs are already queued", "try again when one has finished"
     )
@@ -376,46 +359,41 @@ async def _on_unexpected_error(request: Request, error: Exception) -> Response:
 
 def _home(request: Request) -> Response:
     """Show the saved results if there are any, and otherwise the page of this host's role."""
-    overview, roles = _state(request).catalogue.overview(), _local_roles(request)
+    overview, roles = state_of(request).catalogue.overview(), local_roles(request)
     # by_processes is the result of a multi-process run by `veilgrid up`.
     if not (overview.runs or overview.rounds or overview.comparisons or overview.by_processes):
-        if _committee_folder(request) is not None:
+        if committee_folder(request) is not None:
             return _committee_results(request)
         if "operator" in roles:
             return _operator(request)
         if "site" in roles:
             return _member(request)
-    return _render_page(request, "runs.html.j2", overview)
+        if _has_log(request):
+            return administration_page(request)
+    return render_page(request, "runs.html.j2", overview)
 
 
-def _local_roles(request: Request) -> Collection[str]:
-    monitor = _state(request).monitor
-    return () if monitor is None else monitor.local_roles
-
-
-def _host_state(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
-    """Return this host's files and the status of all processes, if it runs one of the roles."""
-    state = _state(request)
-    if state.monitor is None or state.monitor.local_roles.isdisjoint(roles):
-        problem = f"no {' or '.join(roles)} process of a deployment is on this host"
-        raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
-    return state.monitor.host_files(state.clock()), state.monitor.processes().processes
+def _has_log(request: Request) -> bool:
+    monitor = state_of(request).monitor
+    return monitor is not None and monitor.can_approve
 
 
 def _member(request: Request) -> Response:
-    query = request.query_params
-    view = member_view(*_host_state(request, "site"), query.get("site", ""), query.get("day", ""))
-    return _respond(request, view, "member.html.j2")
+    state, query = state_of(request), request.query_params
+    if state.home is not None and state.monitor is None and not _is_api(request):
+        return RedirectResponse("join", 303)
+    view = member_view(*host_state(request, "site"), query.get("site", ""), query.get("day", ""))
+    return _json(view) if _is_api(request) else member_page(request, view)
 
 
 def _operator(request: Request) -> Response:
-    view = operator_view(*_host_state(request, "operator"), request.query_params.get("day", ""))
+    view = operator_view(*host_state(request, "operator"), request.query_params.get("day", ""))
     return _respond(request, view, "operator.html.j2")
 
 
 def _bill_file(request: Request) -> Response:
     name = request.path_params["name"]
-    content = bill_file(_host_state(request, "site", "operator")[0], f"/bills/{name}")
+    content = bill_file(host_state(request, "site", "operator")[0], f"/bills/{name}")
     extension, headers = name.rpartition(".")[2], {}
     if extension != "html":
         file = quote(name.rpartition("/")[2])
@@ -424,45 +402,45 @@ def _bill_file(request: Request) -> Response:
 
 
 def _overview(request: Request) -> Response:
-    return _respond(request, _state(request).catalogue.overview(), "runs.html.j2")
+    return _respond(request, state_of(request).catalogue.overview(), "runs.html.j2")
 
 
 def _run(request: Request) -> Response:
     name = request.path_params["id"]
     with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
     return _respond(
-        request, _state(request).catalogue.run(name, with_figures=with_figures), "run.html.j2"
+        request, state_of(request).catalogue.run(name, with_figures=with_figures), "run.html.j2"
     )
 
 
 def _round(request: Request) -> Response:
     return _respond(
-        request, _state(request).catalogue.round(request.path_params["id"]), "round_.html.j2"
+        request, state_of(request).catalogue.round(request.path_params["id"]), "round_.html.j2"
     )
 
 
 def _compare(request: Request) -> Response:
     names = request.query_params.getlist("run")
     with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
-    comparison = _state(request).catalogue.comparison(names, with_figures=with_figures)
+    comparison = state_of(request).catalogue.comparison(names, with_figures=with_figures)
     return _respond(request, comparison, "side.html.j2")
 
 
 def _table(request: Request) -> Response:
     table, name = request.path_params["table"], request.path_params["id"]
-    text = _state(request).catalogue.table(name, table)
+    text = state_of(request).catalogue.table(name, table)
     headers = {"content-disposition": f'attachment; filename="{table}.csv"'}
     return Response(text, headers=headers, media_type="text/csv; charset=utf-8")
 
 
 def _site(request: Request) -> Response:
     name, number = request.path_params["id"], request.path_params["number"]
-    return _respond(request, _state(request).catalogue.site(name, number), "site.html.j2")
+    return _respond(request, state_of(request).catalogue.site(name, number), "site.html.j2")
 
 
 def _schedule(request: Request) -> Response:
     name, number = request.path_params["id"], request.path_params["number"]
-    site, schedule = _state(request).catalogue.schedule(name, number)
+    site, schedule = state_of(request).catalogue.schedule(name, number)
     file = quote(file_names([site], "site")[0])
     headers = {"content-disposition": f"attachment; filename*=UTF-8''{file}.csv"}
     text = spreadsheet_csv(schedule)
@@ -470,17 +448,17 @@ def _schedule(request: Request) -> Response:
 
 
 def _report(request: Request) -> Response:
-    text = _state(request).catalogue.html(request.path_params["id"])
+    text = state_of(request).catalogue.html(request.path_params["id"])
     headers = {"content-security-policy": REPORT_POLICY}
     return Response(text, headers=headers, media_type="text/html; charset=utf-8")
 
 
 def _live(request: Request) -> Response:
-    return _respond(request, _state(request).feed.live(), "live.html.j2")
+    return _respond(request, state_of(request).feed.live(), "live.html.j2")
 
 
 def _processes(request: Request) -> Response:
-    monitor = _state(request).monitor
+    monitor = state_of(request).monitor
     if monitor is None:
         raise HTTPException(
             404, "no deployment is monitored; use `veilgrid serve --deployment DIR`"
@@ -488,20 +466,15 @@ def _processes(request: Request) -> Response:
     return _respond(request, monitor.processes(), "processes.html.j2")
 
 
-def _committee_folder(request: Request) -> Path | None:
-    monitor = _state(request).monitor
-    return None if monitor is None else monitor.committee_folder
-
-
 def _committee_results(request: Request) -> Response:
-    folder = _committee_folder(request)
+    folder = committee_folder(request)
     if folder is None:
         raise HTTPException(404, "no committee is monitored; use `veilgrid serve --deployment DIR`")
     return _respond(request, committee_view(folder), "committee.html.j2")
 
 
 def _health(request: Request) -> Response:
-    state = _state(request)
+    state = state_of(request)
     waiting = 0
     if state.jobs is not None:
         waiting = sum(job.status == "queued" for job in state.jobs.all().jobs)
@@ -514,7 +487,7 @@ def _version(_request: Request) -> Response:
 
 async def _events(request: Request) -> Response:
     """Stream events; ``limit`` ends the stream after that many."""
-    state = _state(request)
+    state = state_of(request)
     if state.stream_count >= state.bounds.stream_count:
         raise HTTPException(503, "too many live streams are open", {"retry-after": "10"})
     last_id = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
@@ -555,7 +528,7 @@ def _static(request: Request) -> Response:
 
 
 def _scenarios(request: Request) -> Scenarios:
-    state = _state(request)
+    state = state_of(request)
     schemes = list(state.planning.schemes) if state.planning else []
     entries = [entry for entry, _ in state.catalogue.scenarios().values()]
     return Scenarios(entries, schemes, state.planning is not None)
@@ -567,11 +540,11 @@ def _plan_page(request: Request) -> Response:
     values = {
         key: request.query_params[key] for key in PREFILLED_FIELDS if key in request.query_params
     }
-    return _render_page(request, "plan.html.j2", _scenarios(request), form_values=values)
+    return render_page(request, "plan.html.j2", _scenarios(request), form_values=values)
 
 
 def _jobs_of(request: Request) -> tuple[PlanningSettings, JobQueue]:
-    state = _state(request)
+    state = state_of(request)
     if state.planning is None or state.jobs is None:
         raise HTTPException(403, "this server is read-only")
     return state.planning, state.jobs
@@ -586,14 +559,6 @@ def _check_token(planning: PlanningSettings, credential: str | None) -> None:
         raise HTTPException(401, f"{problem}; the server printed it when it was started", challenge)
 
 
-def _form_key(request: Request) -> str:
-    """Return the form key of an authenticated browser, or an empty string for others."""
-    planning = _state(request).planning
-    if planning is None or not planning.token.is_session(request.cookies.get(SESSION_COOKIE)):
-        return ""
-    return _new_form_key(planning)
-
-
 def _new_form_key(planning: PlanningSettings) -> str:
     """Return the form key for a browser that has just presented the token."""
     return planning.token.derive_key("form")
@@ -601,7 +566,7 @@ def _new_form_key(planning: PlanningSettings) -> str:
 
 def _check_form(request: Request, planning: PlanningSettings, credential: str) -> None:
     """Accept the token, or the form key together with this browser's session cookie."""
-    key = _form_key(request)
+    key = form_key(request)
     if not (key and hmac.compare_digest(key.encode(), credential.encode("utf-8", "replace"))):
         _check_token(planning, credential)
 
@@ -614,7 +579,7 @@ def _set_session_cookie(planning: PlanningSettings, response: Response) -> Respo
 
 
 async def _submit(request: Request, body: object) -> Job:
-    state = _state(request)
+    state = state_of(request)
     planning, jobs = _jobs_of(request)
     scenarios = await asyncio.to_thread(state.catalogue.scenarios)
     paths = {name: path for name, (_, path) in scenarios.items()}
@@ -626,7 +591,7 @@ async def _submit(request: Request, body: object) -> Job:
 async def _start_job(request: Request) -> Response:
     planning, _ = _jobs_of(request)
     _check_token(planning, bearer_token(request))
-    if _media_type(request) != "application/json":
+    if media_type(request) != "application/json":
         raise HTTPException(415, "the body must be application/json")
     body = await request.body()
     try:
@@ -637,21 +602,9 @@ async def _start_job(request: Request) -> Response:
     return _json(job, 202, {"location": f"/api/jobs/{job.id}"})
 
 
-async def _read_form(request: Request) -> dict[str, str]:
-    """Read the fields of a posted form, which include the token."""
-    if _media_type(request) != FORM_MEDIA_TYPE:
-        raise HTTPException(415, f"the body must be {FORM_MEDIA_TYPE}")
-    body = (await request.body()).decode("utf-8", "replace")
-    try:
-        fields = parse_qs(body, keep_blank_values=True, max_num_fields=20)
-    except ValueError:
-        raise HTTPException(400, "the form has too many fields") from None
-    return {name: values[0] for name, values in fields.items()}
-
-
 async def _plan_form(request: Request) -> Response:
     planning, _ = _jobs_of(request)
-    values = await _read_form(request)
+    values = {name: str(value) for name, value in (await read_form(request)).items()}
     try:
         _check_form(request, planning, values.pop("token", ""))
         job = await _submit(request, {name: value for name, value in values.items() if value})
@@ -667,14 +620,14 @@ async def _plan_form(request: Request) -> Response:
 async def _upload(request: Request) -> Response:
     """Save an uploaded scenario and show its warnings next to the planning form."""
     planning, _ = _jobs_of(request)
-    if _media_type(request) != "multipart/form-data":
+    if media_type(request) != "multipart/form-data":
         raise HTTPException(415, "the body must be multipart/form-data")
     async with request.form(max_files=FILE_COUNT_MAX, max_fields=10) as form:
         credential, name = str(form.get("token", "")), str(form.get("folder", "")).strip()
         try:
             _check_form(request, planning, credential)
             files = await uploaded_files(form)
-            folder = _state(request).catalogue.folder
+            folder = state_of(request).catalogue.folder
             saved_name, scenario = await asyncio.to_thread(save_upload, folder, name, files)
         except HTTPException as error:
             return await _redisplay_form(
@@ -690,7 +643,7 @@ async def _upload(request: Request) -> Response:
         "form_key": _new_form_key(planning),
     }
     return _set_session_cookie(
-        planning, _render_page(request, "plan.html.j2", scenarios, 201, **context)
+        planning, render_page(request, "plan.html.j2", scenarios, 201, **context)
     )
 
 
@@ -705,16 +658,16 @@ async def _redisplay_form(
     scenarios = await asyncio.to_thread(_scenarios, request)
     context: dict[str, Any] = {"form_values": values, "problems": list(problems)}
     if authenticated is None:
-        return _render_page(request, "plan.html.j2", scenarios, status, **context)
+        return render_page(request, "plan.html.j2", scenarios, status, **context)
     context["form_key"] = _new_form_key(authenticated)
     return _set_session_cookie(
-        authenticated, _render_page(request, "plan.html.j2", scenarios, status, **context)
+        authenticated, render_page(request, "plan.html.j2", scenarios, status, **context)
     )
 
 
 async def _cancel_form(request: Request) -> Response:
     planning, jobs = _jobs_of(request)
-    _check_form(request, planning, (await _read_form(request)).get("token", ""))
+    _check_form(request, planning, text_of(await read_form(request), "token"))
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
         raise NotFound
@@ -728,10 +681,6 @@ async def _cancel(request: Request) -> Response:
     if job is None:
         raise NotFound
     return _json(job)
-
-
-def _media_type(request: Request) -> str:
-    return request.headers.get("content-type", "").partition(";")[0].strip().lower()
 
 
 async def _jobs(request: Request) -> Response:
@@ -760,28 +709,10 @@ def _static_files() -> dict[str, tuple[str, str]]:
     }
     for name, kind in (
         ("web.css", "text/css; charset=utf-8"),
+        ("link.js", script),
         ("live.js", script),
+        ("member.js", script),
         ("typed.js", script),
     ):
         files[name] = (static.joinpath(name).read_text(encoding="utf-8"), kind)
     return files
-
-
-@cache
-def _environment() -> Environment:
-    environment = Environment(
-        loader=ChoiceLoader([PackageLoader("veilgrid.web"), PackageLoader("veilgrid.report")]),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-    environment.filters.update(FILTERS)
-    environment.filters["fixed"] = format_fixed
-    environment.filters["url_path"] = lambda text: quote(str(text), safe="/")
-    environment.globals["size"] = run_text.format_bytes
-    environment.globals["statuses"] = run_text.STATUS_DESCRIPTIONS
-    environment.globals["scheme_descriptions"] = run_text.SCHEME_DESCRIPTIONS
-    environment.globals["seen_by"] = run_text.DATA_VISIBILITY
-    environment.globals["recommended_schemes"] = run_text.RECOMMENDED_SCHEMES
-    return environment

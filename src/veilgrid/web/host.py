@@ -18,13 +18,18 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
 from veilgrid.deploy.gate_closure import current_run, next_run
+from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
 
 BILLS_FOLDER: Final = "bills"
 _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
 T = TypeVar("T")
+_cache: dict[tuple[Path, str], tuple[object, Any]] = {}
+_CACHE_SIZE_MAX: Final = 256
 
 
 class StoredDevice(msgspec.Struct, frozen=True):
@@ -146,6 +151,31 @@ class HostFiles:
         if problem not in self.problems:
             self.problems.append(problem)
         return None
+
+    def read_folder(self, folder: Path, purpose: str, read: Callable[[Path], T]) -> T | None:
+        """Like :meth:`try_read`, but read again only after a file in the folder has changed."""
+
+        def read_if_changed(_: Path) -> T:
+            try:
+                files = [(path, path.stat()) for path in sorted(folder.rglob("*"))]
+            except FileNotFoundError:  # A process is writing there.
+                return read(folder)
+            stamp = [(path, stat.st_mtime_ns, stat.st_size) for path, stat in files]
+            if (entry := _cache.get((folder, purpose))) is None or entry[0] != stamp:
+                if len(_cache) >= _CACHE_SIZE_MAX:
+                    _cache.clear()
+                entry = _cache[folder, purpose] = stamp, read(folder)
+            value: T = entry[1]
+            return value
+
+        return self.try_read(folder, read_if_changed)
+
+    def log_state(self, process: Settings) -> LogState | None:
+        """Return a process's copy of the community's log, or None if it has none."""
+        if not process.state.exists(LOG_BASE):
+            return None
+        folder = process.state.path(LOG_BASE).parent
+        return self.read_folder(folder, "log", lambda _: read_state(process))
 
     def decode(self, path: Path, kind: type[T]) -> T | None:
         """Read a JSON file of a known type."""

@@ -38,12 +38,15 @@ from veilgrid.web.host import (
     adjacent_days,
     position_in,
 )
+from veilgrid.web.member_home import HomeView, advise, connector_state, home_view
 from veilgrid.web.model import Process
 from veilgrid.web.staying_alone import cost_alone_cents
 from veilgrid.web.visibility import Visibility, visibility
 
 IDLE_KW: Final = 0.05
 """A smaller power is described as idle."""
+READING_AGE_MAX_S: Final = 1020.0
+"""The slowest sensors report every quarter of an hour."""
 _costs_alone: dict[tuple[Path, str, str, int], int | None] = {}
 """The replayed cost of each closed period, since a month takes about a second."""
 
@@ -177,6 +180,8 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
         The time of the live set-points, or empty if the devices follow the plan.
     measured
         The site's latest live reading, or None if it has none.
+    home
+        The site's present state and the member's wishes.
     notices
         What the controller wants the owner to know, such as a device that does not follow.
     is_responding
@@ -212,6 +217,7 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     next_run: str
     live_at: str
     measured: Measured | None
+    home: HomeView
     notices: list[str]
     is_responding: bool | None
     service_problems: list[str]
@@ -237,11 +243,12 @@ def member_view(
     NotFound
         This host does not run the site, or has no result for the day.
     """
-    process_by_site, scenario = _local_sites(host)
+    process_by_site = _local_sites(host)
     site = site or next(iter(process_by_site), "")
     if site not in process_by_site:
         raise NotFound(site)
     process = process_by_site[site]
+    scenario = read_own_scenario(host, process)
     plan_paths, results = plan_files(process), host.result_files(process)
     zone = host.now.tzinfo if scenario is None else scenario.horizon.zone
     now, days = host.now.astimezone(zone), sorted(plan_paths.keys() | results.keys())
@@ -268,7 +275,16 @@ def member_view(
     live = live if live and live.is_current(host.now_s) else None
     site_day, live_s = _with_live_setpoints(live, site_day)
     notices = list(report.notices) if live else []
+    connector, connected = connector_state(host, process, site)
+    notices += connector.problems if connector else []
     problems = status.service_problems if status and status.answers else []
+    is_fresh = live is not None and host.now_s - report.time_s <= READING_AGE_MAX_S
+    current = report if is_fresh else connected or SiteReport()
+    report = report if current.grid_kw is None else current
+    advice = advise(plan.scenario, plan.site.price, current.position, host.now_s) if plan else None
+    home = home_view(
+        host, process, site, own=scenario, report=current, advice=advice, connector=connector
+    )
     return MemberView(
         community=process.deployment.name,
         site=site,
@@ -292,6 +308,7 @@ def member_view(
         measured=None
         if report.grid_kw is None
         else Measured(report.grid_kw, _iso_time(report.time_s, zone)),
+        home=home,
         notices=notices,
         # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
@@ -311,7 +328,7 @@ def read_own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
     """Return a site process's own scenario, a typical day; None if its files are invalid."""
     folder = process.owner_folder if process.file.data else Path(process.scenario)
     buses = process.me.buses if process.file.data else None
-    return host.try_read(folder, lambda path: open_member_data(path, buses))
+    return host.read_folder(folder, f"own {buses}", lambda path: open_member_data(path, buses))
 
 
 def unmetered_buses(scenario: Scenario) -> set[str]:
@@ -324,22 +341,20 @@ def unmetered_buses(scenario: Scenario) -> set[str]:
     }
 
 
-def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]:
-    """Return the process of each metered site on this host, and one of their scenarios."""
+def _local_sites(host: HostFiles) -> dict[str, Settings]:
+    """Return the process of each metered site on this host."""
     process_by_site: dict[str, Settings] = {}
-    scenario = None
     for process in host.with_role("site"):
         typical_day = read_own_scenario(host, process)
         unmetered = set() if typical_day is None else unmetered_buses(typical_day)
         process_by_site |= {bus: process for bus in process.me.buses if bus not in unmetered}
-        scenario = scenario or typical_day
-    return process_by_site, scenario
+    return process_by_site
 
 
 def _current_day(host: HostFiles, plan_paths: Mapping[str, tuple[Path, Path]], date: str) -> str:
     """Return today's date, or the previous plan's date while it is still running after midnight."""
     earlier = adjacent_days(list(plan_paths), date)[0]
-    scenario = host.try_read(plan_paths[earlier][1], open_scenario) if earlier else None
+    scenario = host.read_folder(plan_paths[earlier][1], "plan", open_scenario) if earlier else None
     is_running = scenario is not None and position_in(scenario.horizon, host.now_s) is not None
     return earlier if is_running else date
 
@@ -351,7 +366,7 @@ def _stored_site(host: HostFiles, path: Path, site: str) -> StoredSite | None:
 def _read_plan(host: HostFiles, paths: tuple[Path, Path], site: str) -> _Plan | None:
     """Read the plan that the devices follow, with the data from which it was made."""
     entry = _stored_site(host, paths[0], site)
-    scenario = entry and host.try_read(paths[1], open_scenario)
+    scenario = entry and host.read_folder(paths[1], "plan", open_scenario)
     return _Plan(scenario, entry) if entry and scenario else None
 
 

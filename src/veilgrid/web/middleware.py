@@ -1,7 +1,7 @@
 """Middleware for size and rate limits, host name checks, security headers and the access token.
 
-A request that starts a job must carry the token. A browser that has already authenticated may
-instead send a key that only this server's forms contain. A cookie alone starts nothing, which
+A request that changes something must carry the token. A browser that has already authenticated may
+instead send a key that only this server's forms contain. A cookie alone changes nothing, which
 prevents cross-site request forgery.
 """
 
@@ -18,7 +18,7 @@ from dataclasses import dataclass
 import msgspec
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from veilgrid.errors import invariant
@@ -26,6 +26,9 @@ from veilgrid.secret import Secret
 
 TOKEN_LENGTH_MIN = 16
 ADDRESSES_MAX = 1024
+SESSION_COOKIE = "veilgrid"
+"""The cookie of a browser that has presented the token in a planning form."""
+LOGIN_AGE_S = 365 * 86_400
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data: "
@@ -40,8 +43,8 @@ REPORT_POLICY = (
 )
 """The policy for saved reports, which run in a sandbox without access to the dashboard."""
 
-UPLOAD_ROUTE = "/scenarios"
-"""The only route that accepts files."""
+UPLOAD_ROUTE, METER_FILES_ROUTE = "/scenarios", "/meter-files"
+"""The only routes that accept files."""
 
 HEADERS = {
     "content-security-policy": CONTENT_SECURITY_POLICY,
@@ -66,7 +69,7 @@ class ServerLimits:
     body_bytes, path_bytes
         The maximum sizes of a body and a path in bytes. Larger ones get status 413 and 414.
     upload_bytes
-        The maximum size of the files posted to ``UPLOAD_ROUTE``.
+        The maximum size of the files in one request.
     stream_count
         The maximum number of concurrent event streams.
     queue_count
@@ -103,6 +106,11 @@ class Token:
         key = self._digest.reveal_to(self)
         return hmac.new(key, f"veilgrid {purpose}".encode(), hashlib.sha256).hexdigest()
 
+    @property
+    def cookie_name(self) -> str:
+        """The name of the login's cookie. All servers on one host receive the same cookies."""
+        return f"{SESSION_COOKIE}-{self.derive_key('cookie name')[:8]}"
+
     def is_session(self, credential: str | None) -> bool:
         """Return whether a cookie belongs to an authenticated browser."""
         cookie = (credential or "").encode("utf-8", "surrogateescape")
@@ -136,6 +144,20 @@ def _read_credential(header: str) -> str | None:
         return None
 
 
+def is_logged_in(request: Request, token: Token, trusted_proxy: str = "") -> bool:
+    """Return whether a request has the token or its cookie, or comes from the trusted proxy."""
+    cookies = (request.cookies.get(name) for name in (token.cookie_name, SESSION_COOKIE))
+    return (
+        _is_from(request.scope, trusted_proxy)
+        or any(map(token.is_session, cookies))
+        or token.matches(_read_credential(request.headers.get("authorization", "")))
+    )
+
+
+def _is_from(scope: Scope, address: str) -> bool:
+    return bool(address) and (scope.get("client") or ("",))[0] == address
+
+
 class SecurityMiddleware:
     """Reject excessive, oversized and misaddressed requests, and add security headers.
 
@@ -147,6 +169,10 @@ class SecurityMiddleware:
         The accepted values of the Host header. The check prevents DNS rebinding.
     read_token
         The token that is required for reading, or None if only this host can connect.
+    has_login_page
+        Whether a browser without the token is sent to ``/login``, instead of asked for a password.
+    trusted_proxy
+        The address of a proxy that authenticates users, and shows the pages in a frame of its own.
     """
 
     def __init__(
@@ -156,7 +182,11 @@ class SecurityMiddleware:
         hosts: Collection[str],
         read_token: Token | None = None,
         clock: Callable[[], float] = time.monotonic,
+        *,
+        has_login_page: bool = False,
+        trusted_proxy: str = "",
     ) -> None:
+        self._has_login_page, self._trusted_proxy = has_login_page, trusted_proxy
         self._app, self._bounds, self._clock = app, bounds, clock
         self._hosts, self._read_token = frozenset(hosts), read_token
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
@@ -169,7 +199,7 @@ class SecurityMiddleware:
         if scope["type"] != "http":
             await send({"type": "websocket.close", "code": 1008})
             return
-        send_with_headers = _with_headers(send)
+        send_with_headers = _with_headers(send, is_framed=_is_from(scope, self._trusted_proxy))
         rejection = self._rejection(scope)
         if rejection is not None:
             await rejection(scope, receive, send_with_headers)
@@ -177,7 +207,7 @@ class SecurityMiddleware:
         await self._app(scope, _limit_body(receive, self._body_limit(scope)), send_with_headers)
 
     def _body_limit(self, scope: Scope) -> int:
-        is_upload = scope["path"] == UPLOAD_ROUTE
+        is_upload = scope["path"] in (UPLOAD_ROUTE, METER_FILES_ROUTE)
         return self._bounds.upload_bytes if is_upload else self._bounds.body_bytes
 
     def _rejection(self, scope: Scope) -> Response | None:
@@ -186,7 +216,8 @@ class SecurityMiddleware:
             return error_response(429, "too many requests", {"retry-after": "1"})
         if len(scope.get("raw_path") or b"") + len(scope["query_string"]) > self._bounds.path_bytes:
             return error_response(414, "the address is too long")
-        if _host(headers.get(b"host", "")) not in self._hosts:
+        is_proxied = _is_from(scope, self._trusted_proxy)
+        if not (is_proxied or self._is_own_name(_host(headers.get(b"host", "")))):
             return error_response(
                 421, "the Host header does not name this server; add the name with --name"
             )
@@ -194,11 +225,22 @@ class SecurityMiddleware:
         limit = self._body_limit(scope)
         if not length.isdecimal() or int(length[:12]) > limit:
             return error_response(413, f"a request body may have at most {limit} bytes")
-        if self._read_token is not None and scope["path"] != "/api/health":
-            credential = _read_credential(headers.get(b"authorization", ""))
-            if not self._read_token.matches(credential):
-                return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
-        return None
+        return self._login_demand(scope)
+
+    def _is_own_name(self, host: str) -> bool:
+        """Return whether a host is accepted. Behind a login page, the cookie defeats rebinding."""
+        return host in self._hosts or (self._has_login_page and self._read_token is not None)
+
+    def _login_demand(self, scope: Scope) -> Response | None:
+        path, token = scope["path"], self._read_token
+        is_open = self._has_login_page and (path == "/login" or path.startswith("/static/"))
+        if token is None or is_open or path == "/api/health":
+            return None
+        if is_logged_in(Request(scope), token, self._trusted_proxy):
+            return None
+        if self._has_login_page and not path.startswith("/api/"):
+            return RedirectResponse("../" * (path.count("/") - 1) + "login", 303)
+        return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
 
     def _is_within_rate(self, address: str) -> bool:
         """Take one request from an address's token bucket, which refills over time."""
@@ -243,13 +285,16 @@ def _host(header: str) -> str:
     return header.partition(":")[0].lower()
 
 
-def _with_headers(send: Send) -> Send:
+def _with_headers(send: Send, *, is_framed: bool) -> Send:
+    policy = CONTENT_SECURITY_POLICY.replace("ancestors 'none'", "ancestors 'self'")
+    defaults = HEADERS | {"content-security-policy": policy} if is_framed else HEADERS
+
     async def send_with_headers(message: Message) -> None:
         if message["type"] == "http.response.start":
             present = {key.lower() for key, _ in message["headers"]}
             added = [
                 (name.encode(), value.encode())
-                for name, value in HEADERS.items()
+                for name, value in defaults.items()
                 if name.encode() not in present
             ]
             message = {**message, "headers": [*message["headers"], *added]}

@@ -20,6 +20,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from veilgrid.deploy.enrolment import REQUEST_SUFFIX, REQUESTS_FOLDER, read_request
+from veilgrid.deploy.log.folder import settings_on
 from veilgrid.deploy.node.health import query_health, split_address
 from veilgrid.deploy.settings import (
     COMMITTEE,
@@ -152,6 +153,8 @@ class ProcessMonitor:
         addresses, local = _addresses(folder)
         self._folder, self._local_files = folder, [settings.path for settings in local]
         self.local_roles = frozenset(settings.me.role for settings in local)
+        has_vote = not self.local_roles.isdisjoint(("operator", "party"))
+        self.can_approve = has_vote and bool(deployment.daily_inputs_port)
         local_nodes = {settings.me.node for settings in local}
         self._monitored = [
             _MonitoredProcess(
@@ -173,7 +176,11 @@ class ProcessMonitor:
 
     def host_files(self, now_s: float) -> HostFiles:
         """Return the files of the local processes, with the membership as it is now."""
-        return HostFiles(self._folder, [read_settings(path) for path in self._local_files], now_s)
+        host = HostFiles(self._folder, [read_settings(path) for path in self._local_files], now_s)
+        if host.processes:  # The processes of one host follow the same log.
+            log, today = host.log_state(host.processes[0]), host.now.date().isoformat()
+            host.processes = [settings_on(process, log, today) for process in host.processes]
+        return host
 
     def processes(self) -> Processes:
         """Return the status of all processes at the last poll."""

@@ -45,10 +45,8 @@ _SEALED_OPERATOR = Observer(
     "also sees the totals on your statements, and any data that it used to set up your "
     "site.",
     "When you use energy and what your devices do, as long as the operator is honest.",
-    caveat="A dishonest operator can single out your demand, because it publishes the list of "
-    "members and starts the bills: by leaving out other members or you, by inventing members, or "
-    "by computing a bill repeatedly. This is not prevented. Your plans and your log show who "
-    "joined or was left out.",
+    caveat="A dishonest operator can single out your demand by inventing members, if it gets the "
+    "approvals that a new member needs. Your plans and your log show who joined or was left out.",
 )
 _HOSTING_OPERATOR = Observer("The operator", "Everything, because your site runs on its host.")
 

@@ -6,10 +6,11 @@ A `Flow` is the planned power of a device or of the grid connection, with feed-i
 
 from collections.abc import Callable
 from datetime import date
+from functools import partial
 from typing import Any, Final
 
 from veilgrid.web.day_chart import step_paths
-from veilgrid.web.host import day_text
+from veilgrid.web.language import day_in_words, localise_number, translate
 from veilgrid.web.member import IDLE_KW, Flow
 
 _TOTAL_LABELS: Final = {
@@ -18,6 +19,7 @@ _TOTAL_LABELS: Final = {
     "ev_charger": ("Discharge", "Charge"),
 }
 """The labels of a device's total positive and negative energy, by its kind."""
+_OTHER_LABELS: Final = ("Production", "Consumption")
 _DEVICE_PHRASES: Final = {
     "grid": ("Grid connection", "Feeding in", "Drawing", "Balanced"),
     "pv": ("Solar panels", "Producing", "Using", "Not producing"),
@@ -75,22 +77,30 @@ def describe_change(next_kw: float, kind: str, time: str) -> str:
     return f"{describe_activity(next_kw, kind, with_power=False)} from {time}"
 
 
-def format_amount(value: float, unit: str = "", digits: int = 2) -> str:
+def format_amount(language: str, value: float, unit: str = "", digits: int = 2) -> str:
     """Format a number with a true minus sign, and keep its unit on the same line."""
-    text = f"{value:z,.{digits}f}".replace("-", "\N{MINUS SIGN}")
+    text = localise_number(language, f"{value:z,.{digits}f}").replace("-", "\N{MINUS SIGN}")
     return f"{text}\N{NO-BREAK SPACE}{unit}" if unit else text
 
 
-FILTERS: Final[dict[str, Callable[..., Any]]] = {
-    "activity": describe_activity,
-    "amount": format_amount,
-    "change": describe_change,
-    "control": describe_control,
-    "day_text": day_text,
-    "kind_name": lambda kind: _phrases(kind)[0],
-    "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
-    "sentence": lambda text: f"{text.rstrip('.')}.",
-    "step_paths": step_paths,
-    "uncapitalised": lambda text: text[:1].lower() + text[1:],
-    "total_names": lambda kind: _TOTAL_LABELS.get(kind, ("Production", "Consumption")),
-}
+def filters(language: str) -> dict[str, Callable[..., Any]]:
+    """Return the filters of a language."""
+    translated = partial(translate, language)
+
+    def month_text(month: str) -> str:
+        return f"{translated(format(date.fromisoformat(month[:7] + '-01'), '%B'))} {month[:4]}"
+
+    return {
+        "activity": lambda *values, **options: translated(describe_activity(*values, **options)),
+        "amount": partial(format_amount, language),
+        "change": lambda *values: translated(describe_change(*values)),
+        "control": lambda flow: translated(describe_control(flow)),
+        "day_text": partial(day_in_words, language),
+        "kind_name": lambda kind: translated(_phrases(kind)[0]),
+        "month_text": month_text,
+        "sentence": lambda text: f"{text.rstrip('.')}.",
+        "step_paths": step_paths,
+        "translated": translated,
+        "uncapitalised": lambda text: text[:1].lower() + text[1:],
+        "total_names": lambda kind: [*map(translated, _TOTAL_LABELS.get(kind, _OTHER_LABELS))],
+    }

@@ -16,9 +16,11 @@ from veilgrid.deploy.connectors.connection import Connection
 from veilgrid.deploy.connectors.session import NORMAL, Order
 from veilgrid.deploy.day_files import read_day
 from veilgrid.deploy.devices.readings import GRID
+from veilgrid.deploy.devices.wishes import Departure, Wishes, load_wishes
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.http_client import ErrorResponse, fetch
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import StateError
 from veilgrid.errors import InputError, TransportError
 from veilgrid.grid.devices import ElectricVehicleCharger
 
@@ -108,6 +110,7 @@ class EvccSession:
         self._mode, self._renewed_s, self._switched_s = "", -math.inf, -math.inf
         self._refused_s = self._checked_s = -math.inf
         self._planned: dict[str, datetime] = {}
+        self._wishes, self._wished = Wishes(), dict[str, tuple[Departure | None, float]]()
         self._plan_problems: dict[str, str] = {}
 
     def read(self, now_s: float) -> dict[tuple[str, str], float]:
@@ -142,8 +145,13 @@ class EvccSession:
         for name, device in self._connection.devices.items():
             if device.kind == "battery" and self._set_mode(orders.get(name, NORMAL), now_s):
                 changes.append((name, str(Order(self._mode or "normal")), True))
-        if abs(now_s - self._checked_s) >= _PLAN_CHECK_S:
-            self._checked_s = now_s
+        try:
+            wishes = load_wishes(self._settings).get(self._connection.bus, Wishes())
+        except StateError:  # The controller reports it.
+            wishes = Wishes(is_paused=True)
+        is_due = abs(now_s - self._checked_s) >= _PLAN_CHECK_S or wishes != self._wishes
+        if is_due and not wishes.is_paused:
+            self._checked_s, self._wishes = now_s, wishes
             for name, device in self._connection.devices.items():
                 if device.kind == "ev_charger" and (text := self._plan(name, now_s)):
                     changes.append((name, text, self._connection.is_controlling))
@@ -182,12 +190,16 @@ class EvccSession:
         return "holdcharge" if demand_kw < 0.0 else "hold"
 
     def _plan(self, name: str, now_s: float) -> str:
-        """Set one plan for a car's stay, unless the owner has set one; return its description."""
+        """Set one plan for a car's stay, unless the owner has set one; return its description.
+
+        A new wish on the member's page replaces any plan.
+        """
         number = self._connection.devices[name].loadpoint
         point = self._state.loadpoints.get(number)
         self._plan_problems.pop(name, None)
         if not _at(point, "connected"):
             self._planned.pop(name, None)
+            self._wished.pop(name, None)
             return ""
         if _at(point, "planTime") and not _at(point, "effectivePlanTime"):
             self._plan_problems[name] = (
@@ -196,35 +208,55 @@ class EvccSession:
             )
         planned = self._planned.get(name)
         is_done = planned is not None and now_s < planned.timestamp()
-        if is_done or _at(point, "planTime") or _at(point, "effectivePlanTime"):
+        until_s = self._wishes.charge_until_s.get(name, 0.0)
+        wish = self._wishes.open_departures(now_s).get(name), until_s * (until_s > now_s)
+        is_new, path = wish != self._wished.get(name, (None, 0.0)), f"loadpoints/{number}/plan"
+        if not is_new and (is_done or _at(point, "planTime") or _at(point, "effectivePlanTime")):
             return ""
         try:
-            if (stay := _present_stay(self._settings, name, now_s)) is None:
+            charged_kwh = _number(_at(point, "chargedEnergy"), scale=1e-3) or 0.0
+            stay = _present_stay(self._settings, name, now_s, charged_kwh, *wish)
+            departure, kwh = stay or (None, 0.0)
+            if kwh < _PLAN_MIN_KWH and is_new and self._connection.is_controlling:
+                self._client.request("DELETE", f"{path}/energy")
+            if departure is None:
+                self._wished[name] = wish
                 return ""
-            departure, required_kwh = stay
-            kwh = required_kwh - (_number(_at(point, "chargedEnergy"), scale=1e-3) or 0.0)
             if kwh >= _PLAN_MIN_KWH and self._connection.is_controlling:
                 time = f"{departure.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
-                self._client.request("POST", f"loadpoints/{number}/plan/energy/{kwh:.1f}/{time}")
+                self._client.request("POST", f"{path}/energy/{kwh:.1f}/{time}")
         except (InputError, ErrorResponse) as error:
             self._plan_problems[name] = f"{name} has no charging plan: {error}"
             return ""
-        self._planned[name] = departure
+        self._planned[name], self._wished[name] = departure, wish
         return f"a plan of {kwh:.1f} kWh by {departure:%H:%M}" if kwh >= _PLAN_MIN_KWH else ""
 
 
-def _present_stay(settings: Settings, name: str, now_s: float) -> tuple[datetime, float] | None:
-    """Return the departure of a car that is within its window, and the kWh to draw in all."""
+def _present_stay(
+    settings: Settings,
+    name: str,
+    now_s: float,
+    charged_kwh: float,
+    wish: Departure | None,
+    charge_until_s: float,
+) -> tuple[datetime, float] | None:
+    """Return the end of a car's wished or usual stay, if it has one now, and the missing kWh."""
     zone = ZoneInfo(settings.deployment.zone)
     run = PlanningRun(0.0, str(datetime.fromtimestamp(now_s, zone).date()))
     scenario = read_day(settings, settings.owner_folder, run, None)
     for car in scenario.devices:
         if car.name == name and isinstance(car, ElectricVehicleCharger):
+            if charge_until_s:  # The plan leaves evcc no time to wait.
+                kwh = 1e3 * car.charge_max_mw * (charge_until_s - now_s) / 3600.0
+                return datetime.fromtimestamp(charge_until_s, zone), kwh
+            if wish is not None:
+                kwh = wish.kwh / car.charge_efficiency - charged_kwh
+                return datetime.fromtimestamp(wish.time_s, zone), kwh
             for window in car.windows(scenario.horizon):
                 arrival = scenario.horizon.local_time(window.start - window.length_before)
                 departure = scenario.horizon.local_time(window.end + window.length_after)
                 if arrival.timestamp() <= now_s < departure.timestamp():
-                    kwh = 1e3 * car.energy_required_mwh / car.charge_efficiency
+                    kwh = 1e3 * car.energy_required_mwh / car.charge_efficiency - charged_kwh
                     return departure.astimezone(zone), kwh
     return None
 

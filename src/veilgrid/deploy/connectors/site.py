@@ -84,6 +84,12 @@ class ConnectedSite(LiveSite):
         if self._preview is not None:
             self._preview.on_signal(position, offered_s, contributors)
 
+    def on_wishes(self, *, is_paused: bool) -> None:
+        """Note that the member's wishes have changed the schedule, which the next step acts on."""
+        super().on_wishes(is_paused=is_paused)
+        if self._preview is not None:
+            self._preview.on_wishes(is_paused=is_paused)
+
     def step(self, now_s: float, end_s: float) -> bool:
         """Step the controllers if that is due; return whether a real command has changed."""
         if self._preview is not None:

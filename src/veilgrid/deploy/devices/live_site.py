@@ -64,6 +64,33 @@ class GridMeasurement:
         return self._latest if self._latest[1] > -math.inf else None
 
 
+class DeviceMeasurements:
+    """The latest readings of a site's devices. Counters stand in for a power that is not read."""
+
+    def __init__(self) -> None:
+        self._powers: dict[str, GridMeasurement] = {}
+        self._latest: dict[tuple[str, str], Sample] = {}
+
+    def read(self, sample: Sample) -> None:
+        """Take a sample of a device."""
+        if sample.key in ("kw", "consumed_kwh", "produced_kwh"):
+            demand = sample._replace(value=-sample.value) if sample.key == "kw" else sample
+            self._powers.setdefault(sample.device, GridMeasurement()).read(to_reading(demand))
+        else:
+            self._latest[sample.device, sample.key] = sample
+
+    def recent(self, now_s: float) -> dict[str, dict[str, float]]:
+        """Return the values of the sensors that have not fallen silent, by device and key."""
+        samples, values = list(self._latest.values()), dict[str, dict[str, float]]()
+        for device, power in self._powers.items():
+            if (latest := power.latest()) is not None:
+                samples.append(Sample(device, "kw", -latest[0], latest[1]))
+        for device, key, value, time_s in samples:
+            if now_s - time_s <= _ENERGY_AGE_MAX_S:
+                values.setdefault(device, {})[key] = round(value, 4) + 0.0
+        return values
+
+
 class LiveSite:
     """One site's controller, with the commands that it has in force. It is not thread-safe.
 
@@ -71,6 +98,8 @@ class LiveSite:
     ----------
     is_metered
         Whether the grid meter has ever reported. Until then, the devices follow the plan.
+    is_paused
+        Whether the member has paused control, which overrides the plan also without a meter.
     setpoints
         The commands of the last step.
     """
@@ -78,7 +107,7 @@ class LiveSite:
     def __init__(self, signal_period_s: float, memory: Mapping[str, DeviceMemory]) -> None:
         self.controller = SiteController({}, signal_period_s=signal_period_s)
         self.is_metered, self.setpoints = False, dict[str, LiveSetpoint]()
-        self._memory = memory
+        self._memory, self.is_paused = memory, False
         self._schedule: SiteSchedule | None = None
         self._energy_read_s: dict[str, float] = {}
         self._stepped_s, self._contributors, self._has_news = -math.inf, 0, False
@@ -108,6 +137,12 @@ class LiveSite:
         )
         self._schedule = schedule
 
+    def on_wishes(self, *, is_paused: bool) -> None:
+        """Note that the member's wishes have changed the schedule, which the next step acts on."""
+        self.is_paused, self._has_news = is_paused, True
+        if not self.is_metered:
+            self.setpoints = {}
+
     def read(self, sample: Sample) -> str:
         """Pass a sample to the controller; return why that rejects it, if it does."""
         if problem := self.controller.read(to_reading(sample)):
@@ -132,7 +167,8 @@ class LiveSite:
         """
         controller = self.controller
         wait_s = _STEP_S + _SIGNAL_DELAY_S * (controller.mode == "live")
-        if not self.is_metered or (0.0 <= now_s - self._stepped_s < wait_s and not self._has_news):
+        is_due = self._has_news or not 0.0 <= now_s - self._stepped_s < wait_s
+        if not (is_due and (self.is_metered or self.is_paused)):
             return False
         self._stepped_s, self._has_news = now_s, False
         has_written = bool(controller.step(now_s))

@@ -10,16 +10,23 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from veilgrid.control.day_ahead import SiteSchedule
 from veilgrid.control.flexibility.terms import Request, request_at
 from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.control.site.controller import SiteController
 from veilgrid.control.site.device import DeviceMemory
 from veilgrid.control.site.meter import IntervalMeter
-from veilgrid.deploy.devices.live_site import GridMeasurement, LiveSite, to_reading
+from veilgrid.deploy.devices.live_site import (
+    DeviceMeasurements,
+    GridMeasurement,
+    LiveSite,
+    to_reading,
+)
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.devices.readings import (
     GRID,
@@ -29,6 +36,7 @@ from veilgrid.deploy.devices.readings import (
     range_problem,
 )
 from veilgrid.deploy.devices.stored_energy import StoredEnergyFile
+from veilgrid.deploy.devices.wishes import Wishes, commanded_devices, load_wishes, wished_schedule
 from veilgrid.deploy.service.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.planned_day import PlannedDay, controlled_runs, load_planned_day
@@ -61,6 +69,14 @@ class Summand(NamedTuple):
     result_shape: tuple[int, ...]
 
 
+class _Wished(NamedTuple):
+    """The schedule for a site's wishes, with the planned one and the wishes that it rests on."""
+
+    planned: SiteSchedule
+    state: tuple[object, ...]
+    schedule: SiteSchedule
+
+
 class Controller:
     """Drives the controller of each site. One thread calls :meth:`step`; any may call the rest.
 
@@ -89,7 +105,10 @@ class Controller:
         self._scanned_s = self._offered_s = -math.inf
         self._sites: dict[str, LiveSite] = {}
         self._measurements: dict[str, GridMeasurement] = {}
+        self._device_measurements: dict[str, DeviceMeasurements] = {}
+        self._wishes, self._wished = dict[str, Wishes](), dict[str, _Wished]()
         self._substation, self._before_request = IntervalMeter(), (math.nan, 0.0)
+        self._position = 0.0
         self.requests: Sequence[Request] = ()
         self._memory: _Memory | None = None
         self._has_unsaved_writes = False
@@ -139,6 +158,8 @@ class Controller:
                     self._measurements.setdefault(bus, GridMeasurement()).read(to_reading(sample))
                     if is_substation:
                         self._substation.read(to_reading(sample))
+                else:
+                    self._device_measurements.setdefault(bus, DeviceMeasurements()).read(sample)
                 self.history.add(bus, [_as_stored_energy(sample, site)], power_max_kw, planned)
         self.changed.set()
         return "; ".join(problems[:3])
@@ -155,13 +176,20 @@ class Controller:
         }
 
     def site_reports(self) -> dict[str, SiteReport]:
-        """Return the latest grid power and the notices of each site that has a live meter."""
+        """Return the latest readings and the notices of each site that has a live meter."""
         reports = {}
         with self._lock:
             for bus, measurement in self._measurements.items():
                 site, (kw, time_s) = self._sites.get(bus), measurement.latest() or (None, 0.0)
                 notices = tuple(notice.text for notice in site.controller.notices) if site else ()
-                reports[bus] = SiteReport(None if kw is None else round(kw, 4), time_s, notices)
+                devices = self._device_measurements.get(bus)
+                reports[bus] = SiteReport(
+                    None if kw is None else round(kw, 4),
+                    time_s,
+                    notices,
+                    devices.recent(self._clock()) if devices else {},
+                    self._position if site and site.mode == "live" else None,
+                )
         return reports
 
     @contextlib.contextmanager
@@ -203,7 +231,7 @@ class Controller:
     def on_signal(self, position: float, contributors: int) -> None:
         """Act on the clearing position that answers the latest offer."""
         with self._lock:
-            day = self._day_at(now_s := self._clock())
+            day, self._position = self._day_at(now_s := self._clock()), float(position)
             for bus in day.members if day else ():
                 if bus in self._sites:
                     self._sites[bus].on_signal(position, self._offered_s, contributors)
@@ -265,9 +293,10 @@ class Controller:
         return Summand(envelope_summand(day), on_positions, (2, _interval_count(day)))
 
     def step(self) -> None:
-        """Load new plans, step the controllers that are due, and store what must last."""
+        """Load plans and wishes, step the controllers that are due, and store what must last."""
         if abs(self._clock() - self._scanned_s) >= _PLAN_SCAN_INTERVAL_S:
             self.load_plans()
+            self._load_wishes()
         if (day := self._nearest_day(self._clock())) is not None:
             self._set_schedules(day)
         with self._lock:
@@ -286,14 +315,41 @@ class Controller:
         for bus in day.sites:
             if (devices := _devices_at(day, bus)) or bus in day.members:
                 # A new policy takes a while, in which readings and offers must not wait.
-                schedule = day.schedule(bus, self._day_at(day.end_s))
+                wishes, previous = self._wishes.get(bus, Wishes()), self._wished.get(bus)
+                wished = self._wished_schedule(day, bus, wishes, now_s := self._clock())
+                if wishes.is_paused or wishes.charge_until_s:
+                    devices = commanded_devices(devices, wishes, now_s)
                 with self._lock:
                     memory = self._memory.get(bus, {})
                     site = self._sites.get(bus) or self.make_site(bus, period_s, memory)
-                    site.set_schedule(schedule, devices)
+                    site.set_schedule(wished.schedule, devices)
+                    if wished.state != (previous.state if previous else ()):
+                        site.on_wishes(is_paused=wishes.is_paused)
                     if bus in day.members:
                         site.controller.meter_check.connection_kw = connection_kw
-                    self._sites[bus] = site
+                    self._sites[bus], self._wished[bus] = site, wished
+
+    def _wished_schedule(self, day: PlannedDay, bus: str, wishes: Wishes, now_s: float) -> _Wished:
+        """Return a site's schedule. It is a new object whenever a wish begins or ends."""
+        planned = day.schedule(bus, next_day := self._day_at(day.end_s))
+        if wishes == Wishes():
+            return _Wished(planned, (), planned)
+        state = wishes, wishes.open_departures(now_s), wishes.charging_now(now_s)
+        if (last := self._wished.get(bus)) and last.planned is planned and last.state == state:
+            return last
+
+        def schedule_of(site: Any) -> SiteSchedule:
+            return replace(day, sites={bus: site}, _schedules={}).schedule(bus, next_day)
+
+        return _Wished(planned, state, wished_schedule(day.sites[bus], wishes, now_s, schedule_of))
+
+    def _load_wishes(self) -> None:
+        try:
+            self._wishes, problem = load_wishes(self.settings), ""
+        except StateError as error:
+            self._wishes = dict.fromkeys(self.settings.me.buses, Wishes(is_paused=True))
+            problem = f"{error}, or resume control on your page; until then it is paused"
+        self._status.set_warning("wishes", problem)
 
     def _step_sites(self, now_s: float) -> None:
         day = self._day_at(now_s)

@@ -19,11 +19,21 @@ _WRITE_INTERVAL_S: Final = 15.0
 
 
 class SiteReport(msgspec.Struct, frozen=True):
-    """A site's latest grid power (import is positive) with its time, and notices for its owner."""
+    """A site's latest grid power (import is positive) with its time, and notices for its owner.
+
+    Attributes
+    ----------
+    readings
+        The recent values by device, under the keys of :mod:`veilgrid.deploy.devices.readings`.
+    position
+        The position of the live signal, or None if the site follows none.
+    """
 
     grid_kw: float | None = None
     time_s: float = 0.0
     notices: tuple[str, ...] = ()
+    readings: dict[str, dict[str, float]] = {}
+    position: float | None = None
 
 
 class Setpoints(msgspec.Struct, frozen=True):

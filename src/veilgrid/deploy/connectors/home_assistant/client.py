@@ -17,7 +17,7 @@ from veilgrid.errors import HandshakeFailed, SetupError, TransportError
 
 _LOGIN_ADVICE: Final = (
     "In Home Assistant, open your profile, then Security, and create a long-lived access token. "
-    "Then run `veilgrid connect home-assistant DIR --new-token`."
+    "Enter it on your page, or run `veilgrid connect home-assistant DIR --new-token`."
 )
 _CONNECT_TIMEOUT_S, _CALL_TIMEOUT_S = 10.0, 30.0
 _MESSAGE_MAX: Final = 1 << 26

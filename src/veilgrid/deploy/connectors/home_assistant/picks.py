@@ -22,7 +22,11 @@ from veilgrid.deploy.connectors.home_assistant.actions import (
     takes_power,
 )
 from veilgrid.deploy.connectors.home_assistant.client import EntityState
-from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors, unit_problem
+from veilgrid.deploy.connectors.home_assistant.sensors import (
+    POWER_UNITS,
+    live_sensors,
+    unit_problem,
+)
 from veilgrid.deploy.connectors.member_devices import GRID_NAME, split_pick
 from veilgrid.deploy.devices.readings import GRID
 from veilgrid.errors import Finding, InputError
@@ -50,6 +54,29 @@ _TARGET: Final = re.compile(r"(-?)([a-z0-9_]+\.[a-z0-9_]+)(?::([^{}]+))?")
 def sensor_roles(kind: str) -> dict[str, str]:
     """Return the key of the reading for each role in which a kind of device takes a sensor."""
     return _GRID_ROLES if kind == "grid" else _DEVICE_ROLES | _KIND_ROLES.get(kind, {})
+
+
+def action_roles(kind: str) -> tuple[str, ...]:
+    """Return the roles in which a kind of device takes commands."""
+    return _ACTION_ROLES.get(kind, _OTHER_ACTION_ROLES)
+
+
+def choices(key: str, states: Mapping[str, EntityState]) -> list[str]:
+    """Return what can be picked as the sensor of a key, or with the key ``action`` as a command."""
+    found = []
+    for entity, state in sorted(states.items()):
+        domain = entity.partition(".")[0]
+        if key != "action":
+            is_known = state.unit or (key == "plugged_in" and domain == "binary_sensor")
+            found += [entity] if is_known and not unit_problem(key, state) else []
+        elif domain in NUMBERS and (state.unit == "A" or state.unit in POWER_UNITS):
+            found += [entity, f"{entity}:{0 if state.unit != 'A' else number_range(state)[1]:g}"]
+        elif domain in SELECTS or domain in SWITCHES:
+            options = state.attributes.get("options", ("on", "off"))
+            found += [f"{entity}:{option}" for option in options]
+        elif domain in TRIGGERS:
+            found.append(entity)
+    return found
 
 
 def apply_picks(
@@ -105,7 +132,7 @@ def _pick_error(
             pick, "names none of your devices", f"{advice}{label}.{role}= removes a pick"
         )
     keys = sensor_roles(device.kind)
-    if role not in (roles := (*keys, *_ACTION_ROLES.get(device.kind, _OTHER_ACTION_ROLES))):
+    if role not in (roles := (*keys, *action_roles(device.kind))):
         return Finding(pick, f"has the unknown role {role}", f"write one of {', '.join(roles)}")
     if (match := _TARGET.fullmatch(target)) is None:
         return Finding(pick, "has no entity ID", "write it like sensor.power or select.mode:Auto")

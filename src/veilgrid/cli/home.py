@@ -1,0 +1,123 @@
+"""``veilgrid home``: a member's one process, which serves its page and lets it join there."""
+
+import ipaddress
+import json
+import logging
+import signal
+import sys
+import threading
+from pathlib import Path
+
+import click
+
+from veilgrid.cli.deploy.node import node
+from veilgrid.cli.serve import listen, read_or_create_token, run_server, url_of
+from veilgrid.deploy.connectors.connection import parse_url
+from veilgrid.deploy.node.supervise import is_deployment, local_node_files, results_folder
+from veilgrid.deploy.settings import read_settings
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FOLDER, make_folder
+from veilgrid.secret import Secret
+from veilgrid.web.app import LOOPBACK, create_home_app
+from veilgrid.web.events import EventFeed
+from veilgrid.web.middleware import Token, is_loopback
+from veilgrid.web.rendering import Home
+
+TOKEN_FILE = "page.token"  # noqa: S105 - the name of a file
+_HOME_ASSISTANT_URL = "http://homeassistant.local:8123"
+
+
+@click.command()
+@click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    help="Address of the page; 0.0.0.0 lets your phone reach it. Default: 127.0.0.1.",
+)
+@click.option(
+    "--port",
+    default=8383,
+    type=click.IntRange(0, 65535),
+    help="Port of the page; 0 picks a free one. Default: 8383.",
+)
+@click.option(
+    "--trusted-proxy",
+    metavar="ADDRESS",
+    type=ipaddress.ip_address,
+    help="IP address of a proxy that logs users in itself, such as Home Assistant's ingress. Its "
+    "requests need no token.",
+)
+@click.option(
+    "--home-assistant-url",
+    metavar="URL",
+    default=_HOME_ASSISTANT_URL,
+    help=f"Address that the page suggests for Home Assistant. Default: {_HOME_ASSISTANT_URL}.",
+)
+@click.option("--seed", type=int, expose_value=False, help="Ignored: keys are always random.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print the address as one JSON object, then run."
+)
+@click.pass_context
+def home(
+    context: click.Context,
+    folder: Path,
+    host: str,
+    port: int,
+    trusted_proxy: object,
+    home_assistant_url: str,
+    as_json: bool,
+) -> int:
+    """Take part as a household: join in the browser, and then run with your own page.
+
+    DIR is your folder, which is created if it is missing. Until you have joined, the page asks for
+    your invitation. The same command starts your process every later time.
+
+    Example:
+      veilgrid home my-home
+    """
+    suggested_url = parse_url(home_assistant_url, _HOME_ASSISTANT_URL)
+    try:
+        make_folder(folder, mode=PRIVATE_FOLDER)
+    except OSError as error:
+        raise SetupError(f"{folder} cannot be created ({error.strerror})") from None
+    has_joined = is_deployment(folder) and bool(_site_file(folder))
+    token = read_or_create_token(token_file := folder / TOKEN_FILE)
+    member = Home(
+        folder=folder,
+        token=Token(Secret(token)),
+        home_assistant_url=suggested_url,
+        trusted_proxy=str(trusted_proxy or ""),
+    )
+    if has_joined:
+        member.joined.set()
+    app = create_home_app(member, (*LOOPBACK, host.lower()), is_exposed=not is_loopback(host))
+    with listen(host, port) as listener:
+        url = url_of("127.0.0.1" if host == "0.0.0.0" else host, listener)  # noqa: S104
+        if as_json:
+            click.echo(json.dumps({"url": url, "token_file": str(token_file)}))
+            logging.basicConfig(level=logging.INFO, stream=sys.stderr)
+        elif sys.stdout.isatty():  # Any other output may be a log.
+            click.echo(f"Open {url}login#{token}\nPress Ctrl-C to stop.")
+        else:
+            click.echo(f"Open {url} and log in with the token in {token_file}.")
+        if not (is_loopback(host) or trusted_proxy):
+            click.echo("warning: the page has no TLS; use it only in a trusted network", err=True)
+        sys.stdout.flush()
+        serving = (app, listener, EventFeed())
+        threading.Thread(target=run_server, args=serving, name="page", daemon=True).start()
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            member.joined.wait()
+        except KeyboardInterrupt:
+            return 0
+        code: int = context.invoke(node, config=_site_file(folder), out=results_folder(folder))
+        return code
+
+
+def _site_file(folder: Path) -> Path:
+    """Return the settings file of the folder's only process, which must be a site."""
+    files = local_node_files(folder)
+    if len(files) > 1 or read_settings(files[0]).me.role != "site":
+        advice = f"use `veilgrid up {folder}` and `veilgrid serve {folder} --deployment {folder}`"
+        raise InputError([Finding(str(folder), "has other processes than one site", advice)])
+    return files[0]

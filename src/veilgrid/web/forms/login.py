@@ -1,0 +1,112 @@
+"""Logging in with the access token, and the check that every form of a change passes."""
+
+import hmac
+from collections.abc import Awaitable, Callable
+from typing import Final
+from urllib.parse import parse_qsl
+
+from starlette.concurrency import run_in_threadpool
+from starlette.datastructures import FormData
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.web.middleware import LOGIN_AGE_S, Token
+from veilgrid.web.rendering import form_key, render_page, state_of
+
+FORM_MEDIA_TYPE: Final = "application/x-www-form-urlencoded"
+
+
+def media_type(request: Request) -> str:
+    """Return the type of a request's body, without its parameters."""
+    return request.headers.get("content-type", "").partition(";")[0].strip().lower()
+
+
+async def read_form(request: Request, field_count_max: int = 20) -> FormData:
+    """Read the fields of a posted form."""
+    if media_type(request) != FORM_MEDIA_TYPE:
+        raise HTTPException(415, f"the body must be {FORM_MEDIA_TYPE}")
+    body = (await request.body()).decode("utf-8", "replace")
+    try:
+        return FormData([*parse_qsl(body, keep_blank_values=True, max_num_fields=field_count_max)])
+    except ValueError:
+        raise HTTPException(400, "the form has too many fields") from None
+
+
+def text_of(form: FormData, name: str) -> str:
+    """Return a field without surrounding space; empty if it is absent."""
+    return str(form.get(name, "")).strip()
+
+
+def number_of(form: FormData, name: str, label: str, highest: float) -> float:
+    """Return a field as a number from zero to ``highest``; raise ``InputError`` for all else."""
+    try:
+        value = float(text_of(form, name).replace(",", "."))
+    except ValueError:
+        value = -1.0
+    if not 0.0 <= value <= highest:
+        raise InputError([Finding(label, f"must be a number from 0 to {highest:g}")])
+    return value
+
+
+def findings_of(error: VeilgridError) -> list[Finding]:
+    """Return an error as the list that a form shows, without the dashes of a command's options."""
+    if not isinstance(error, InputError):
+        return [Finding("", str(error))]
+    return [Finding(f.where.removeprefix("--"), f.problem, f.advice) for f in error.findings]
+
+
+def require_login(request: Request) -> str:
+    """Return the form key of a browser that may change something, and reject all others."""
+    _token(request)
+    if not (key := form_key(request)):
+        raise HTTPException(401, "log in before you change anything")
+    return key
+
+
+def check_form_key(request: Request, form: FormData) -> None:
+    """Reject a form that is not from a page which this browser has received after its login."""
+    presented = text_of(form, "token").encode("utf-8", "replace")
+    if not hmac.compare_digest(require_login(request).encode(), presented):
+        raise HTTPException(403, "the form is not from this server's page; reload the page")
+
+
+def change(
+    handler: Callable[[Request, FormData], Response],
+) -> Callable[[Request], Awaitable[Response]]:
+    """Return the route of a form. The handler runs in a thread, and only one runs at a time."""
+
+    def run_alone(request: Request, form: FormData) -> Response:
+        with state_of(request).change_lock:
+            return handler(request, form)
+
+    async def route(request: Request) -> Response:
+        require_login(request)
+        check_form_key(request, form := await read_form(request, 400))
+        return await run_in_threadpool(run_alone, request, form)
+
+    return route
+
+
+def login_page(request: Request) -> Response:
+    """Ask for the token. A script enters one that follows ``#`` in the address."""
+    _token(request)
+    return render_page(request, "member_login.html.j2", None)
+
+
+async def log_in(request: Request) -> Response:
+    """Exchange the token for a cookie."""
+    token = _token(request)
+    if not token.matches(text_of(await read_form(request), "token")):
+        problem = Finding("", "The token is wrong.")
+        return render_page(request, "member_login.html.j2", None, 401, problems=[problem])
+    response, session = RedirectResponse("./", 303), token.derive_key("session")
+    response.set_cookie(token.cookie_name, session, max_age=LOGIN_AGE_S, httponly=True)
+    return response
+
+
+def _token(request: Request) -> Token:
+    if (token := state_of(request).token) is None:
+        raise HTTPException(403, "this server is read-only")
+    return token

@@ -1,0 +1,82 @@
+"""The member's page and its controls, which store the member's wishes for live control."""
+
+import math
+from datetime import datetime, time, timedelta
+from typing import Any
+from urllib.parse import urlencode
+
+from msgspec.structs import replace
+from starlette.datastructures import FormData
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+
+from veilgrid.deploy.devices.wishes import Departure, Wishes, load_wishes, save_wishes
+from veilgrid.deploy.state import StateError
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.web.forms.login import findings_of, number_of, text_of
+from veilgrid.web.member import MemberView, member_view
+from veilgrid.web.member_home import Car
+from veilgrid.web.rendering import host_state, render_page
+
+
+def member_page(request: Request, view: MemberView, status: int = 200, **context: Any) -> Response:
+    """Render the page of a site."""
+    return render_page(request, "member.html.j2", view, status, **context)
+
+
+def change_wishes(request: Request, form: FormData) -> Response:
+    """Apply one control of the member's page."""
+    host, processes = host_state(request, "site")
+    view = member_view(host, processes, text_of(form, "site"))
+    process = next(p for p in host.with_role("site") if view.site in p.me.buses)
+    try:
+        try:
+            stored = load_wishes(process)
+        except StateError:  # Control is paused, and resuming it is the way to start again.
+            if text_of(form, "action") != "resume":
+                raise
+            stored = {bus: Wishes(is_paused=True) for bus in process.me.buses}
+        wishes = _changed(stored.get(view.site, Wishes()), form, view, host.now)
+        save_wishes(process, stored | {view.site: wishes})
+    except VeilgridError as error:
+        return member_page(request, view, 422, problems=findings_of(error))
+    return RedirectResponse(f"member?{urlencode({'site': view.site})}", 303)
+
+
+def _changed(wishes: Wishes, form: FormData, view: MemberView, now: datetime) -> Wishes:
+    action, name = text_of(form, "action"), text_of(form, "device")
+    if action in ("pause", "resume"):
+        return replace(wishes, is_paused=action == "pause")
+    if action == "reserve" and name in view.home.reserve_percent:
+        percent = number_of(form, "percent", "The reserve", 100.0)
+        return replace(wishes, reserve_percent=_with(wishes.reserve_percent, name, percent))
+    car = next((car for car in view.home.cars if car.name == name), None)
+    if car is not None and action in ("departure", "usual"):
+        departure = _departure(car, form, now) if action == "departure" else None
+        return replace(wishes, departures=_with(wishes.departures, name, departure))
+    if car is not None and action in ("charge", "stop"):
+        hours = max((car.kwh - (car.charged_kwh or 0.0)) / car.rate_kw, 1.0)
+        until_s = 300.0 * math.ceil(now.timestamp() / 300.0 + 12.0 * hours) * (action == "charge")
+        return replace(wishes, charge_until_s=_with(wishes.charge_until_s, name, until_s))
+    raise InputError([Finding("", "The form names no device of yours. Reload the page.")])
+
+
+def _with(values: dict[str, Any], name: str, value: object) -> dict[str, Any]:
+    """Return the values with one replaced; zero and None remove it."""
+    return {key: item for key, item in (values | {name: value}).items() if item}
+
+
+def _departure(car: Car, form: FormData, now: datetime) -> Departure:
+    """Read the next occurrence of a time of day, by which full power must reach the energy."""
+    kwh = number_of(form, "kwh", "The energy", 1000.0)
+    try:
+        clock = time.fromisoformat(text_of(form, "time")).replace(tzinfo=None)
+    except ValueError:
+        raise InputError([Finding("The departure", "must be a time such as 07:00")]) from None
+    departure = datetime.combine(now.date(), clock, now.tzinfo)
+    departure += timedelta(days=departure <= now)
+    hours = (departure.timestamp() - now.timestamp()) / 3600.0
+    if kwh > (most_kwh := (car.charged_kwh or 0.0) + car.rate_kw * hours):
+        problem = f"Full power reaches only {math.floor(most_kwh)} kWh by {departure:%H:%M}."
+        raise InputError([Finding("", f"{problem} Choose less energy or a later time.")])
+    return Departure(kwh, departure.timestamp(), now.timestamp(), bool(car.is_plugged))

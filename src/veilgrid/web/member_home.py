@@ -1,0 +1,261 @@
+"""The first screen of the member's page: measurements, advice, and the state of its controls."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, Literal
+
+import msgspec
+import numpy as np
+
+from veilgrid.control.clearing import BUY_POSITION, SELL_POSITION
+from veilgrid.deploy.connectors.connection import SYSTEM_NAMES, load_connection, load_report
+from veilgrid.deploy.devices.wishes import Wishes, is_home_battery, load_wishes
+from veilgrid.deploy.members.descriptions import (
+    Description,
+    fingerprint,
+    trust_notice,
+    upcoming_changes,
+)
+from veilgrid.deploy.service.setpoint_file import SiteReport
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import CONNECTION, WISHES
+from veilgrid.grid.devices import Device, ElectricVehicleCharger
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.web.host import HostFiles, position_in
+
+_FLAT_FRACTION: Final = 0.1
+"""Prices that vary by less than this fraction of the highest one make no time better."""
+_LISTED_COMMANDS: Final = 12
+
+
+class DeviceReading(msgspec.Struct, frozen=True):
+    """A device's measured feed-in and state of charge; None where no sensor reports."""
+
+    name: str
+    kind: str
+    kw: float | None
+    soc_percent: float | None
+
+
+class Advice(msgspec.Struct, frozen=True):
+    """Whether now is a good time to consume.
+
+    Attributes
+    ----------
+    reason
+        ``surplus`` and ``scarcity`` come from the live signal. ``cheap``, ``average`` and
+        ``expensive`` are the third of the day's range in which the price lies.
+    better_at
+        The start of the day's next cheap interval, as a local time, or empty.
+    """
+
+    reason: Literal["surplus", "cheap", "average", "expensive", "scarcity"]
+    better_at: str = ""
+
+
+class Car(msgspec.Struct, frozen=True, kw_only=True):
+    """The target of a car's present or next stay.
+
+    Attributes
+    ----------
+    is_usual
+        Whether the target is that of the member's table, and not one from the page.
+    rate_kw
+        The power that enters its battery at the charger's rating.
+    charging_until
+        The local time until which it charges at once, or empty.
+    """
+
+    name: str
+    kwh: float
+    departure: str
+    is_usual: bool
+    rate_kw: float
+    charged_kwh: float | None
+    is_plugged: bool | None
+    charging_until: str
+
+
+class SentCommand(msgspec.Struct, frozen=True):
+    """A command that a connector has sent, or would have sent if control were on."""
+
+    time: str
+    device: str
+    command: str
+    was_sent: bool
+
+
+class ConnectorState(msgspec.Struct, frozen=True):
+    """The connection to Home Assistant or evcc, with its latest commands first."""
+
+    system: str
+    is_controlling: bool
+    problems: list[str]
+    commands: list[SentCommand]
+
+
+class HomeView(msgspec.Struct, frozen=True, kw_only=True):
+    """The present state of a site.
+
+    Attributes
+    ----------
+    grid_kw
+        The import, or None without a current reading.
+    can_control
+        Whether the community has live control, without which wishes have no effect.
+    reserve_percent
+        The reserve of each stationary battery.
+    upcoming
+        The approved changes of the community's rules that have not started.
+    trust
+        Whom the member trusts if a single approval admits a household; otherwise empty.
+    first_day
+        The first day of a membership that has not begun, or empty.
+    is_admitted
+        False while the member's request to join lacks approvals.
+    key
+        The fingerprint of the member's key, which approving organisations compare.
+    """
+
+    grid_kw: float | None
+    devices: list[DeviceReading]
+    advice: Advice | None
+    can_control: bool
+    is_paused: bool
+    cars: list[Car]
+    reserve_percent: dict[str, float]
+    connector: ConnectorState | None
+    upcoming: list[Description]
+    trust: str
+    first_day: str
+    is_admitted: bool
+    key: str
+
+
+def connector_state(
+    host: HostFiles, process: Settings, site: str
+) -> tuple[ConnectorState | None, SiteReport | None]:
+    """Return the state of a site's connector, and its readings, which precede the first plan."""
+    connection = host.try_read(process.state.path(CONNECTION), lambda _: load_connection(process))
+    if connection is None or connection.bus != site:
+        return None, None
+    report = load_report(process)
+    commands = [
+        SentCommand(_local(host, r.time_s).isoformat(), r.device, r.command, r.was_sent)
+        for r in reversed(report.commands[-_LISTED_COMMANDS:] if report else ())
+    ]
+    report = report if report and report.is_current(host.now_s) else None
+    problems = list(report.problems) if report else []
+    state = ConnectorState(
+        SYSTEM_NAMES[connection.system], connection.is_controlling, problems, commands
+    )
+    if report is None:
+        return state, None
+    grid_kw = report.readings.get("grid", {}).get("grid_kw")
+    return state, SiteReport(grid_kw, report.time_s, (), report.readings)
+
+
+def home_view(
+    host: HostFiles,
+    process: Settings,
+    site: str,
+    *,
+    own: Scenario | None,
+    report: SiteReport,
+    advice: Advice | None,
+    connector: ConnectorState | None,
+) -> HomeView:
+    """Return the state of a site, given its own tables and its current readings."""
+    stored = host.try_read(process.state.path(WISHES), lambda _: load_wishes(process))
+    wishes = Wishes(is_paused=True) if stored is None else stored.get(site, Wishes())
+    devices = [d for d in own.devices if d.bus == site and d.kind != "inverter"] if own else []
+    log, today = host.log_state(process), host.now.date().isoformat()
+    membership = log.members.get(process.me.node) if log else None
+    return HomeView(
+        grid_kw=report.grid_kw,
+        devices=[_reading(device, report.readings.get(device.name, {})) for device in devices],
+        advice=advice,
+        can_control=bool(process.deployment.service_offset),
+        is_paused=wishes.is_paused,
+        cars=[
+            _car(host, car, own.horizon, wishes, report.readings.get(car.name, {}))
+            for car in devices
+            if own and isinstance(car, ElectricVehicleCharger) and car.charge_max_mw
+        ],
+        reserve_percent={
+            d.name: wishes.reserve_percent.get(d.name, 0.0) for d in devices if is_home_battery(d)
+        },
+        connector=connector,
+        upcoming=upcoming_changes(log, today) if log else [],
+        trust=trust_notice(log, today) if log else "",
+        first_day=membership.first_day if membership and membership.first_day > today else "",
+        is_admitted=log is None or process.me.node in log.processes(),
+        key=fingerprint(process.me.verify_key),
+    )
+
+
+def advise(
+    scenario: Scenario, planning_price: Sequence[float], position: float | None, now_s: float
+) -> Advice | None:
+    """Judge the present time by the live signal, or else by the day's prices.
+
+    The planning price is low where a surplus was forecast. While a signal shows that there is none,
+    the grid's tariff counts instead.
+    """
+    if (elapsed := position_in(scenario.horizon, now_s)) is None:
+        return None
+    if position is not None and position >= SELL_POSITION - 0.5:
+        return Advice("surplus")
+    interval, planned = int(elapsed), np.array(planning_price or scenario.buy)
+    later = np.flatnonzero(_ranks(planned)[interval + 1 :] < 1 / 3) + interval + 1
+    better_at = f"{scenario.horizon.local_time(int(later[0])):%H:%M}" if len(later) else ""
+    if position is not None and position < BUY_POSITION - 0.5:
+        return Advice("scarcity", better_at)
+    is_importing = position is not None and position <= BUY_POSITION + 0.5
+    rank = _ranks(scenario.buy if is_importing else planned)[interval]
+    if rank < 1 / 3:
+        return Advice("cheap")
+    return Advice("expensive" if rank > 2 / 3 else "average", better_at)
+
+
+def _ranks(prices: np.ndarray) -> np.ndarray:
+    """Return the place of each price in their range, from 0 to 1; flat prices are all 0.5."""
+    if (spread := np.ptp(prices)) <= _FLAT_FRACTION * np.abs(prices).max():
+        return np.full(len(prices), 0.5)
+    return np.asarray((prices - prices.min()) / spread)
+
+
+def _reading(device: Device, values: dict[str, float]) -> DeviceReading:
+    soc_percent, capacity_mwh = values.get("soc_percent"), getattr(device, "energy_max_mwh", 0.0)
+    if soc_percent is None and "kwh" in values and capacity_mwh and device.kind != "ev_charger":
+        soc_percent = round(0.1 * values["kwh"] / capacity_mwh, 1)
+    kw = values.get("kw", values.get("available_kw"))
+    return DeviceReading(device.name, device.kind, kw, soc_percent)
+
+
+def _car(
+    host: HostFiles,
+    car: ElectricVehicleCharger,
+    horizon: Horizon,
+    wishes: Wishes,
+    values: dict[str, float],
+) -> Car:
+    wish = wishes.open_departures(host.now_s).get(car.name)
+    departure = _local(host, wish.time_s) if wish else horizon.local_time(car.window_end)
+    until_s = wishes.charge_until_s.get(car.name, 0.0)
+    is_plugged = bool(values["plugged_in"]) if "plugged_in" in values else None
+    return Car(
+        name=car.name,
+        kwh=wish.kwh if wish else round(1e3 * car.energy_required_mwh, 3),
+        departure=f"{departure:%H:%M}",
+        is_usual=wish is None,
+        rate_kw=1e3 * car.charge_max_mw * car.charge_efficiency,
+        charged_kwh=None if is_plugged is False else values.get("kwh"),
+        is_plugged=is_plugged,
+        charging_until=f"{_local(host, until_s):%H:%M}" if until_s > host.now_s else "",
+    )
+
+
+def _local(host: HostFiles, time_s: float) -> datetime:
+    return datetime.fromtimestamp(int(time_s), host.now.tzinfo)

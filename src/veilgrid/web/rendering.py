@@ -1,0 +1,202 @@
+"""The state that all routes share, and the rendering of their pages.
+
+The *form key* is the anti-CSRF token of the forms. Only a browser that has logged in receives it.
+"""
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from veilgrid.deploy.members.invitations import MemberInvitation
+from veilgrid.report import text as run_text
+from veilgrid.report.page import script_safe_json
+from veilgrid.report.plots.style import format_fixed
+from veilgrid.web.catalogue import Catalogue
+from veilgrid.web.events import HEARTBEAT_S, EventFeed
+from veilgrid.web.host import HostFiles
+from veilgrid.web.jobs import Command, JobQueue
+from veilgrid.web.language import LANGUAGE_COOKIE, catalogue, language_of
+from veilgrid.web.middleware import LOGIN_AGE_S, ServerLimits, Token, is_logged_in
+from veilgrid.web.model import ChartView, Process
+from veilgrid.web.processes import ProcessMonitor
+from veilgrid.web.wording import filters
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlanningSettings:
+    """The settings that enable changes and planning: the token, the schemes and the job command."""
+
+    token: Token
+    schemes: Sequence[str]
+    command: Command
+
+
+@dataclass(slots=True, kw_only=True)
+class Home:
+    """The folder of a member whose own process serves the pages. It may not have joined yet.
+
+    Attributes
+    ----------
+    home_assistant_url
+        The address that the joining page suggests.
+    trusted_proxy
+        The address of a proxy that has authenticated every request it forwards, or empty.
+    joined
+        Is set as soon as the folder holds a member that can run.
+    invitation
+        The invitation that the member is looking at. It is a secret, so no page holds it.
+    """
+
+    folder: Path
+    token: Token
+    home_assistant_url: str = "http://homeassistant.local:8123"
+    trusted_proxy: str = ""
+    joined: threading.Event = field(default_factory=threading.Event)
+    invitation: MemberInvitation | None = field(default=None, repr=False)
+
+
+@dataclass(slots=True)
+class AppState:
+    """The state that all routes share.
+
+    Attributes
+    ----------
+    catalogue
+        The index of the results in the served folder.
+    bounds
+        The server's resource limits.
+    planning, jobs
+        The settings and the queue of planning jobs; None on a read-only server.
+    stream_count
+        The number of event streams that are open.
+    change_lock
+        Is held while a form changes files.
+    """
+
+    catalogue: Catalogue
+    feed: EventFeed
+    bounds: ServerLimits
+    planning: PlanningSettings | None
+    jobs: JobQueue | None
+    heartbeat_s: float = HEARTBEAT_S
+    monitor: ProcessMonitor | None = None
+    clock: Callable[[], float] = time.time
+    home: Home | None = None
+    stream_count: int = 0
+    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    change_lock: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def token(self) -> Token | None:
+        """The token that allows changes; None on a read-only server."""
+        return self.home.token if self.home else self.planning.token if self.planning else None
+
+
+def state_of(request: Request) -> AppState:
+    """Return the state of the application that serves a request."""
+    state: AppState = request.app.state.web
+    return state
+
+
+def form_key(request: Request) -> str:
+    """Return the form key of a browser that has logged in, or an empty string for others."""
+    state = state_of(request)
+    proxy = state.home.trusted_proxy if state.home else ""
+    if state.token is None or not is_logged_in(request, state.token, proxy):
+        return ""
+    return state.token.derive_key("form")
+
+
+def local_roles(request: Request) -> Collection[str]:
+    """Return the roles of the deployment's processes that run on this host."""
+    monitor = state_of(request).monitor
+    return () if monitor is None else monitor.local_roles
+
+
+def committee_folder(request: Request) -> Path | None:
+    """Return the folder of the committee that is monitored, if any."""
+    monitor = state_of(request).monitor
+    return None if monitor is None else monitor.committee_folder
+
+
+def host_state(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
+    """Return this host's files and the status of all processes, if it runs one of the roles."""
+    state = state_of(request)
+    if state.monitor is None or state.monitor.local_roles.isdisjoint(roles):
+        problem = f"no {' or '.join(roles)} process of a deployment is on this host"
+        raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
+    return state.monitor.host_files(state.clock()), state.monitor.processes().processes
+
+
+def render_page(
+    request: Request, template: str, value: Any, status: int = 200, **context: Any
+) -> Response:
+    """Return a page. Those of a member are in the user's language, and all others in English."""
+    charts: list[ChartView] = getattr(value, "pictures", [])
+    state, path = state_of(request), request.url.path
+    language = language_of(request) if template.startswith("member") else "en"
+    defaults = {
+        "view": value,
+        "charts": charts,
+        "figures": script_safe_json({c.name: c.figure for c in charts}) if charts else "",
+        "can_start": state.planning is not None,
+        "can_change": state.token is not None,
+        "is_home": state.home is not None,
+        "can_approve": state.monitor is not None and state.monitor.can_approve,
+        "has_processes": state.monitor is not None,
+        "has_committee": committee_folder(request) is not None,
+        "roles": local_roles(request),
+        "template": template,
+        "path": path,
+        "root": "../" * (path.count("/") - 1) or "./",
+        "language": language,
+        "form_key": form_key(request),
+        "form_values": {},
+        "problems": [],
+        "warnings": (),
+        "saved_name": "",
+    }
+    text = environment(language).get_template(template).render(defaults | context)
+    response = Response(text, status, media_type="text/html; charset=utf-8")
+    if request.query_params.get("lang") == language:
+        response.set_cookie(LANGUAGE_COOKIE, language, max_age=LOGIN_AGE_S, httponly=True)
+    return response
+
+
+@cache
+def environment(language: str) -> Environment:
+    """Return the templates with the texts and the filters of a language."""
+    templates = Environment(
+        loader=ChoiceLoader([PackageLoader("veilgrid.web"), PackageLoader("veilgrid.report")]),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        extensions=["jinja2.ext.i18n"],
+    )
+    texts = catalogue(language, "page")
+    templates.install_gettext_callables(  # type: ignore[attr-defined]
+        lambda text: texts.get(text, text),
+        lambda one, many, count: texts.get(text := one if count == 1 else many, text),
+        newstyle=True,
+    )
+    templates.filters.update(filters(language))
+    templates.filters["fixed"] = format_fixed
+    templates.filters["url_path"] = lambda text: quote(str(text), safe="/")
+    templates.globals["size"] = run_text.format_bytes
+    templates.globals["statuses"] = run_text.STATUS_DESCRIPTIONS
+    templates.globals["scheme_descriptions"] = run_text.SCHEME_DESCRIPTIONS
+    templates.globals["seen_by"] = run_text.DATA_VISIBILITY
+    templates.globals["recommended_schemes"] = run_text.RECOMMENDED_SCHEMES
+    return templates

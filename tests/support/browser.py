@@ -1,0 +1,179 @@
+"""Chromium, a person who uses it, and that person's way from an invitation to a battery."""
+
+import base64
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from selenium.common.exceptions import TimeoutException
+from selenium.webdriver import Chrome, ChromeOptions, ChromeService
+from selenium.webdriver.common.by import By
+from selenium.webdriver.support.ui import WebDriverWait
+
+from tests.support.changing_community import ChangingCommunity, create_hosts
+from tests.support.connected_home import ZONE, plan
+from veilgrid.deploy.members.host import Host
+
+BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
+SCREENS = ((1280, 800), (390, 844))
+"""The width and height of a desktop and of a phone. Every page is checked on both."""
+TIMEOUT_S = 120
+
+
+@contextmanager
+def chromium() -> Iterator[Chrome]:
+    options = ChromeOptions()
+    options.binary_location = str(BROWSER)
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    for switch in (
+        "--headless=new",
+        "--no-sandbox",  # The sandbox does not work as root, and all pages are our own.
+        "--disable-gpu",
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    ):
+        options.add_argument(switch)
+    chrome = Chrome(options, ChromeService(str(DRIVER)))
+    try:
+        yield chrome
+    finally:
+        chrome.quit()
+
+
+class User:
+    """A person who follows links by their text, and checks the layout of each page."""
+
+    def __init__(self, browser: Chrome, folder: Path) -> None:
+        self.browser, self.folder = browser, folder
+
+    def resize(self, width: int, height: int) -> None:
+        screen = {"width": width, "height": height, "deviceScaleFactor": 1}
+        metrics = {**screen, "mobile": width < height}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
+    def check_page(self) -> None:
+        """Assert that the page fits every screen and has logged no error."""
+        for width, height in SCREENS:
+            self.resize(width, height)
+            try:  # Charts are redrawn a moment after a resize.
+                self.wait(lambda expected=width: self._widths() == [0, expected])
+            except TimeoutException:
+                self._save_screenshot()
+            assert self._widths() == [0, width], self.browser.current_url
+        assert not (errors := self.browser.get_log("browser")), (errors, self.browser.current_url)
+
+    def _widths(self) -> list[int]:
+        """Return by how much the page is wider than the screen, and the screen's width."""
+        page = "const page = document.documentElement;"
+        script = f"{page} return [page.scrollWidth - page.clientWidth, window.innerWidth]"
+        return self.browser.execute_script(script)
+
+    def _save_screenshot(self) -> None:
+        options = {"captureBeyondViewport": True}
+        screenshot = self.browser.execute_cdp_cmd("Page.captureScreenshot", options)
+        (self.folder / "page.png").write_bytes(base64.b64decode(screenshot["data"]))
+
+    def follow(self, text: str) -> None:
+        """Click the link or button with this text, and wait for the next page."""
+        condition = f"[normalize-space()='{text}']"
+        element = self.browser.find_element(By.XPATH, f"//a{condition} | //button{condition}")
+        page = self.browser.find_element(By.TAG_NAME, "html")
+        element.click()
+        self.wait(lambda: self.browser.find_element(By.TAG_NAME, "html") != page)
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        WebDriverWait(self.browser, TIMEOUT_S, 0.1).until(lambda _: condition())
+
+    def field(self, name: str) -> Any:
+        return self.browser.find_element(By.ID, name)
+
+
+class Householder:
+    """Runs the real `veilgrid home`, and uses its pages. The parties' log is simulated.
+
+    A new member takes part only from the next day, so its plans are stored without the parties. No
+    live signal arrives either, and the site follows its own tariff and the member's wishes.
+    """
+
+    def __init__(self, user: User, home: Path) -> None:
+        self.user, self._home = user, home
+        self.folder, self.log = home / "my-home", home / "home.log"
+
+    @contextmanager
+    def running(self) -> Iterator[subprocess.Popen]:
+        """Start the command, and open its page through the link that a terminal would show."""
+        command = [sys.executable, "-m", "veilgrid", "home", self.folder, "--port", "0", "--json"]
+        with (
+            self.log.open("ab") as log,
+            subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log) as process,
+        ):
+            try:
+                printed = json.loads(process.stdout.readline() or self.log.read_text())
+                self.url, self.token = (
+                    printed["url"],
+                    Path(printed["token_file"]).read_text().strip(),
+                )
+                self.user.browser.get(f"{self.url}login#{self.token}")
+                self.user.wait(lambda: "login" not in self.user.browser.current_url)
+                yield process
+            finally:
+                process.kill()
+
+    def join(self) -> None:
+        user, hosts = self.user, create_hosts(self._home / "original", "--zone", ZONE)
+        with ChangingCommunity.copy(hosts, self._home / "hosts") as community:
+            community.world.run(10)
+            user.field("invitation").send_keys(community.invite("home-2", "home-2"))
+            user.check_page()
+            user.follow("Continue")
+            assert "fourth" in user.field("parties").text
+            user.check_page()
+            user.follow("Join")
+
+    def connect(self, url: str, token: str) -> str:
+        """Enter Home Assistant's address and token, and return the text of the answer."""
+        self._enter("url", url)
+        self._enter("access_token", token)
+        self.user.follow("Connect")
+        self.user.browser.get_log("browser")  # A rejection has the status 422.
+        self.user.check_page()
+        return self.user.field("content").text
+
+    def add_battery(self) -> None:
+        """Finish the setup without control, and store the plans of today and tomorrow."""
+        self._enter("battery_kw", "5")
+        self.user.follow("Add the battery")
+        self.user.check_page()
+        self.user.follow("Finish")
+        for days in (0, 1):
+            day = datetime.now(ZoneInfo(ZONE)).date() + timedelta(days)
+            plan(Host.open(self.folder).main, day)
+
+    def set_reserve(self, percent: int) -> None:
+        self._enter("reserve-1", str(percent))
+        self.user.follow("Set")
+
+    def allow_control(self, setpoint: Sequence[str], normal: Sequence[str]) -> None:
+        self.user.follow("Set up devices")
+        for role, picks in (("setpoint", setpoint), ("normal", normal)):
+            for number, pick in enumerate(picks, 1):
+                assert f'<option value="{pick}">' in self.user.browser.page_source
+                self._enter(f"battery.{role}-{number}", pick)
+        self.user.field("control").click()
+        self.user.follow("Finish")
+        self.user.check_page()
+
+    def sees(self, text: str) -> bool:
+        return text in self.user.field("content").text
+
+    def _enter(self, name: str, text: str) -> None:
+        self.user.field(name).clear()
+        self.user.field(name).send_keys(text)

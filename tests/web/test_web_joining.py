@@ -1,0 +1,140 @@
+"""Joining and administration on the pages, with a log on pBFT and a mock of Home Assistant."""
+
+import re
+import time
+from html import unescape
+
+import pytest
+
+from tests.support.changing_community import ChangingCommunity, create_hosts
+from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
+from tests.support.connector_mocks import Clock, HomeAssistantMock
+from tests.support.web_client import TOKEN, Browser, application
+from veilgrid.deploy.connectors.connection import load_connection
+from veilgrid.deploy.members.host import Host
+from veilgrid.secret import Secret
+from veilgrid.web.app import create_home_app
+from veilgrid.web.middleware import Token
+from veilgrid.web.processes import ProcessMonitor
+from veilgrid.web.rendering import Home
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    return create_hosts(tmp_path_factory.mktemp("hosts"), "--join-approvals", 2)
+
+
+@pytest.fixture
+def community(original, tmp_path):
+    with ChangingCommunity.copy(original, tmp_path / "hosts") as running:
+        running.world.run(10)
+        yield running
+
+
+def dashboard(folder, clock=time.time) -> Browser:
+    browser = Browser(application(folder / "nodes", watch=ProcessMonitor(folder), clock=clock))
+    browser.log_in()
+    return browser
+
+
+def text(response, status: int = 200) -> str:
+    shown = " ".join(unescape(re.sub("<[^>]*>", " ", response.text)).split())
+    assert response.status_code == status, shown
+    return shown
+
+
+def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
+    issued = dashboard(community.dso).submit("/administration", action="invite", bus="home-2")
+    (invitation,) = re.findall(r"vg1_[\w-]+", issued.text)
+    (folder := community.home / "home-2").mkdir()
+    home = Home(folder=folder, token=Token(Secret(TOKEN)))
+    member, pages = Browser(create_home_app(home, clock=lambda: community.state().time_s)), []
+    assert member.get("/").url.path == "/login"
+    assert member.post("/join", data={"invitation": invitation}).status_code == 401
+    member.log_in()
+
+    def step(status: int = 200, **fields) -> str:
+        pages.append(member.submit("/join", **fields))
+        return text(pages[-1], status)
+
+    assert "Paste the whole token" in step(422, action="preview", invitation=invitation[:-20])
+    parties = step(action="preview", invitation=f"{invitation[:70]}\r\n{invitation[70:]}")
+    for party in community.state().charters[0].charter.parties:
+        assert party.verify_key[:32] in parties
+    assert "2 organisations have to approve" in parties
+    assert not list(folder.iterdir())
+    (shown,) = re.findall(r'name="community" value="(\w+)"', pages[-1].text)
+    assert "Another invitation" in step(422, action="join", community="other")
+    assert "Connect your devices" in step(action="join", community=shown)
+    assert home.joined.is_set()
+
+    mock = HomeAssistantMock(Clock(time.time()))
+    connect = {"action": "connect", "system": "home-assistant", "url": mock.url}
+    assert "create a long-lived access token" in step(422, access_token=TOKEN, **connect)
+    connect["access_token"] = ACCESS_TOKEN
+    assert "Add your grid meter under Settings" in step(422, **connect)
+    mock.sources = [{"type": "grid", "stat_energy_from": "sensor.in", "stat_rate": "sensor.grid"}]
+    mock.set("sensor.grid", "unavailable")
+    assert "sensor.grid is unavailable. Check the device" in step(**connect)
+    car = {"car_kw": "11", "car_kwh": "10", "arrival": "18:00", "departure": "07:00"}
+    assert "Car charger car" in step(action="car", **car)
+    picks = {"action": "finish", "pick:car.power": "sensor.chargin"}
+    assert "Similar are sensor.charging" in step(422, **picks)
+    assert 'value="sensor.chargin"' in pages[-1].text
+    assert "has no device to command" in step(422, action="finish", control="on")
+    assert "kWh by" in step(**picks | {"pick:car.power": "sensor.charging"})
+    mock.close()
+    assert load_connection(Host.open(folder).main).picks == ("car.power=sensor.charging",)
+    for secret in (invitation[20:60], ACCESS_TOKEN, TOKEN):
+        assert not any(secret in page.text for page in pages)
+
+    check_second_approval(community, member)
+
+
+def check_second_approval(community, member: Browser) -> None:
+    community.start("home-2")
+    assert "Your membership awaits approval" in text(member.get("/member"))
+    party = dashboard(community.home / "coop")
+    waiting = party.get("/")
+    assert member.get("/api/member").json()["home"]["key"] in text(waiting)
+    assert "Invite a household" not in text(waiting)
+    assert "home-2-site" not in community.members()
+    (change,) = re.findall(r'name="id" value="(\w+)"', waiting.text)
+    approval = {"action": "approve", "id": change}
+    assert party.post("/administration", data=approval).status_code == 403
+    assert "The change is approved." in text(party.submit("/administration", **approval))
+    community.world.run(60)
+    assert "home-2-site" in community.members()
+    assert "You take part from" in text(member.get("/member"))
+
+
+def test_a_member_sees_a_coming_change_of_the_rules(community):
+    change = community.call("charter", "set", "dso", "network_fee=5 ct/kWh")
+    community.approve(change, "coop", "third")
+    community.world.run(60)
+    shown = text(
+        dashboard(community.home / "anna", lambda: community.state().time_s).get("/member")
+    )
+    assert "The community's rules change on" in shown
+    assert '"3 ct/kWh" -> "5 ct/kWh"' in shown
+
+
+def test_meter_files_are_checked_and_never_replaced(community):
+    operator, folder = dashboard(community.dso), community.dso / "inputs/meters"
+    rows = "time,home-1 [kWh]\n2026-06-01T00:00+02:00,1\n2026-06-01T01:00+02:00,{}\n"
+
+    def upload(name: str, content: str, status: int, **form) -> str:
+        key = {"token": Token(Secret(TOKEN)).derive_key("form")} | form
+        return text(
+            operator.post("/meter-files", data=key, files={"files": (name, content)}), status
+        )
+
+    upload("june.csv", rows.format(2), 403, token="")
+    assert "june.csv is stored, with 1 meter." in upload("../june.csv", rows.format(2), 200)
+    assert "stored already" in upload("june.csv", rows.format(2), 200)
+    assert "Give a correction another name" in upload("june.csv", rows.format(3), 422)
+    assert ".upload" not in upload("july.csv", "no readings\n", 422)
+    upload(".hidden.csv", rows.format(2), 422)
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {
+        "june.csv": rows.format(2)
+    }
