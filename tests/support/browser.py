@@ -172,7 +172,8 @@ class Householder:
         self.user.check_page()
 
     def sees(self, text: str) -> bool:
-        return text in self.user.field("content").text
+        shown = self.user.browser.execute_script("return document.body.innerText")
+        return text in " ".join(shown.split())
 
     def _enter(self, name: str, text: str) -> None:
         self.user.field(name).clear()

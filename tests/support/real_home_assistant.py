@@ -4,14 +4,13 @@
 
 FOLDER keeps the installation (1 GB) between runs. Installing needs `uv`, and a Python 3.14 that uv
 can find or that `--python` names. The trial needs root: Home Assistant tries to call out, so it
-runs in a new network namespace that has only loopback. The site's controller and connector run in
-a process of their own. Its plan is stored beforehand, and its signal always asks for power.
+runs in a new network namespace that has only loopback. Chromium goes through the pages of the real
+`veilgrid home`, from the invitation to a command at the battery; see `browser.Householder`.
 """
 
 import argparse
 import contextlib
 import json
-import logging
 import os
 import secrets
 import shutil
@@ -23,23 +22,13 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.parse import urlencode
-from zoneinfo import ZoneInfo
 
-from click.testing import CliRunner
-
-from tests.support.connected_home import (
-    SCARCITY,
-    ZONE,
-    ConnectedHome,
-    create_member,
-    plan,
-    settings_of,
-)
-from veilgrid.cli.deploy.connect import connect
-from veilgrid.deploy.connectors.connection import Connection, load_report
+from tests.support.browser import Householder, User, chromium
+from tests.support.community import veilgrid
+from veilgrid.deploy.connectors.connection import Connection
 from veilgrid.deploy.connectors.home_assistant.client import Client
 from veilgrid.deploy.http_client import fetch, tls_context
-from veilgrid.errors import TransportError, VeilgridError
+from veilgrid.errors import TransportError
 
 VERSION, URL = "2026.11.0", "http://127.0.0.1:8123"
 MODULE = [sys.executable, "-m", "tests.support.real_home_assistant"]
@@ -94,12 +83,8 @@ SOURCES = [
     },
 ]
 MODE = "input_select.battery_mode"
-PICKS = (
-    "battery.setpoint=input_number.battery_setpoint",
-    f"battery.setpoint={MODE}:Manual",
-    f"battery.normal={MODE}:Auto",
-    "battery.normal=input_number.battery_setpoint:0",
-)
+SETPOINT = ("input_number.battery_setpoint", f"{MODE}:Manual")
+NORMAL = (f"{MODE}:Auto", "input_number.battery_setpoint:0")
 
 
 def install(folder: Path, python: str) -> None:
@@ -157,8 +142,6 @@ class Trial:
         (config / "configuration.yaml").write_text(CONFIGURATION)
         (config / "automations.yaml").write_text("[]\n")
         self.hass = [folder / "ha/bin/hass", "-c", config, "--skip-pip"]
-        self.member = create_member(self.run)
-        self.site = [*MODULE, self.member, "--site"]
 
     def client(self) -> Client:
         return Client(Connection(system="home-assistant", url=URL, bus="", token=self.token))
@@ -170,15 +153,6 @@ class Trial:
     def state(self, entity: str) -> str:
         with self.client() as client:
             return client.all_states()[entity].state
-
-    def connect(self, *arguments: object, token: str = "") -> str:
-        """Run the command as a member would, with a token on standard input."""
-        words = [str(word) for word in (arguments[0], self.member, *arguments[1:])]
-        done = CliRunner().invoke(connect, words, input=token, standalone_mode=False)
-        assert done.exception is None or isinstance(done.exception, VeilgridError), done.exception
-        output = done.output + str(done.exception or "")
-        print(f"$ veilgrid connect {arguments[0]} ...\n{output}", flush=True)
-        return output
 
     def onboard(self) -> None:
         context, app = tls_context(None), {"client_id": f"{URL}/"}
@@ -217,59 +191,44 @@ class Trial:
             120,
         )
 
-    def is_discharging(self) -> bool:
-        return self.state(MODE) == "Manual" and float(self.state("sensor.grid_power")) < -200
+    def is_charging(self) -> bool:
+        return self.state(MODE) == "Manual" and float(self.state("sensor.grid_power")) > 1000
 
     def carry_out(self) -> None:
-        settings, hass_log = settings_of(self.member), self.run / "home-assistant.log"
+        hass_log = self.run / "home-assistant.log"
         with contextlib.ExitStack() as first_start, contextlib.ExitStack() as stack:
             first_start.enter_context(running(self.hass, hass_log))
             self.onboard()
-            assert "rejects the token" in self.connect(
-                "home-assistant", URL, token=secrets.token_hex()
-            )
-            assert "is not set up" in self.connect("home-assistant", URL, token=self.token)
+            member = Householder(User(stack.enter_context(chromium()), self.run), self.run)
+            site = stack.enter_context(member.running())
+            member.join()
+            assert "rejects the token" in member.connect(URL, secrets.token_hex())
+            assert "is not set up" in member.connect(URL, self.token)
             self.seed()
-            output = self.connect("home-assistant", URL, "--battery-kw", 5, token=self.token)
-            assert "Loaded 33" in output
-            for days in (0, 1):
-                plan(settings, datetime.now(ZoneInfo(ZONE)).date() + timedelta(days))
-            site = stack.enter_context(running(self.site, self.run / "site.log"))
-            wait_for(
-                "a command is previewed",
-                lambda: getattr(load_report(settings), "commands", ()),
-                300,
-            )
-            assert "would have been set to: feed in" in self.connect("status")
+            assert "Confirm your devices" in member.connect(URL, self.token)
+            member.add_battery()
+            member.set_reserve(100)
+            wait_for("a command is previewed", lambda: member.sees("(not sent)"), 300)
             assert self.state(MODE) == "Auto"
 
-            assert "controls the devices" in self.connect("home-assistant", *PICKS, "--control")
-            wait_for("the first command is at the battery", self.is_discharging, 300)
+            member.allow_control(SETPOINT, NORMAL)
+            wait_for("the first command is at the battery", self.is_charging, 300)
             first_start.close()
             stack.enter_context(running(self.hass, hass_log))
             self.await_start()
             time.sleep(10.0)  # The watchdog ends the restored command when Home Assistant starts.
-            wait_for("the battery is commanded after a restart", self.is_discharging, 400)
+            wait_for("the battery is commanded after a restart", self.is_charging, 400)
 
             site.kill()
             wait_for("the watchdog acts after a kill", lambda: self.state(MODE) == "Auto", 300)
             lease = "input_number.veilgrid_lease_home_2_battery"
             wait_for("the lease has ended", lambda: float(self.state(lease)) == 0.0, 30)
             assert float(self.state("input_number.battery_setpoint")) == 0.0
-            self.connect("status")
-            assert "warning" not in self.connect("remove")
+            assert "warning" not in veilgrid("connect", "remove", member.folder)
             with self.client() as client:
                 assert not [entity for entity in client.all_states() if "veilgrid" in entity]
-        assert self.token not in (self.run / "site.log").read_text()
+        assert self.token not in member.log.read_text()
         print(f"passed with Home Assistant {VERSION}")
-
-
-def run_site(member: Path) -> None:
-    logging.basicConfig(level=logging.DEBUG, format="%(asctime)s %(message)s")
-    home = ConnectedHome(settings_of(member), time.time)
-    while True:
-        home.step(SCARCITY)
-        time.sleep(2.0)
 
 
 def main() -> None:
@@ -277,12 +236,9 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--python", default="3.14", help="the Python for Home Assistant")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--site", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     folder = options.folder.absolute()
-    if options.site:
-        run_site(folder)
-    elif options.isolated:
+    if options.isolated:
         assert [name for _, name in socket.if_nameindex()] == ["lo"], "there is another interface"
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         Trial(folder).carry_out()

@@ -1,8 +1,8 @@
 """``veilgrid home``: a member's one process, which serves its page and lets it join there."""
 
+import contextlib
 import ipaddress
 import json
-import logging
 import signal
 import sys
 import threading
@@ -95,7 +95,6 @@ def home(
         url = url_of("127.0.0.1" if host == "0.0.0.0" else host, listener)  # noqa: S104
         if as_json:
             click.echo(json.dumps({"url": url, "token_file": str(token_file)}))
-            logging.basicConfig(level=logging.INFO, stream=sys.stderr)
         elif sys.stdout.isatty():  # Any other output may be a log.
             click.echo(f"Open {url}login#{token}\nPress Ctrl-C to stop.")
         else:
@@ -110,7 +109,8 @@ def home(
             member.joined.wait()
         except KeyboardInterrupt:
             return 0
-        code: int = context.invoke(node, config=_site_file(folder), out=results_folder(folder))
+        with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
+            code: int = context.invoke(node, config=_site_file(folder), out=results_folder(folder))
         return code
 
 
