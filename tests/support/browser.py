@@ -135,6 +135,7 @@ class Householder:
             user.check_page()
             user.follow("Continue")
             assert "fourth" in user.field("parties").text
+            assert self.sees("One approval admits a member")
             user.check_page()
             user.follow("Join")
 

@@ -205,7 +205,7 @@ class Trial:
             assert "rejects the token" in member.connect(URL, secrets.token_hex())
             assert "is not set up" in member.connect(URL, self.token)
             self.seed()
-            assert "Confirm your devices" in member.connect(URL, self.token)
+            assert "336 hours of history are loaded" in member.connect(URL, self.token)
             member.add_battery()
             member.set_reserve(100)
             wait_for("a command is previewed", lambda: member.sees("(not sent)"), 300)

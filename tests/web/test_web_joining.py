@@ -10,8 +10,11 @@ from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
 from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.web_client import TOKEN, Browser, application
+from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.deploy.connectors.connection import load_connection
 from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.service.flexibility.status import FirmStatement, OperatorView
+from veilgrid.deploy.state import FLEXIBILITY
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
 from veilgrid.web.middleware import Token
@@ -21,7 +24,9 @@ from veilgrid.web.rendering import Home
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory):
-    return create_hosts(tmp_path_factory.mktemp("hosts"), "--join-approvals", 2)
+    return create_hosts(
+        tmp_path_factory.mktemp("hosts"), "--join-approvals", 2, "--flexibility", "1 EUR/kWh"
+    )
 
 
 @pytest.fixture
@@ -117,6 +122,17 @@ def test_a_member_sees_a_coming_change_of_the_rules(community):
     )
     assert "The community's rules change on" in shown
     assert '"3 ct/kWh" -> "5 ct/kWh"' in shown
+
+
+def test_the_operator_sees_the_firm_flexibility_of_this_quarter_hour(community):
+    now_s = community.state().time_s
+    firm = FirmStatement(now_s, 0.95, 7, (12.0, 3.5, -20.0) * len(DURATIONS_S))
+    Host.open(community.dso).main.state.save(FLEXIBILITY, OperatorView(firm))
+    shown = text(dashboard(community.dso, lambda: now_s).get("/administration"))
+    assert "95 % confidence, from 7 members" in shown
+    assert "15 min 12.0 8.5" in shown
+    later = dashboard(community.dso, lambda: now_s + 900)
+    assert "stated none" in text(later.get("/administration"))
 
 
 def test_meter_files_are_checked_and_never_replaced(community):

@@ -219,6 +219,7 @@ def _roles(
     for role in (*keys, *sorted(action_roles(kind), key=lambda role: role == "normal")):
         own = picks.get(f"{_PICK}{name}.{role}", [])
         terms = linked.sensors.get(keys.get(role, ""), ()) if linked and not own else ()
+        is_missing = role in ("power", "soc") and not terms
         count = max(len(own), 2 if role in ("setpoint", "normal") else 1)
         fields.append(
             RoleFields(
@@ -226,7 +227,7 @@ def _roles(
                 own + [""] * (count - len(own)),
                 ", ".join(term.entity for term in terms),
                 keys.get(role, "action"),
-                bool(own) or role in _MAIN_ROLES.get(kind, ()),
+                bool(own) or is_missing or role in _MAIN_ROLES.get(kind, ()),
             )
         )
     return fields
