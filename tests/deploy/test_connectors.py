@@ -28,6 +28,7 @@ from tests.support.connector_mocks import TOKEN, Clock, EvccMock, HomeAssistantM
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.deploy.connectors.connection import load_connection, load_report
+from veilgrid.deploy.connectors.evcc import EvccSession
 from veilgrid.deploy.connectors.feed import SampleFeed
 from veilgrid.deploy.connectors.history import with_imported_history
 from veilgrid.deploy.connectors.home_assistant import watchdog
@@ -36,8 +37,9 @@ from veilgrid.deploy.connectors.home_assistant.client import Client
 from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors
 from veilgrid.deploy.connectors.member_devices import SetupRequest
 from veilgrid.deploy.connectors.session import Order
-from veilgrid.deploy.connectors.setup import connect_home_assistant
+from veilgrid.deploy.connectors.setup import connect_evcc, connect_home_assistant
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.devices.wishes import Departure, Wishes, save_wishes
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.runner import running_services
@@ -428,3 +430,28 @@ def test_a_car_gets_one_plan_in_evcc_and_its_owners_plan_stays(member, evcc, cas
     assert evcc.changes == [request] * (case in ("plain", "by soc"))
     texts = [record.command for record in load_report(settings_of(member)).commands]
     assert texts == ["a plan of 12.0 kWh by 23:00"] * (case != "own plan")
+
+
+def test_a_wish_replaces_the_plan_in_evcc_and_a_pause_sets_none(member):
+    settings, evcc = settings_of(member), EvccMock(Clock(EVENING_S))
+    add_device(settings.owner_folder, CAR)
+    connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True))
+    evcc.loadpoint |= {"connected": True, "chargedEnergy": 2000}
+    departure = {"car": Departure(40.0, EVENING_S + 12 * 3600, EVENING_S)}
+    session = EvccSession(load_connection(settings), settings)
+    for wishes in (
+        Wishes(is_paused=True),
+        Wishes(),
+        Wishes(departures=departure),
+        Wishes(departures=departure, charge_until_s={"car": EVENING_S + 3600}),
+        Wishes(departures={"car": Departure(0.0, EVENING_S + 3600, EVENING_S)}),
+    ):
+        save_wishes(settings, {"home-2": wishes})
+        session.command({}, EVENING_S)
+    evcc.close()
+    assert [change.replace("/api/loadpoints/1/plan/energy", "") for change in evcc.changes] == [
+        "POST /12.0/2026-06-02T21:00:00Z",
+        "POST /38.0/2026-06-03T05:00:00Z",
+        "POST /11.0/2026-06-02T18:00:00Z",
+        "DELETE ",
+    ]

@@ -43,6 +43,7 @@ _COMMANDS = {
     "member": "veilgrid.cli.deploy.member:member",
     "charter": "veilgrid.cli.deploy.charter:charter",
     "key": "veilgrid.cli.deploy.key:key",
+    "home": "veilgrid.cli.home:home",
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
     "connect": "veilgrid.cli.deploy.connect:connect",
@@ -79,6 +80,7 @@ _SUMMARIES = {
     "member": "Add or remove a member of a running deployment.",
     "charter": "Show and change the rules and parties of a community.",
     "key": "Create, rotate and inspect the keys of a deployment.",
+    "home": "Join a community in the browser, and run with your own page.",
     "serve": "Serve a dashboard of results.",
     "devices": "Send set-points to devices and receive their reports.",
     "connect": "Connect your devices through Home Assistant or evcc.",
@@ -89,7 +91,7 @@ _SUMMARIES = {
 _SECTIONS = {
     "First steps": ("help",),
     "Evaluate or bill your meter files": ("new", "backtest", "bill", "invoice", "verify"),
-    "Take part as a household": ("join", "connect", "up", "serve", "devices"),
+    "Take part as a household": ("home", "join", "connect", "up", "serve", "devices"),
     "Run a community": ("init", "member", "charter", "flexibility", "key", "node"),
     "Plan and study networks": ("run", "compare", "report", "forecast", "import"),
     "Compute private statistics": (

@@ -104,6 +104,7 @@ SAMPLED_OFFERS: Final = StateKind("samples/{}.msgpack", _IGNORE, 8, "msgpack", i
 RELIABILITY: Final = StateKind("reliability.msgpack", _SET_ASIDE, encoding="msgpack")
 WRITE_BUDGETS: Final = StateKind("write-budgets.json", _SET_ASIDE)
 STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False)
+WISHES: Final = StateKind("wishes.json", _FAIL)
 SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
 DELIVERIES: Final = StateKind("deliveries/{}.json", _FAIL, _HISTORY_DAYS)
 FLEXIBILITY: Final = StateKind("flexibility.json", _IGNORE, is_flushed=False)
