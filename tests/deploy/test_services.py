@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.community import veilgrid
+from tests.support.community_log import LocalLog
 from tests.support.free_ports import free_ports
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.deploy.daily.calendar import horizon_on
@@ -26,12 +27,9 @@ from veilgrid.deploy.devices.readings import parse_site_message
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.billing.bills import load_local_readings
-from veilgrid.deploy.service.billing.periods import (
-    ended_periods,
-    make_bill_job,
-    period_of,
-)
+from veilgrid.deploy.service.billing.bill_messages import BillJob
+from veilgrid.deploy.service.billing.periods import Period, make_bill_job
+from veilgrid.deploy.service.billing.site_readings import load_local_readings
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
@@ -49,7 +47,6 @@ from veilgrid.tables.reader import Diagnostics
 
 DAY = date(2026, 10, 25)
 """It has 25 hours in Berlin."""
-LATER_S = 2e9
 
 
 @pytest.fixture(scope="module")
@@ -134,17 +131,16 @@ def test_recorded_readings_become_the_forecast_and_the_billed_energy(site: Setti
     assert scenario.load_p_mw[row] == pytest.approx(0.0025)
     assert scenario.devices[0].available_mw == pytest.approx(0.0015)
 
-    directory, diagnostics = with_bulletins(site, [DAY, DAY + timedelta(1)]), Diagnostics()
-    job = make_bill_job(directory, period_of(site.deployment, DAY))
+    job, diagnostics = job_before_the_log(site, [DAY, DAY + timedelta(1)]), Diagnostics()
     rows = "".join(f"{hour:02}:00,0.25\n" for hour in range(24))
     dated = site.owner_folder / str(DAY + timedelta(1))
     dated.mkdir()
     (dated / "readings_kwh.csv").write_text(f"time,home-1\n{rows}")
-    series = load_local_readings(directory, job, diagnostics)
+    series = load_local_readings(site, job, diagnostics)
     assert (list(series), diagnostics.errors) == (["home-1"], [])
     assert series["home-1"].net_kwh == pytest.approx([2.0] * 25 + [0.25] * 24)
     (dated / "readings_kwh.csv").rename(dated / "readings.csv")
-    assert load_local_readings(directory, job, diagnostics)["home-1"].estimated_intervals == 24
+    assert load_local_readings(site, job, diagnostics)["home-1"].estimated_intervals == 24
     assert "does not state its unit" in str(diagnostics.errors[0])
 
 
@@ -155,13 +151,22 @@ def with_bulletins(site: Settings, days: list[date]) -> Directory:
     return Directory(site)
 
 
+def job_before_the_log(site: Settings, days: list[date]) -> BillJob:
+    """Return the terms of October for a log that was founded in November."""
+    log = LocalLog(site.deployment, lambda: 1794000000.0)
+    period = Period(DAY.replace(day=1), days[-1] + timedelta(1), site.deployment)
+    return make_bill_job(log.state, with_bulletins(site, days), period)
+
+
 def test_the_terms_follow_from_the_stored_days(site: Settings) -> None:
-    directory = with_bulletins(site, [DAY - timedelta(1), DAY, DAY + timedelta(1)])
-    period = ended_periods(directory, LATER_S)[0]
-    job = make_bill_job(directory, period)
+    days = [DAY - timedelta(1), DAY + timedelta(1)]
+    job = job_before_the_log(site, days)
+    assert "so the prices and members of 2026-10-24 apply" in str(job.warnings)
+    with pytest.raises(InputError, match="2026-10-18: has no published prices"):
+        job_before_the_log(site, [DAY - timedelta(15), *days])
     terms = job.terms
     assert (terms.period(), terms.horizon.interval_count) == ("2026-10-24_2026-10-26", 73)
-    assert (terms.community_price, terms.buy[24], len(terms.members)) == (0.15, 0.325, 6)
+    assert (terms.community_price, terms.buy[24], len(terms.members)) == (0.15, 0.324, 6)
 
 
 def store_plans(site: Settings, hour: int, buses: tuple[str, ...] = ("home-1",)) -> float:
