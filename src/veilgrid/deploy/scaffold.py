@@ -46,7 +46,6 @@ from veilgrid.deploy.settings import (
     DEPLOYMENT_FILE,
     FORMAT,
     POLICY_FILE,
-    SERVICE_OFFSET,
     Ledger,
     NodeFile,
     ProcessEntry,
@@ -236,7 +235,6 @@ def _check(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> None:
         findings.append(Finding("processes", "neither parties nor validators", "use 3 parties"))
     listening = sum(count for role, count in spec.counts.items() if role != "site")
     listening = max(listening, DAILY_INPUTS_PORT_OFFSET if spec.inputs_text else 0)
-    listening += SERVICE_OFFSET if spec.services else 0
     if not 1024 <= spec.base_port <= PORT_MAX - listening:
         allowed = f"1024 … {PORT_MAX - listening}"
         findings.append(Finding("--base-port", f"is {spec.base_port}, must be in {allowed}"))

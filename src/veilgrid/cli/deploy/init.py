@@ -482,8 +482,7 @@ def _services(
 ) -> dict[str, Any]:
     """Return the keys of ``deployment.toml`` that turn real-time control and billing on.
 
-    These services listen ``service_offset`` above each process's port. ``hosted_members`` are the
-    customers whose sites run on the operator's host.
+    ``hosted_members`` are the customers whose sites run on the operator's host.
     """
     if not price:
         _reject_options(context, rules, "--community-price")
