@@ -59,6 +59,7 @@ nav:
       - Masked: docs/protocols/masked.md
       - MPC: docs/protocols/mpc.md
       - Private analytics: docs/protocols/analytics.md
+      - Community log: docs/protocols/log.md
       - Ledger: docs/protocols/ledger.md
       - Attestation: docs/protocols/attestation.md
       - Runtime: docs/protocols/runtime.md

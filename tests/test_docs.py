@@ -219,7 +219,7 @@ def test_the_architecture_diagram_shows_the_import_layers() -> None:
     """The boxes list the layers that `lint-imports` enforces, in the same order."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     contracts = settings["tool"]["importlinter"]["contracts"]
-    [layers] = [contract["layers"] for contract in contracts if contract["type"] == "layers"]
+    [layers] = [item["layers"] for item in contracts if item.get("containers") == ["veilgrid"]]
     text = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
     boxes = re.findall(r'</b><br>(.+)"\]', text)
     assert [row for box in boxes for row in box.split("<br>")] == layers

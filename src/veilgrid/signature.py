@@ -106,3 +106,18 @@ def _cache(signed: bytes, verify_key: bytes) -> None:
     if len(_verified) >= _CACHE_SIZE:
         _verified.clear()
     _verified.add(verify_key + signed)
+
+
+def derive_decryption_key(signer: Signer) -> Secret[bytes]:
+    """Return the decryption key that is derived from a signing key by libsodium's conversion."""
+    from nacl.signing import SigningKey
+
+    key = SigningKey(signer.seed.reveal_to("own decryption key"))
+    return Secret(bytes(key.to_curve25519_private_key()))
+
+
+def derive_encryption_key(verify_key: bytes) -> bytes:
+    """Return the public encryption key that is derived from a public signing key."""
+    from nacl.signing import VerifyKey
+
+    return bytes(VerifyKey(verify_key).to_curve25519_public_key())

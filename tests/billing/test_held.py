@@ -9,12 +9,11 @@ from veilgrid.billing import protocol
 from veilgrid.billing.held import compute_held
 from veilgrid.billing.statements import ENERGY_ITEMS, make_bill
 from veilgrid.billing.totals import compute_totals
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key, derive_encryption_key
 from veilgrid.machine import START, Decide, Received, Send, TimerFired
 from veilgrid.mpc import EnrolledClient, Mailbox, Party
 from veilgrid.mpc.inputs.client import submit
 from veilgrid.secret import Secret, SeededRandomness
-from veilgrid.signature import Signer
+from veilgrid.signature import Signer, derive_decryption_key, derive_encryption_key
 
 SIGNERS = {f"p{number}": Signer(Secret(bytes([number]) * 32)) for number in (1, 2, 3)}
 KEYS = {name: signer.verify_key for name, signer in SIGNERS.items()}

@@ -14,13 +14,12 @@ from veilgrid.committee.server import node
 from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, load_changes
 from veilgrid.committee.server.source_updates import fetch_changes
-from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import InputError, TransportError
 from veilgrid.machine import Received
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.secret import Secret
-from veilgrid.signature import Signer
+from veilgrid.signature import Signer, derive_encryption_key
 from veilgrid.source import messages as wire
 from veilgrid.source.sender import read_invitation
 from veilgrid.source.sharing import register

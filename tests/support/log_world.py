@@ -137,7 +137,10 @@ class LogWorld:
         deployment = street(party_count, **rules)
         community = cls([settings_of(p, deployment) for p in deployment.process], seed, spare=spare)
         community.run(5)
-        community.approve(Found(Charter.of(deployment, BUSES, {}), (join("anna"), join("ben"))))
+        found = Found(Charter.of(deployment, BUSES, {}), (join("anna"), join("ben")))
+        for party in community.state().parties()[:3]:
+            community.log(party).submit(Propose(found))
+            community.run(3)
         return community
 
     def _start(self, node: str, records) -> _Host:

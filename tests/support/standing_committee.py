@@ -14,12 +14,11 @@ from veilgrid.committee.messages import (
     SourceResponse,
 )
 from veilgrid.committee.party import CommitteeParty
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key, derive_encryption_key
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Send, SetTimer, TimerFired
 from veilgrid.mpc.session.messages import CommitteeTerms
 from veilgrid.mpc.session.run_local import RoundTimeouts
 from veilgrid.secret import Secret, SeededRandomness
-from veilgrid.signature import Signer
+from veilgrid.signature import Signer, derive_decryption_key, derive_encryption_key
 from veilgrid.source import messages as wire
 from veilgrid.source import sharing
 

@@ -139,6 +139,9 @@ def test_a_party_with_a_full_disk_does_not_vote() -> None:
     assert community.execute("anna", DECLARATION, 60) is None
     status = community.machine("party-2").context.status
     assert "No space left" in status.failures["log"]
+    replica = community.log("party-2")._core
+    community.run(60)
+    assert community.log("party-2")._core is replica, "a retry does not replay the whole log"
     community.settings["party-2"].disk.is_full = False
     community.run(120)
     assert is_declared(community, "ben")
@@ -157,7 +160,7 @@ def test_a_party_with_a_damaged_file_does_not_start_but_can_fetch_the_log_again(
     settings.disk.delete(name)
     with pytest.raises(StateError, match="is missing"):
         folder.open_wal(settings)
-    settings.disk.delete("log")
+    settings.disk.delete("log/segments")
     community.restart("party-3")
     community.run(30)
     assert community.agree()

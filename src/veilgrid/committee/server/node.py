@@ -71,7 +71,6 @@ from veilgrid.committee.server.source_changes import (
 from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import nodes_with_role
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.node.serve import ProtocolSpec, ServeOptions, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.machine import Machine, NodeId, Received
@@ -81,6 +80,7 @@ from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.node import NodeProcess, until_fatal
 from veilgrid.secret import SystemRandomness
+from veilgrid.signature import derive_decryption_key
 
 RESULTS_FOLDER: Final = "figures"
 _TIMEOUT_PERIODS: Final = 2

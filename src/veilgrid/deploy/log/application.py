@@ -1,4 +1,4 @@
-"""The rules of the community's log, as a pure function of state and operation [community-log 2]."""
+"""The rules of the community's log, as a pure function of state and operation [log 2]."""
 
 import hashlib
 from typing import Final

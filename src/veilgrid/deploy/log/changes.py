@@ -1,4 +1,4 @@
-"""The validity and the effect of changes to the charter and the members [community-log 2]."""
+"""The validity and the effect of changes to the charter and the members [log 2]."""
 
 import math
 import re

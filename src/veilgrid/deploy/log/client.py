@@ -1,4 +1,4 @@
-"""A process's own operations, from their submission to their result [community-log 3].
+"""A process's own operations, from their submission to their result [log 3].
 
 One request is in flight at a time. Its number and its results are read from the log itself, so the
 client stores nothing.

@@ -1,4 +1,4 @@
-"""The execution of ordered requests, which is the same on parties and followers [community-log 3].
+"""The execution of ordered requests, which is the same on parties and followers [log 3].
 
 A pBFT client is named by its signing key. A request's signature can therefore be checked without
 the state, and the state at its execution decides whose key that is.

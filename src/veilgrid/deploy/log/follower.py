@@ -1,4 +1,4 @@
-"""A copy of the community's log that trusts no single party [community-log 4]."""
+"""A copy of the community's log that trusts no single party [log 4]."""
 
 from collections.abc import Sequence
 from typing import Any

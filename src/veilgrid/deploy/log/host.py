@@ -2,7 +2,7 @@
 
 Every step's records are on the disk before its messages leave or its state is shown. If a write
 fails, the step is discarded together with the memory, which is then rebuilt from the disk
-[community-log 5].
+[log 5].
 """
 
 import math
@@ -71,7 +71,7 @@ class LogHost:
         self._settings, self._signer, self._me = settings, signer, settings.node
         self._clock, self._connected, self._check_founding = clock, connected, check_founding
         self.failure = self._accusation = ""
-        self._is_broken = self._is_forked = False
+        self._is_broken = self._is_forked = self._is_loaded = False
         self._load()
         self.log_id = self._wal.genesis.digest()
         self.state: LogState = self._core.service.application.genesis()
@@ -118,7 +118,8 @@ class LogHost:
     def on_wake(self) -> list[Effect]:
         """Recover from a failed write, read the outbox, and send what is due."""
         if self._is_broken:
-            self._load()
+            if not self._is_loaded:  # Once is enough, however long the disk stays full.
+                self._load()
             self._wal.append(())  # This raises while the disk is still full.
             self._is_broken = False
         self._client.read_outbox(self._core.service, self._clock())
@@ -147,6 +148,7 @@ class LogHost:
             else Follower(wal.genesis, wal.records)
         )
         self._is_started, self._announced = False, Head(0, 0)
+        self._is_loaded = True
 
     def _step(self, handler: Callable[[], list[Effect]]) -> list[Effect]:
         if self._is_broken or self._is_forked:
@@ -156,7 +158,7 @@ class LogHost:
             effects += self._commit(self._send_due(self._clock()))
             self._publish()
         except StateError:
-            self._is_broken = True
+            self._is_broken, self._is_loaded = True, False
             raise
         except ForkError as error:
             self._is_forked, self.failure = True, str(error)

@@ -1,4 +1,4 @@
-"""The messages of the community's log on the links between processes [community-log 3, 4]."""
+"""The messages of the community's log on the links between processes [log 3, 4]."""
 
 import msgspec
 

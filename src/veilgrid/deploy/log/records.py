@@ -1,4 +1,4 @@
-"""The operations of the community's log and the values that they carry [community-log 1].
+"""The operations of the community's log and the values that they carry [log 1].
 
 Days are ISO dates in the community's time zone, so they sort as text. Fields with defaults are
 left out of the encoding: a later release can add one without changing any stored digest.

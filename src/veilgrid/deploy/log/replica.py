@@ -1,4 +1,4 @@
-"""A party's pBFT replica of the community's log [community-log 3]."""
+"""A party's pBFT replica of the community's log [log 3]."""
 
 from collections import deque
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The state of the community's log, and the questions that it answers [community-log 1].
+"""The state of the community's log, and the questions that it answers [log 1].
 
 A *position* counts the operations that have been accepted. Queries with ``at`` ignore what was
 accepted later, so that processes which read a closed topic at different times derive the same.
@@ -238,7 +238,7 @@ class LogState(_Part, frozen=True):
         return decision.value if decision and (at is None or decision.position <= at) else None
 
     def approvals(self, proposal: Proposal) -> tuple[int, int]:
-        """Return how many approvals of a change count, and how many it needs [community-log 2]."""
+        """Return how many approvals of a change count, and how many it needs [log 2]."""
         parties, change = self.parties(), proposal.change
         by_parties = sum(node in parties for node in proposal.approvers), quorum(len(parties))
         if not isinstance(change, Join | ReplaceKey | Remove):

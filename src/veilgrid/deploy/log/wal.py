@@ -1,4 +1,4 @@
-"""The write-ahead log of a party or follower, in its state folder [community-log 5].
+"""The write-ahead log of a party or follower, in its state folder [log 5].
 
 It consists of a base, which compaction replaces, and one numbered segment for each later step.
 """
@@ -98,7 +98,10 @@ def _load(store: StateStore, kind: StateKind, content_type: type[T], key: str) -
 
 
 def _damaged(store: StateStore, kind: StateKind, key: str, adjective: str) -> StateError:
+    remedy = "restore the folder that holds it from a backup"
+    if kind is LOG_SEGMENTS:
+        remedy = "move the folder that holds it aside"
     return StateError(
-        f"{store.path(kind, key)} is {adjective}; docs/protocols/community-log.md explains how "
-        "to recover"
+        f"{store.path(kind, key)} is {adjective}; {remedy}, and the process fetches the rest of "
+        "the log from the parties"
     )

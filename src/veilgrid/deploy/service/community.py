@@ -90,10 +90,11 @@ class _DirectoryService(Service):
     def on_wake(self) -> list[Effect]:
         context, directory = self._context, self._context.directory
         directory.refresh()
-        expected = {
+        by_role: dict[str, list[str]] = {
             "operator": [*directory.current_sites(), *directory.parties],
             "site": [directory.operator, *directory.parties],
-        }.get(context.settings.me.role, [])
+        }
+        expected = by_role.get(context.settings.me.role, [])
         now_s, connected = context.clock(), context.connected()
         self._offline_since_s = since_s = {
             node: self._offline_since_s.get(node, now_s)

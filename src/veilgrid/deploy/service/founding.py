@@ -1,4 +1,4 @@
-"""Found a community's log from the files that its hosts have installed [community-log 6].
+"""Found a community's log from the files that its hosts have installed [log 6].
 
 A deployment of an earlier release migrates in the same way. The operator proposes the record,
 because only its folder has the network and the price sources.

@@ -3,7 +3,6 @@
 import math
 from typing import Any
 
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.process import Context, Service
 from veilgrid.deploy.service.sums.attempts import PartyContext
@@ -14,6 +13,7 @@ from veilgrid.deploy.service.sums.party_sums import PartySums
 from veilgrid.deploy.service.sums.schedule import Schedule
 from veilgrid.deploy.service.sums.site_sums import SiteSums
 from veilgrid.machine import Computed, Effect, NodeId, TimerFired
+from veilgrid.signature import derive_decryption_key
 
 
 class PartySumService(Service):
@@ -112,6 +112,7 @@ class SumWatchService(Service):
 
     def __init__(self, context: Context, read_meters: ReadMeters) -> None:
         self._context, self._health = context, SumHealth(context.status)
+        self._live_index = 0
         self.audit = OperatorAudit(context.directory, read_meters, context.randomness)
         self._start()
 

@@ -9,7 +9,6 @@ import numpy as np
 
 from veilgrid.control.secure_signal import SUBSTATION
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, encode_input
-from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.controller import Controller, Summand
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.service.sums.messages import Reports, Slot, SlotInput, SlotResult
@@ -19,7 +18,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import submit
 from veilgrid.secret import Randomness
-from veilgrid.signature import SupportsSigning
+from veilgrid.signature import SupportsSigning, derive_encryption_key
 
 _RESEND_FIRST_S: Final = 5.0
 _RESEND_MAX_S: Final = 600.0
