@@ -12,8 +12,6 @@ import time
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from nacl.signing import SigningKey, VerifyKey
-
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
 from veilgrid.coordination.public.serialise import pack_public, pack_site
 from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
@@ -62,19 +60,8 @@ from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent, balance_payments
 from veilgrid.sealed.site.site import SiteGroup
-from veilgrid.secret import Secret, SystemRandomness
-from veilgrid.signature import Signer
-
-
-def derive_decryption_key(signer: Signer) -> Secret[bytes]:
-    """Return the decryption key that is derived from a signing key by libsodium's conversion."""
-    key = SigningKey(signer.seed.reveal_to("own decryption key"))
-    return Secret(bytes(key.to_curve25519_private_key()))
-
-
-def derive_encryption_key(verify_key: bytes) -> bytes:
-    """Return the public encryption key that is derived from a public signing key."""
-    return bytes(VerifyKey(verify_key).to_curve25519_public_key())
+from veilgrid.secret import SystemRandomness
+from veilgrid.signature import derive_decryption_key, derive_encryption_key
 
 
 def _day_config(settings: Settings, inputs: SealedInputs, excluded: Collection[str]) -> DayConfig:

@@ -16,7 +16,6 @@ from veilgrid.billing.protocol import Proof
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.log.records import Submit
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key, derive_encryption_key
 from veilgrid.deploy.service.billing.bill_messages import (
     BillDelivery,
     BillIndex,
@@ -45,7 +44,7 @@ from veilgrid.deploy.state import BILLS_COLLECTED, BILLS_SENT
 from veilgrid.errors import VeilgridError
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.inputs.client import submit
-from veilgrid.signature import verify
+from veilgrid.signature import derive_decryption_key, derive_encryption_key, verify
 
 _RARELY: Final = 15
 """What is unlikely to have changed is tried again after this many times ``patience_s``."""

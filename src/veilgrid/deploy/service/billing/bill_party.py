@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from veilgrid.billing import protocol
 from veilgrid.billing.held import compute_held
 from veilgrid.deploy.log.records import Close, Report, Topic
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.service.billing.bill_messages import (
     BillDelivery,
     BillIndex,
@@ -60,6 +59,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party, Submission
+from veilgrid.signature import derive_decryption_key
 
 _ATTEMPT_PATIENCES: Final = 5
 """An attempt begins after every so many times ``patience_s``, until the slot has a result."""

@@ -10,7 +10,6 @@ from numpy.typing import NDArray
 
 from veilgrid.control.flexibility.availability import RATE_SCALE, Availability
 from veilgrid.deploy.log.records import Report
-from veilgrid.deploy.node.sealed_roles import derive_decryption_key
 from veilgrid.deploy.service.flexibility.requests import DeliveryRecord, confirmation, record_topic
 from veilgrid.deploy.service.flexibility.slots import (
     FlexibilityTerms,
@@ -35,6 +34,7 @@ from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, receive_bat
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.iteration.inputs import input_shares
+from veilgrid.signature import derive_decryption_key
 from veilgrid.tables.diagnostics import format_names
 
 _INTAKE_S: Final = 20.0

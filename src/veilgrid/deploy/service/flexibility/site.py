@@ -8,7 +8,6 @@ import numpy as np
 from veilgrid.control.flexibility.terms import LEAD_S, QUARTER_S, Headroom, Request, request_at
 from veilgrid.control.site.headroom import ShortForecast
 from veilgrid.control.site.requests import Delivery
-from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.flexibility.requests import settings_at, timeline_at
 from veilgrid.deploy.service.flexibility.slots import (
@@ -23,6 +22,7 @@ from veilgrid.deploy.state import DELIVERIES, StateStore
 from veilgrid.grid.network import Integers
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import submit
+from veilgrid.signature import derive_encryption_key
 
 _SAVE_S: Final = 60.0
 _RESEND_S: Final = 300.0

@@ -10,7 +10,6 @@ from veilgrid.control.reliability import build_reference
 from veilgrid.control.secure_reliability import READINGS
 from veilgrid.control.secure_signal import FORECAST, FORECAST_LENGTH, FORECAST_STEP_S
 from veilgrid.control.secure_sums import INPUT_SCALE
-from veilgrid.deploy.node.sealed_roles import derive_encryption_key
 from veilgrid.deploy.service.directory import Directory, member_buses
 from veilgrid.deploy.service.sums.messages import Slot, SlotInput, SlotResult
 from veilgrid.deploy.service.sums.schedule import AuditTerms, Schedule
@@ -20,6 +19,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.machine import Effect, Send
 from veilgrid.mpc import submit
 from veilgrid.secret import Randomness
+from veilgrid.signature import derive_encryption_key
 
 PERIOD_S: Final = 900.0
 """The time between two looks for new readings, and between two repetitions of a submission."""
