@@ -1,12 +1,14 @@
 """Wrong grid meters and false offers: who is found, who is not, and what remains possible."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 
 from tests.support.faulty_street import count_false_alarms
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid import backtest
-from veilgrid.backtesting.faults import Audit
+from veilgrid.backtesting.faults import Audit, FaultyMeter
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.site.sensor_check import GridMeterCheck, Surroundings
 from veilgrid.errors import InputError
@@ -40,6 +42,18 @@ def test_a_spike_a_vacant_home_and_a_balanced_meter_raise_no_alarm() -> None:
     tables = community_tables(days=40)
     load, pv = (tables[name].to_numpy().T for name in ("load_p_kw", "available_kw"))
     assert count_false_alarms(load[0].reshape(-1, 24), pv[0].reshape(-1, 24), 4) == 0
+
+
+def test_a_wrong_pv_sensor_is_named_and_the_sound_grid_meter_stays_in_use(tmp_path) -> None:
+    def distort(_meter, reading):
+        is_pv = reading.quantity == "available_kw"
+        return reading._replace(value=0.0) if is_pv else reading
+
+    folder = write_community(tmp_path / "street", community_tables(days=4))
+    with mock.patch.object(FaultyMeter, "distort", distort):
+        result = backtest(folder, faults={"home-1": "frozen"})
+    (text,) = [w.problem for w in result.warnings if "grid meter" in w.problem]
+    assert text.startswith("The sensor of pv-1 reports less generation")
 
 
 def replaced_by_day(errors_kw) -> list[list[int]]:

@@ -1,5 +1,8 @@
 """The daily comparison of live offers with meter readings, against liars and a probing operator."""
 
+from dataclasses import replace
+
+import msgspec
 import numpy as np
 import pytest
 
@@ -7,10 +10,10 @@ from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.signal import SIGNAL_RESOLUTION, LiveSignal, SignalRules
 from veilgrid.deploy.service.meter_folder import MeterFolder
+from veilgrid.deploy.service.operator import operator_machine
 from veilgrid.deploy.service.sums.messages import SlotInput, SlotResult
-from veilgrid.deploy.service.sums.operator_audit import OperatorAudit
+from veilgrid.deploy.state import SAMPLED_OFFERS
 from veilgrid.machine import Send
-from veilgrid.secret import SeededRandomness
 
 NAMES = ["anna", "ben", "cara", "dora", "emil", "finn", "gus"]
 DEMANDS_KW = dict(zip(NAMES, [1.0, 2.0, -4.0, 3.0, 0.5, -1.0, 1.5], strict=True))
@@ -20,8 +23,9 @@ PERIOD_S = 1800.0
 class Street(SumServices):
     """Seven homes with constant demands, of which Anna's battery can take up the difference."""
 
-    def __init__(self) -> None:
-        super().__init__(NAMES, signal_period_s=PERIOD_S, signal_noise_kw=0.0)
+    def __init__(self, compare_offers: bool = True) -> None:
+        rules = {"signal_period_s": PERIOD_S, "signal_noise_kw": 0.0}
+        super().__init__(NAMES, compare_offers=compare_offers, **rules)
         self.publish(1)
         self.noon_s, self.results = self.now_s + 10, []
         for name, kw in DEMANDS_KW.items():
@@ -45,16 +49,18 @@ class Street(SumServices):
         return DEMANDS_KW | {"anna": np.interp(position, range(CURVE_LENGTH), curve)}
 
     def audit(self, readings_kw: dict[str, float], slot: int = 25) -> None:
-        """Let a new operator process submit readings of the first day, on the second."""
+        """Let a new operator, which needs no consent, submit the first day's readings."""
 
         def read(horizon, buses):
             return {bus: np.full(horizon.interval_count, readings_kw[bus]) for bus in buses}
 
         self.run_slots(slot, 1)
-        directory = self.machines["party-1"].context.directory
-        operator = type(directory)(self.settings["operator"])
-        for send in OperatorAudit(operator, read, SeededRandomness(slot)).on_tick(self.now_s):
-            self.send("operator", send)
+        rules = msgspec.structs.replace(self.deployment, compare_offers=True)
+        self.settings["operator"] = replace(self.settings["operator"], deployment=rules)
+        self.start("operator")
+        self.machines["operator"] = operator_machine(
+            self.machines["operator"].context, None, read_meters=read
+        )
         self.run(2.0)
 
     def replaced(self) -> list[str]:
@@ -89,6 +95,7 @@ def test_a_liar_counts_by_its_forecast_and_late_or_silent_members_keep_their_wei
     street.audit(street.metered_kw())
     assert {result.rejected for result in street.results} == {("emil",)}
     assert {"anna", "ben", "gus"} <= set(street.results[0].agreeing)
+    assert "offers of emil" in street.machines["operator"].context.status.warnings["reliability"]
     street.start("party-2")  # The classes outlast a restart.
     street.run_slots(26, 4)  # Each party is on standby once.
     assert street.replaced() == ["emil"]
@@ -113,6 +120,22 @@ def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() ->
         street.audit(street.metered_kw() | {"ben": 40.0}, slot)
     assert set(street.results) == {first}
     assert not street.replaced()
+
+
+def test_without_the_communitys_consent_the_operator_learns_nothing() -> None:
+    street, submitted = Street(compare_offers=False), []
+    street.run_slots(0, 8)
+
+    def watch(sender, send):
+        if sender == "operator" and isinstance(send.message, SlotInput):
+            submitted.append(send)
+        return street._record(sender, send)
+
+    street.tamper = watch
+    street.audit(street.metered_kw() | {"ben": 40.0})
+    assert submitted
+    assert not street.results
+    assert not any(street.settings[party].state.keys(SAMPLED_OFFERS) for party in street.parties)
 
 
 def test_the_operator_reads_its_meter_files(tmp_path) -> None:

@@ -7,6 +7,7 @@ share.
 """
 
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 import numpy as np
@@ -45,6 +46,7 @@ class Calendar:
     is_weekend: NDArray[np.bool_] = field(repr=False)
 
     @classmethod
+    @lru_cache(maxsize=8)  # All members of a day have the same calendar.
     def of(cls, horizon: Horizon, start: int, stop: int) -> "Calendar":
         """Return the calendar of the intervals ``start`` to ``stop - 1`` of a time axis."""
         times = [horizon.local_time(interval) for interval in range(start, stop)]

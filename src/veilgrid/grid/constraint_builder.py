@@ -4,7 +4,9 @@ The equations of each kind of device are in :mod:`veilgrid.grid.devices`.
 """
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 
 import numpy as np
 from scipy import sparse
@@ -36,8 +38,8 @@ class Block:
     matrix : (row, variable)
     row_lower, row_upper : (row,), per-unit
     rows : names of the row groups with their lengths
-    inject_p, inject_q : (interval, variable)
-        Injection of active and reactive power per unit of each variable.
+    signs_p, signs_q : (group,)
+        Injection of active and reactive power per unit of each group's variables.
     min_when_on : (variable,), per-unit
         The minimum of a semi-continuous variable, which is either zero or at least this value.
     exclusive_pairs : pairs of groups
@@ -51,15 +53,25 @@ class Block:
     linear: Floats
     lower: Floats
     upper: Floats
-    matrix: sparse.csc_matrix
+    matrix: sparse.coo_matrix
     row_lower: Floats
     row_upper: Floats
     rows: tuple[tuple[str, int], ...]
-    inject_p: sparse.csr_matrix
-    inject_q: sparse.csr_matrix
+    signs_p: tuple[float, ...]
+    signs_q: tuple[float, ...]
     min_when_on: Floats
     exclusive_pairs: tuple[tuple[str, str], ...] = ()
     min_runs: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def inject_p(self) -> sparse.csr_matrix:
+        """The injection of active power per unit of each variable, (interval, variable)."""
+        return injection_matrix(self.signs_p, len(self.linear) // len(self.groups))
+
+    @property
+    def inject_q(self) -> sparse.csr_matrix:
+        """The same for reactive power."""
+        return injection_matrix(self.signs_q, len(self.linear) // len(self.groups))
 
 
 class BlockBuilder:
@@ -74,7 +86,7 @@ class BlockBuilder:
         self.exclusive_pairs: list[tuple[str, str]] = []
         self.min_runs: list[tuple[str, int]] = []
         self.injection_signs: list[tuple[float, float]] = []
-        self.rows: list[tuple[str, dict[str, sparse.spmatrix], Floats, Floats]] = []
+        self.rows: list[tuple[str, Mapping[str, sparse.spmatrix], Floats, Floats]] = []
 
     def add_variable(
         self,
@@ -105,7 +117,7 @@ class BlockBuilder:
     def add_rows(
         self,
         name: str,
-        terms: dict[str, sparse.spmatrix],
+        terms: Mapping[str, sparse.spmatrix],
         lower_mw: float | Floats,
         upper_mw: float | Floats,
     ) -> None:
@@ -149,27 +161,45 @@ class BlockBuilder:
             linear=np.concatenate(self.variable_data["linear"]),
             lower=np.concatenate(self.variable_data["low"]),
             upper=np.concatenate(self.variable_data["high"]),
-            matrix=assemble_blocks(submatrices, (height, width)).tocsc(),
+            matrix=assemble_blocks(submatrices, (height, width)),
             row_lower=np.concatenate([low for _, _, low, _ in self.rows] or [empty]),
             row_upper=np.concatenate([high for *_, high in self.rows] or [empty]),
             rows=tuple((name, len(low)) for name, _, low, _ in self.rows),
-            inject_p=self._injection([p for p, _ in self.injection_signs]),
-            inject_q=self._injection([q for _, q in self.injection_signs]),
+            signs_p=tuple(p for p, _ in self.injection_signs),
+            signs_q=tuple(q for _, q in self.injection_signs),
             min_when_on=np.concatenate(self.variable_data["min_when_on"]),
             exclusive_pairs=tuple(self.exclusive_pairs),
             min_runs=tuple(self.min_runs),
         )
 
-    def _injection(self, signs: list[float]) -> sparse.csr_matrix:
-        """Return the injection matrix (interval, variable), given the sign of each group."""
-        injecting_groups = np.flatnonzero(signs)
-        interval = np.arange(self.interval_count)
-        columns = (injecting_groups[:, np.newaxis] * self.interval_count + interval).ravel()
-        data = np.repeat(np.asarray(signs, dtype=np.float64)[injecting_groups], self.interval_count)
-        shape = (self.interval_count, self.interval_count * len(signs))
-        return sparse.csr_matrix(
-            (data, (np.tile(interval, len(injecting_groups)), columns)), shape=shape
-        )
+
+@lru_cache(maxsize=256)
+def injection_matrix(signs: tuple[float, ...], interval_count: int) -> sparse.csr_matrix:
+    """Return the matrix (interval, variable) of groups with these signs; never change it."""
+    injecting_groups, interval = np.flatnonzero(signs), np.arange(interval_count)
+    columns = (injecting_groups[:, np.newaxis] * interval_count + interval).ravel()
+    data = np.repeat(np.asarray(signs, dtype=np.float64)[injecting_groups], interval_count)
+    shape = (interval_count, interval_count * len(signs))
+    return sparse.csr_matrix(
+        (data, (np.tile(interval, len(injecting_groups)), columns)), shape=shape
+    )
+
+
+@lru_cache(maxsize=256)
+def storage_terms(
+    carry_over: tuple[float, ...], charge_gain: float, discharge_gain: float
+) -> Mapping[str, sparse.spmatrix]:
+    """Return the terms of a battery's energy balance, which are the same on most days."""
+    count = len(carry_over)
+    previous = sparse.diags(np.array(carry_over), format="csc") @ sparse.eye(
+        count, k=-1, format="csc"
+    )
+    identity = sparse.identity(count, format="csc")
+    return {
+        "energy": (identity - previous).tocoo(),
+        "charge": (identity * -charge_gain).tocoo(),
+        "discharge": (identity * discharge_gain).tocoo(),
+    }
 
 
 def assemble_blocks(

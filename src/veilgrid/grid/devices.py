@@ -24,7 +24,7 @@ from scipy import sparse
 
 from veilgrid.errors import Finding
 from veilgrid.grid._on_off import EnergySet, OnOffEnergy, find_viable_energies, nearest_energy
-from veilgrid.grid.constraint_builder import Block, BlockBuilder
+from veilgrid.grid.constraint_builder import Block, BlockBuilder, storage_terms
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.windows import Window, check_window, window_mask, window_sums, windows_in
@@ -394,7 +394,7 @@ class Battery(_CommandedDevice):
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the battery's block; see :class:`Block`."""
         builder = BlockBuilder(horizon, base_mva)
-        count, hours = horizon.interval_count, horizon.hours
+        hours = horizon.hours
         q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
         connected = window_mask(self.windows(horizon), horizon)
         builder.add_variable("charge", 0.0, self.charge_max_mw * connected, inject=(-1.0, -q_ratio))
@@ -408,18 +408,9 @@ class Battery(_CommandedDevice):
         builder.add_variable("energy", self._energy_floor(horizon), self.energy_max_mwh)
         builder.exclusive_pairs.append(("charge", "discharge"))
         carry_over, source = self._dynamics(horizon)
-        previous = sparse.diags(carry_over, format="csc") @ sparse.eye(count, k=-1, format="csc")
-        identity = sparse.identity(count, format="csc")
-        builder.add_rows(
-            "stored energy",
-            {
-                "energy": identity - previous,
-                "charge": identity * (-self.charge_efficiency * hours),
-                "discharge": identity * (hours / self.discharge_efficiency),
-            },
-            source,
-            source,
-        )
+        gains = self.charge_efficiency * hours, hours / self.discharge_efficiency
+        terms = storage_terms(tuple(carry_over.tolist()), *gains)
+        builder.add_rows("stored energy", terms, source, source)
         if self.s_max_mva is not None:
             builder.add_capability_curve(
                 {"charge": -1.0, "discharge": 1.0}, self.s_max_mva, connected

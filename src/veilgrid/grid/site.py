@@ -9,7 +9,7 @@ from typing import NamedTuple, NewType
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid.constraint_builder import assemble_blocks
+from veilgrid.grid.constraint_builder import assemble_blocks, injection_matrix
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -134,10 +134,6 @@ class Site:
         *columns, width = accumulate((len(block.linear) for block in blocks), initial=0)
         *rows, height = accumulate((len(block.row_lower) for block in blocks), initial=0)
 
-        def stack_columns(parts: list[sparse.csr_matrix]) -> sparse.csr_matrix:
-            submatrices = [(0, column, part) for column, part in zip(columns, parts, strict=True)]
-            return assemble_blocks(submatrices, (count, width)).tocsr()
-
         diagonal = [
             (row, column, block.matrix)
             for row, column, block in zip(rows, columns, blocks, strict=True)
@@ -170,8 +166,8 @@ class Site:
                 for device, block in zip(site_devices, blocks, strict=True)
                 for label, length in block.rows
             ),
-            inject_p=stack_columns([block.inject_p for block in blocks]),
-            inject_q=stack_columns([block.inject_q for block in blocks]),
+            inject_p=injection_matrix(tuple(p for block in blocks for p in block.signs_p), count),
+            inject_q=injection_matrix(tuple(q for block in blocks for q in block.signs_q), count),
             load_p=np.asarray(load_p, dtype=np.float64),
             load_q=np.asarray(load_q, dtype=np.float64),
             spans=tuple(spans),

@@ -13,6 +13,7 @@ from veilgrid.tables.units import Unit, unit_of
 _CANONICAL: Final = re.compile(
     r"-?(\d+(\.(\d{1,2}|\d{4,}))?|(0|\d{4,})\.\d+|\d+\.\d+(?=[eE]))([eE][+-]?\d+)?", re.ASCII
 )
+_THREE_DECIMALS: Final = re.compile(r"-?[1-9]\d{0,2}\.\d{3}", re.ASCII)
 _NUMBER_WITH_UNIT: Final = re.compile(
     r"(?P<front>[^\d.,\s+-]*)\s*(?P<sign>[+-]?)\s*(?P<inner>[^\d.,\s+-]*)\s*"
     r"(?P<body>\d[\d.,' ]*|[.,]\d+)(?P<exponent>[eE][+-]?\d+)?(?P<minus>-?)(?P<unit>[^\d].*)?"
@@ -52,6 +53,8 @@ def is_canonical(text: str) -> bool:
 
 def parse_numeral(text: str) -> Numeral | None:
     """Parse a number with optional thousands separators, trailing sign, brackets and unit."""
+    if _THREE_DECIMALS.fullmatch(text):  # Most cells of a meter's file look like this.
+        return Numeral(text, text.replace(".", ""))
     text = text.translate(_TO_ASCII)
     in_brackets = re.fullmatch(r"\((.*\d.*)\)", text)
     match = _NUMBER_WITH_UNIT.fullmatch(in_brackets[1].strip() if in_brackets else text)

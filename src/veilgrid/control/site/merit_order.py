@@ -31,7 +31,7 @@ from veilgrid.grid.network import Floats
 INDIFFERENCE: Final = 0.005
 """A store that would lose less than this fraction of the price level charges as planned."""
 
-_ORDERING_PRICES: Final = np.array([0.5, 0.25, -1.0])
+_ORDERING_PRICES: Final = (0.5, 0.25, -1.0)
 """Further multiples of the price level, which order the devices when a limit of the site binds."""
 
 _UNBOUNDED: Final = 1e12
@@ -120,15 +120,16 @@ class MeritOrder:
         self._day, self._t = day, t
         model, terms, base = day.model, day.policy.terms, day.base_kw
         self._scale = scale = float(terms.price_scale[t])
-        site_prices = [terms.import_prices[t], terms.export_prices[t]]
+        site_prices = [terms.import_prices[t].tolist(), terms.export_prices[t].tolist()]
         if terms.peak_price > 0.0:
-            site_prices.append(site_prices[0] + terms.peak_price)
-        rising = np.unique(np.concatenate([*site_prices, scale * _ORDERING_PRICES]))
-        self._columns = (2 * (len(rising) - 1 - np.searchsorted(rising, site_prices))).tolist()
-        self._prices = prices = rising[::-1]
+            site_prices.append([price + terms.peak_price for price in site_prices[0]])
+        distinct = {scale * factor for factor in _ORDERING_PRICES}.union(*site_prices)
+        columns = {price: 2 * k for k, price in enumerate(sorted(distinct, reverse=True))}
+        self._columns = [[columns[price] for price in row] for row in site_prices]
+        self._prices = prices = np.array(list(columns))
         # The power of a group is ``fixed + (level - idle) * rate / remaining``.
-        fixed = np.repeat(base * day.policy.plan[:, t, np.newaxis], len(prices), axis=1)
-        levels, self._rates = np.zeros_like(fixed), np.zeros((len(fixed), 1))
+        fixed = (base * day.policy.plan[:, t, np.newaxis]).repeat(len(prices), axis=1)
+        levels, self._rates = np.zeros(fixed.shape), np.zeros((len(fixed), 1))
         for group in model.stateless:
             gain = (
                 2.0 * TIE_BREAK * scale - model.linear[group, t] - prices * model.demand_p[group, t]
@@ -139,7 +140,10 @@ class MeritOrder:
         for index in range(len(model.stores)):
             self._add_store(index, energies[index] / base, planned[index] / base, fixed, levels)
         # Between two prices, stores stop discharging before any starts to charge.
-        self._fixed, self._levels = (np.repeat(part, 2, axis=1)[:, :-1] for part in (fixed, levels))
+        self._fixed, self._levels = (
+            fixed.repeat(2, axis=1)[:, :-1],
+            levels.repeat(2, axis=1)[:, :-1],
+        )
         for store in model.stores:
             if store.discharge is not None:
                 self._fixed[store.discharge, 1::2] = fixed[store.discharge, 1:]

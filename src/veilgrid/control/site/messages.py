@@ -70,6 +70,7 @@ class Notice(NamedTuple):
         "wrong_unit",
         "wrong_sign",
         "frozen",
+        "generation_sensor",
         "not_following",
         "oscillation",
         "car_short",

@@ -30,6 +30,8 @@ value is far above the forecast."""
 _READING_MAX_S: Final = PERIOD_MAX_S / 1.5
 _NOISE_KW: Final = 0.1
 _MOVE_KW: Final = 1.0
+_SUN_FACTOR: Final = 3.0
+"""Generation may be this multiple of its forecast."""
 _CAUSES: Final[dict[Fault, str]] = {
     "wrong_unit": "reports far more power than the site can have, probably in W instead of kW. "
     "Correct its unit",
@@ -50,6 +52,9 @@ class Surroundings(NamedTuple):
         The forecast of the load now, and its lowest and highest value of the day.
     is_balancing
         Whether a battery may be holding the meter at zero by itself.
+    unseen_kw, generator
+        How much more may be generated if the generators' sensors are wrong, and the generator with
+        the largest part of that.
     """
 
     low_kw: float
@@ -58,6 +63,8 @@ class Surroundings(NamedTuple):
     least_kw: float
     peak_kw: float
     is_balancing: bool
+    unseen_kw: float = 0.0
+    generator: str = ""
 
 
 class Expectation:
@@ -70,6 +77,7 @@ class Expectation:
     def surroundings(self, time_s: float, devices: Iterable[DeviceState]) -> Surroundings:
         """Return the surroundings at a time. A device without a sensor may have any power."""
         t, lowest, highest, is_balancing = self._interval(time_s), 0.0, 0.0, False
+        unseen_kw, suspect = 0.0, (0.0, "")
         for device in devices:
             settings, store = device.settings, device.role.store
             if device.role.renewable is not None:
@@ -78,6 +86,11 @@ class Expectation:
                     low, high = -settings.feed_kw, 0.0
                 else:  # The sensor may lag behind clouds and the sunrise.
                     low, high = -1.25 * kw - 0.25 * forecast_kw, device.power - 0.75 * kw
+                    if (more_kw := low + _SUN_FACTOR * forecast_kw) > 0.0:
+                        unseen_kw, suspect = (
+                            unseen_kw + more_kw,
+                            max(suspect, (more_kw, device.name)),
+                        )
             elif time_s < device.sensor.fresh_until_s:
                 low, high = device.power_range(time_s)
                 low, high = low - 0.1 * abs(low), high + 0.1 * abs(high)
@@ -86,8 +99,8 @@ class Expectation:
             lowest, highest = lowest + low, highest + high
             if store is not None and device.is_self_consuming:
                 is_balancing |= low < high or store.empty < (device.energy or 0.0) < store.full
-        load_kw = self._load_kw[t]
-        return Surroundings(lowest, highest, load_kw, self._least_kw, self._peak_kw, is_balancing)
+        loads_kw = self._load_kw[t], self._least_kw, self._peak_kw
+        return Surroundings(lowest, highest, *loads_kw, is_balancing, unseen_kw, suspect[1])
 
     def demand_kw(self, time_s: float, devices: Iterable[DeviceState]) -> float:
         """Return the forecast of the net demand while all stores are under their own control."""
@@ -131,7 +144,7 @@ class GridMeterCheck:
         self.fault: Fault | None = None
         self._time_s, self._value = -math.inf, math.nan
         self._flipped_s = self._sound_s = self._unmoved_s = self._unlikely_s = 0.0
-        self._impossible_count = 0
+        self._impossible_count, self._unseen_s, self._generator = 0, 0.0, ""
         self._counters, self._spanned = PowerSensor(), (math.inf, -math.inf)
         self._common = (-math.inf, math.inf)  # The devices' ranges since the value last changed.
 
@@ -139,7 +152,12 @@ class GridMeterCheck:
     def notices(self) -> list[Notice]:
         """The owner's notice of the fault, if there is one."""
         if self.fault is None:
-            return []
+            text = (
+                f"The sensor of {self._generator} reports less generation than the grid meter's "
+                "feed-in implies. Check that it is not stuck, its unit and sign, and the sign of "
+                "the grid meter."
+            )
+            return [Notice(self._generator, "generation_sensor", text)] if self._generator else []
         text = (
             f"The grid meter {_CAUSES[self.fault]}. Until its readings are plausible, the site "
             "offers its forecast and stores are left to their own control."
@@ -176,8 +194,9 @@ class GridMeterCheck:
                 self.fault = "wrong_unit"
             return False
         floor_kw = site.low_kw + 2.0 * min(site.least_kw, 0.0) - _NOISE_KW
-        is_possible, is_opposite_possible = kw >= floor_kw, -kw >= floor_kw
-        if is_possible != is_opposite_possible:
+        self._examine_generator(kw, floor_kw, site, weight_s)
+        is_possible, is_opposite_possible = kw >= floor_kw - site.unseen_kw, -kw >= floor_kw
+        if not floor_kw - site.unseen_kw <= kw < floor_kw and is_possible != is_opposite_possible:
             change_s = -weight_s if is_possible else weight_s
             self._flipped_s = min(max(self._flipped_s + change_s, 0.0), EVIDENCE_S)
         if not is_possible or is_frozen:
@@ -195,6 +214,19 @@ class GridMeterCheck:
         if self.fault == "frozen" and is_repeated:
             self._sound_s = 0.0
         return self.fault is None
+
+    def _examine_generator(
+        self, kw: float, floor_kw: float, site: Surroundings, weight_s: float
+    ) -> None:
+        """Doubt a generator's sensor, not the meter, while the weather explains a feed-in."""
+        if floor_kw - site.unseen_kw <= kw < floor_kw:
+            self._unseen_s = min(self._unseen_s + weight_s, EVIDENCE_S)
+            if self._unseen_s >= EVIDENCE_S:
+                self._generator = site.generator
+        elif floor_kw <= kw < -_NOISE_KW or not self._generator:
+            self._unseen_s = max(self._unseen_s - weight_s, 0.0)
+        if self.fault is not None or not self._unseen_s:
+            self._unseen_s, self._generator = 0.0, ""
 
     def _is_frozen(
         self, kw: float, site: Surroundings, weight_s: float, elapsed_s: float, *, is_repeated: bool
