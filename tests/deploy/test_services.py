@@ -206,6 +206,17 @@ class Driven:
         return self.controller.setpoints()["battery-1"]
 
 
+def test_the_owner_is_told_that_the_grid_meter_is_flipped(site: Settings) -> None:
+    home = Driven(site, store_plans(site, 20))
+    devices = {"battery-1": {"kw": 0, "soc_percent": 0}, "roof-1": {"kw": 0}}
+    problems = [home.send(300, grid_kw=-3.0 - k / 100, devices=devices) for k in range(8)]
+    assert not problems[0]
+    assert "implausible" in problems[-1]
+    notice = home.controller.site_reports()["home-1"].notices[0]
+    assert "sign is probably flipped" in notice
+    assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
+
+
 def test_the_driver_falls_back_from_the_signal_to_its_tariff_and_to_own_control(
     site: Settings,
 ) -> None:
@@ -254,7 +265,7 @@ def test_the_owner_hears_of_a_battery_that_does_not_follow(site: Settings, caplo
     home = Driven(site, store_plans(site, 20))
     modes = [home.minute(0.0, position=0.0).mode for _ in range(10)]
     assert (modes[0], modes[-1]) == ("live", "local")
-    (notice,) = home.controller.site_reports()["home-1"].notices
+    notice = home.controller.site_reports()["home-1"].notices[0]
     assert notice.startswith("battery-1 reports 0.0 kW where")
     assert home.status.warnings["device_not_following"] == f"home-1: {notice}"
     assert notice in caplog.text

@@ -1,16 +1,23 @@
 """Run a few slots of the live signal and one plan's sums in memory, and print what they cost.
 
-Usage: python -m tests.support.live_sum SITES [--parties 4]
+Usage: python -m tests.support.live_sum SITES [--parties 4] [--pace]
 
 The services are those of a deployment. Each message is charged for its framing, TLS and TCP too.
+With ``--pace`` only the parties run, on prepared offers, and each one's CPU time is printed.
 """
 
 import argparse
 import time
 from collections import Counter
 
-from tests.support.sum_services import INTERVALS, SumServices
-from veilgrid.deploy.service.sums.messages import AttemptMessage
+from tests.support.sum_services import INTERVALS, SumServices, offer_mw, signer_of
+from veilgrid.control.secure_sums import encode_input
+from veilgrid.deploy.node.sealed_roles import derive_encryption_key
+from veilgrid.deploy.service.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
+from veilgrid.deploy.service.sums.schedule import Schedule
+from veilgrid.machine import Received, Send
+from veilgrid.mpc import submit
+from veilgrid.secret import SeededRandomness
 
 SLOTS = 4
 """With four parties, each is on standby in one of these slots."""
@@ -49,11 +56,69 @@ def measure(site_count: int, party_count: int) -> dict[str, float]:
     }
 
 
+class TimedParties(SumServices):
+    """Only the parties, with the CPU time that each takes for offers and for everything else."""
+
+    def publish(self) -> None:
+        self.settings = {party: self.settings[party] for party in self.parties}
+        super().publish()
+
+    def start(self, *nodes: str) -> None:
+        super().start(*self.parties)
+        self.cpu_s, self.answered = Counter(), Counter()
+        for party in self.parties:
+            self.machines[party].handle = self._timed(party, self.machines[party].handle)
+        self.machines |= dict.fromkeys(self.sites)  # They count as connected.
+
+    def send(self, sender: str, send: Send) -> None:
+        if send.to in self.parties:
+            super().send(sender, send)
+        elif isinstance(send.message, SlotResult) and send.message.values:
+            self.answered[send.to] += 1
+
+    def _timed(self, party, handle):
+        def timed(event):
+            start_s, effects = time.process_time(), handle(event)
+            is_offer = isinstance(event, Received) and isinstance(event.message, SlotInput)
+            self.cpu_s[party, "offers" if is_offer else "rest"] += time.process_time() - start_s
+            return effects
+
+        return timed
+
+
+def print_pace(site_count: int, party_count: int) -> None:
+    """Print the CPU time of the busiest party in three slots, of which the first warms up."""
+    services = TimedParties([f"home-{k}" for k in range(site_count)], party_count)
+    schedule = Schedule(services.machines["party-1"].context.directory)
+    keys = [*map(derive_encryption_key, schedule.party_keys.values())]
+    common = {"degree": schedule.degree, "encryption_keys": keys, "randomness": SeededRandomness(0)}
+    offer = encode_input(offer_mw(1.0))
+    services.run(10.5)
+    for _ in range(3):
+        slot = Slot("live", schedule.live_index(services.now_s))
+        for site in services.sites:
+            own = submit(schedule.session(slot), site, offer, signer=signer_of(site), **common)
+            for party in services.parties:
+                services.send(site, Send(party, SlotInput(slot, own)))
+        services.cpu_s.clear()
+        services.answered.clear()
+        services.run(schedule.period_s)
+        assert min(services.answered[site] for site in services.sites) > schedule.degree
+        intake_s, rest_s = (
+            max(services.cpu_s[party, part] for party in services.parties)
+            for part in ("offers", "rest")
+        )
+        print(f"a party takes {intake_s:.2f} CPU s for the offers and {rest_s:.2f} for the signal")
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sites", type=int)
     parser.add_argument("--parties", type=int, default=4)
+    parser.add_argument("--pace", action="store_true")
     options = parser.parse_args()
+    if options.pace:
+        raise SystemExit(print_pace(options.sites, options.parties))
     cost = measure(options.sites, options.parties)
     print(
         f"a slot takes {cost['rounds']} rounds and {cost['cpu_s']:.2f} CPU s for all processes; "

@@ -172,6 +172,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     partial_meter_files
         Whether the grid operator's files replace the readings of members with their own process
         even if they lack some of these members. Those can then be probed through the others.
+    compare_offers
+        Whether the parties compare live offers with the grid operator's files each day. An operator
+        that invents such files learns one bit a day about each member.
     join_approvals
         The number of organisations that must confirm a new member.
     notice_days
@@ -220,6 +223,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     billing_wait_hours: float = 48.0
     hosted_members: tuple[str, ...] = ()
     partial_meter_files: bool = False
+    compare_offers: bool = False
     changing_sources: bool = False
     join_approvals: int = 1
     notice_days: int = 14

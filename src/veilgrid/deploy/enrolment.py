@@ -378,6 +378,9 @@ def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
         "partial_meter_files lets the operator probe your readings": (
             offered.partial_meter_files and not installed.partial_meter_files
         ),
+        "compare_offers lets the operator test your live offers": (
+            offered.compare_offers and not installed.compare_offers
+        ),
         "signal_noise_kw is lowered": offered.signal_noise_kw < installed.signal_noise_kw,
         "signal_period_s is lowered": offered.signal_period_s < installed.signal_period_s,
         "another process reports the substation's meter": (

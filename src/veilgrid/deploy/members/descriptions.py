@@ -30,6 +30,8 @@ _RISKS: Final = {
     "hosted_members": "with invented readings of a hosted member, the operator can probe the "
     "readings of others; check that each listed bus is a real member",
     "partial_meter_files": "the operator can probe the readings of members outside the files",
+    "compare_offers": "the operator can ask one question a day about each member's demand; "
+    "approve it only if the operator gets all members' readings from the grid operator anyway",
     "substation_meter": "this process can steer the live signal and learn more from it",
     "members.csv": "a row that holds for only a short time can reveal single readings",
     "attested": "without attestation, nobody checks which program the others run",

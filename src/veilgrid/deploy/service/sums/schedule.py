@@ -194,6 +194,7 @@ class Schedule:
             import_max, export_max = limits.import_max_kw / 1e3, limits.export_max_kw / 1e3
         independent = _independent(roster)
         needed = quorum(len(independent), deployment.min_group_size)
+        is_compared = deployment.compare_offers and share == 1.0
         query = SignalQuery(
             input_bounds={name: self.input_bound(slot, name) for name in holdable | clients},
             independent=independent,
@@ -202,7 +203,7 @@ class Schedule:
             forecast_index=int(time_s // FORECAST_STEP_S) % FORECAST_LENGTH,
             forecast_share=share,
             # Offers that cover a part of an interval cannot be compared with its readings.
-            sample_probability=self.period_s / SAMPLE_PERIOD_S if share == 1.0 else 0.0,
+            sample_probability=self.period_s / SAMPLE_PERIOD_S if is_compared else 0.0,
             shortfall_step=share * held.resolution_kw / 1e3 if held else 0.0,
             period_s=self.period_s,
             noise_step=rules.noise_step(1.0 - elapsed),
@@ -221,6 +222,8 @@ class Schedule:
     def audit_terms(self, slot: Slot, now_s: float) -> AuditTerms | None:
         """Return the terms of a day's comparison, or None unless the day has ended recently."""
         directory = self._directory
+        if not directory.settings.deployment.compare_offers:
+            return None
         days = (day.inputs for date, day in directory.days.items() if str(date) == slot.run_id)
         inputs = next(days, None)
         if inputs is None or slot.index or not 0.0 <= now_s - _end_s(inputs) < AUDIT_WINDOW_S:
