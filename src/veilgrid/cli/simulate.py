@@ -9,7 +9,7 @@ about the input.
 
 import json
 import secrets
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +47,12 @@ from veilgrid.study.simulation.faults import Faults, check_faults
     default=1,
     help="Number of days to simulate, with consecutive seeds. Default: 1.",
 )
+@click.option(
+    "--days",
+    type=click.IntRange(min=1, max=3650),
+    help="Simulate a community with four parties for this many days instead, with faults that "
+    "follow from the seed. The scenario's days are repeated as needed.",
+)
 @add_worker_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
@@ -54,6 +60,7 @@ def simulate(
     seed: int | None,
     faults_path: Path | None,
     runs: int,
+    days: int | None,
     jobs: int,
     cluster: str | None,
     as_json: bool,
@@ -63,7 +70,22 @@ def simulate(
     The sites, the third-party solvers (workers), the ledger's validators and the operator run their
     production code. The network, the clocks, crashes and Byzantine participants are simulated. The
     same seed and faults always give the same run.
+
+    With --days, the processes of a community plan, control and bill day after day, under crashes,
+    lost writes, full disks, clock jumps, partitions and one corrupt party.
+
+    Examples:
+      veilgrid simulate six-bus --seed 1
+
+      veilgrid simulate street --days 7 --seed 1
     """
+    first_seed = secrets.randbits(31) if seed is None else seed
+    if days is not None:
+        given = {"--faults": faults_path, "--runs": runs > 1, "--cluster": cluster}
+        if unused := [option for option, value in given.items() if value]:
+            advice = "leave it out; a community's faults follow from --seed"
+            raise InputError(Finding(o, "cannot be combined with --days", advice) for o in unused)
+        return _simulate_community(scenario, days, first_seed, as_json=as_json)
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     loaded = open_scenario(scenario)
@@ -77,7 +99,6 @@ def simulate(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
     warnings = print_warnings(loaded.remarks)
-    first_seed = secrets.randbits(31) if seed is None else seed
     if not as_json:
         click.echo(f"seed {first_seed}: simulating {len(nodes)} processes", err=True)
     if runs > 1:
@@ -89,6 +110,35 @@ def simulate(
     else:
         _print_result(result, loaded.currency)
     return 0 if _is_successful(result) else 1
+
+
+def _simulate_community(scenario: str, days: int, seed: int, *, as_json: bool) -> int:
+    from veilgrid.study.community.recording import Recording
+    from veilgrid.study.community.simulation import simulate_community
+
+    recording = Recording(scenario)
+    warnings = print_warnings(recording.warnings)
+    if not as_json:
+        click.echo(f"seed {seed}: simulating {len(recording.homes)} homes", err=True)
+    with show_progress_bar(days, "simulated days") as advance:
+        result = simulate_community(recording, days, seed, advance)
+    fault_count = sum(result.faults.values())
+    if as_json:
+        summary = asdict(result) | {"faults_injected": fault_count, "remarks": warnings}
+        click.echo(json.dumps(summary))
+    else:
+        kinds = ", ".join(f"{n} {kind.replace('_', ' ')}" for kind, n in result.faults.items())
+        click.echo(f"planned     {result.days_planned} of {days} days")
+        click.echo(f"billed      {result.periods_billed} periods, {result.corrections} corrections")
+        click.echo(f"control     {result.signals} signals followed by members")
+        click.echo(f"faults      {fault_count}{f' ({kinds})' if kinds else ''}")
+        for change in result.changes:
+            click.echo(f"change      {change}")
+        click.echo(f"events      {result.events}")
+        click.echo(f"digest      {result.digest}")
+        for line in [f"VIOLATED    {v}" for v in result.violations] or ["violations  none"]:
+            click.echo(line)
+    return 1 if result.violations else 0
 
 
 @dataclass(frozen=True)

@@ -174,11 +174,8 @@ class World:
         self.bytes_sent = 0
         self.frames_sent = 0
         self.crash_count = 0
-        self.checkers = tuple(checkers)
-        self._sent_hooks = self._hooks("sent")
-        self._persisted_hooks = self._hooks("persisted")
-        self._decided_hooks = self._hooks("decided")
-        self._restarted_hooks = self._hooks("restarted")
+        self.checkers: tuple[Checker, ...] = ()
+        self.watch(*checkers)
         self._rng = random.Random(seed)
         self._digest = hashlib.blake2b(digest_size=16)
         self._encode = msgspec.msgpack.Encoder().encode
@@ -190,14 +187,27 @@ class World:
         self._partition_of: dict[NodeId, int] = {}
         self._core: frozenset[NodeId] | None = None
         self._nodes: dict[str, _Node] = {}
+        self._reachable: dict[NodeId, frozenset[NodeId]] = {}
         for name, build in builds.items():
-            node = _Node(name, name.encode(), build, build(()))
-            skew = fault_model.clock_skew
-            node.clock_rate = 1.0 + (2 * self._rng.random() - 1) * skew if skew else 1.0
-            self._nodes[name] = node
-            self.post(name, TimerFired(START))
+            self.add(name, build)
         if fault_model.partition_probability:
             self._push(0, "", _ANY_RESTART_COUNT, _PartitionEvent(), b"")
+
+    def add(self, name: NodeId, build: MachineFactory) -> None:
+        """Start a further node."""
+        node, skew = _Node(name, name.encode(), build, build(())), self.fault_model.clock_skew
+        node.clock_rate = 1.0 + (2 * self._rng.random() - 1) * skew if skew else 1.0
+        self._nodes[name] = node
+        self._reachable.clear()
+        self.post(name, TimerFired(START))
+
+    def watch(self, *checkers: Checker) -> None:
+        """Let further checkers observe the run from now on."""
+        self.checkers += checkers
+        self._sent_hooks = self._hooks("sent")
+        self._persisted_hooks = self._hooks("persisted")
+        self._decided_hooks = self._hooks("decided")
+        self._restarted_hooks = self._hooks("restarted")
 
     def _hooks(self, name: str) -> list[Callable[..., None]]:
         return [
@@ -221,6 +231,14 @@ class World:
         """Return the machine of ``node``, None while it is down."""
         return self._nodes[node].machine
 
+    def reachable(self, name: NodeId) -> frozenset[NodeId]:
+        """Return the running nodes on the same side of a partition as ``name``, including it."""
+        if name not in self._reachable:
+            side = self._partition_of.get
+            running = (node.name for node in self._nodes.values() if node.machine is not None)
+            self._reachable[name] = frozenset(n for n in running if side(n) == side(name))
+        return self._reachable[name]
+
     def records(self, node: NodeId) -> tuple[Any, ...]:
         """Return the records in the journal of ``node``."""
         return tuple(self._nodes[node].records)
@@ -242,6 +260,7 @@ class World:
         if node.machine is None:
             return
         node.machine = None
+        self._reachable.clear()
         node.restart_count += 1
         node.timers.clear()
         self._down_count += 1
@@ -258,12 +277,14 @@ class World:
         for hook in self._restarted_hooks:
             hook(name, records)
         node.machine = node.build(records)
+        self._reachable.clear()
         self._push(0, name, node.restart_count, TimerFired(START), START.encode())
         node.timers[START] = self._number
 
     def partition(self, *sides: Iterable[NodeId]) -> None:
         """Partition the network into these sides. Without sides, remove the partition."""
         self._partition_of = {node: number for number, side in enumerate(sides) for node in side}
+        self._reachable.clear()
 
     def heal(self, core: Iterable[NodeId] | None = None) -> None:
         """End the safety phase: stop all faults for ``core`` and keep the other nodes cut off.
@@ -271,7 +292,7 @@ class World:
         Messages in flight still arrive. Continue with a step budget to check liveness.
         """
         self.fault_model = replace(NO_FAULTS, clock_skew=self.fault_model.clock_skew)
-        self._partition_of = {}
+        self.partition()
         self._crash_points = {}
         self._core = frozenset(core) if core is not None else None
         for name in list(self._nodes):
@@ -297,6 +318,16 @@ class World:
                 return until is None
             self._step()
         return until(self) if until is not None else not queue
+
+    def run_until(self, time_ns: int, step_max: int) -> bool:
+        """Let virtual time pass; return False if ``step_max`` steps have not reached that time."""
+        queue, stop = self._queue, self.step_count + step_max
+        while queue and queue[0][0] <= time_ns:
+            if self.step_count >= stop:
+                return False
+            self._step()
+        self.now_ns = max(self.now_ns, time_ns)
+        return True
 
     def finish(self) -> None:
         """Run the checkers' final checks."""
@@ -427,7 +458,7 @@ class World:
         faults = self.fault_model
         if not faults.partition_probability:
             return
-        self._partition_of = {}
+        self.partition()
         if self._rng.random() < faults.partition_probability:
             self._partition_of = {
                 node.name: self._rng.randrange(2) for node in self._nodes.values()

@@ -1,0 +1,100 @@
+"""``veilgrid demo``: a simulated community with the member's and the operator's page."""
+
+import json
+import os
+import secrets
+import signal
+import sys
+import tempfile
+import threading
+from datetime import date
+from pathlib import Path
+
+import click
+
+from veilgrid.cli.serve import job_command, listen, run_server, url_of
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.statements import render_files
+from veilgrid.secret import Secret
+from veilgrid.study.community.demo import Demo
+from veilgrid.study.community.simulation import quiet_processes
+from veilgrid.web.app import PlanningSettings, create_app
+from veilgrid.web.events import EventFeed
+from veilgrid.web.middleware import Token
+from veilgrid.web.processes import ProcessMonitor
+
+_HOST = "127.0.0.1"
+
+
+@click.command()
+@click.option(
+    "--port",
+    default=8383,
+    type=click.IntRange(0, 65535),
+    help="Port to listen on; 0 picks a free one. Default: 8383.",
+)
+@click.option(
+    "--speed",
+    default=60.0,
+    type=click.FloatRange(1.0, 3600.0),
+    help="Simulated seconds in one real second, as far as the computer keeps up. Default: 60.",
+)
+@click.option("--seed", default=0, type=click.IntRange(min=0), help="Random seed. Default: 0.")
+@click.option(
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print the addresses and the token as one JSON object, then serve.",
+)
+def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
+    """Run a simulated community on this computer, and serve its pages until Ctrl-C.
+
+    Four parties, an operator and eight homes of the bundled street run their production code on an
+    accelerated clock. The network and the households are simulated, and plans are computed in the
+    clear. Everything is kept in a temporary folder, which is deleted at the end.
+    """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with (
+        listen(_HOST, port) as listener,
+        tempfile.TemporaryDirectory(prefix="veilgrid-demo-") as scratch,
+        quiet_processes(),
+    ):
+        folder, url, token = Path(scratch, "demo"), url_of(_HOST, listener), secrets.token_urlsafe()
+        community = Demo(folder, render_files, date.today(), seed)  # noqa: DTZ011
+        (results := Path(scratch, "results")).mkdir()
+        app = create_app(
+            results,
+            feed := EventFeed(),
+            planning=PlanningSettings(
+                token=Token(Secret(token)), schemes=tuple(SCHEMES), command=job_command
+            ),
+            watch=ProcessMonitor(folder, community.health_of, lambda: community.shown_s),
+            clock=lambda: community.shown_s,
+        )
+        if as_json:
+            click.echo(json.dumps({"url": url, "folder": str(folder), "token": token}))
+        else:
+            click.echo(f"a member's page:     {url}member")
+            click.echo(f"the operator's page: {url}operator")
+            click.echo(f"log in for changes:  {url}login#{token}")
+            click.echo(f"The clock runs {speed:g} times as fast as yours. Press Ctrl-C to stop.")
+        sys.stdout.flush()
+        stopped, errors = threading.Event(), list[BaseException]()
+
+        def simulate() -> None:
+            try:
+                community.run(speed, stopped)
+            except Exception as error:  # noqa: BLE001 - it is raised again in the main thread
+                errors.append(error)
+                os.kill(os.getpid(), signal.SIGINT)
+
+        thread = threading.Thread(target=simulate, name="community", daemon=True)
+        thread.start()
+        try:
+            run_server(app, listener, feed)
+        finally:
+            stopped.set()
+            thread.join()
+    if errors:
+        raise errors[0]
+    return 0

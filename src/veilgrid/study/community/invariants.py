@@ -1,0 +1,206 @@
+"""The invariants of a simulated community. Each check reports to `Community.report`."""
+
+from collections.abc import Sequence
+from datetime import date, timedelta
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+
+from veilgrid.billing.run import bill
+from veilgrid.billing.statements import Bill
+from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.service.billing.periods import Period
+from veilgrid.deploy.service.meters import GRID_TABLE, MeterHistory
+from veilgrid.deploy.service.sums.messages import Slot, SlotResult
+from veilgrid.machine import NodeId
+from veilgrid.runtime.simulator import Checker
+from veilgrid.study.community.community import Community
+from veilgrid.study.community.faults import HOUR_S, Fault
+from veilgrid.study.community.folder import GATE_CLOSURE_HOURS, OPERATOR, PARTIES
+from veilgrid.study.community.process import Process
+
+_REVISIONS_MAX: Final = 3
+_RECENT_MAX: Final = 2000
+_CENTS_MAX: Final = 1
+"""The two calculations apportion the rounding of the community's total in different ways."""
+
+
+class Invariants(Checker):
+    """Watches the messages and the log, and checks plans, control, readings and bills on request.
+
+    Attributes
+    ----------
+    log
+        The most advanced state of the log that an honest process has seen.
+    """
+
+    def __init__(self, community: Community, faults: Sequence[Fault]) -> None:
+        self._community, self._faults = community, faults
+        self.log = LogState(())
+        self._seen: dict[NodeId, LogState] = {}
+        self._states: dict[int, LogState] = {}
+        self._results: dict[Slot, tuple[float, ...]] = {}
+
+    def is_disturbed(self, node: str, start_s: float, end_s: float) -> bool:
+        """Return whether a fault affects a process within a span of time."""
+        return any(fault.touches(node, start_s, end_s) for fault in self._faults)
+
+    def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:  # noqa: ARG002
+        """Check that honest parties report one result for each slot of the sums."""
+        if type(message) is not SlotResult or not message.values:
+            return
+        if self._community.processes[sender].lie_style is None:
+            if self._results.setdefault(message.slot, message.values) != message.values:
+                self._community.report(f"{message.slot} has two results")
+            _forget_oldest(self._results)
+
+    def observe(self, process: Process) -> None:
+        """Check that all processes have the same log, and that none forgets what it has shown."""
+        if process.machine is None:
+            return
+        state, before = process.machine.context.log.state, self._seen.get(process.node)
+        if state is before:
+            return
+        self._seen[process.node], first = state, self._states.setdefault(state.position, state)
+        _forget_oldest(self._states)
+        if before is not None and state.position < before.position:
+            self._community.report(f"{process.node} has lost a part of the log that it had")
+        if (state.charters, state.members) != (first.charters, first.members) or any(
+            state.decisions.get(key, decision) != decision
+            for key, decision in [*first.decisions.items()][-8:]
+        ):
+            self._community.report(f"{process.node} has another log at position {state.position}")
+        if state.position > self.log.position:
+            self.log = state
+
+    def check_log(self) -> None:
+        """Check, after a quiet time, that every party has all that any process has seen."""
+        for party in self.log.parties():
+            machine = self._community.processes[NodeId(party)].machine
+            state = machine.context.log.state if machine else LogState(())
+            if (state.members, state.decisions) != (self.log.members, self.log.decisions):
+                self._community.report(f"{party} lacks a part of the log")
+
+    def check_plan(self, day: date) -> bool:
+        """Return whether a day has one joint plan, which all undisturbed members have stored."""
+        community, run_id = self._community, str(day)
+        gate_s = community.recording.time_s(day - timedelta(1), GATE_CLOSURE_HOURS)
+        planned = community.planner.planned.get(run_id, set())
+        members = [member.join.node for member in self.log.members_on(run_id)] * self.log.is_founded
+        missing = [
+            node
+            for node in members
+            if node not in planned and not self.is_disturbed(node, gate_s, gate_s + 2 * HOUR_S)
+        ]
+        is_planned = any(node in planned for node in members)
+        if not is_planned:
+            community.report(f"{day} is not planned")
+        elif missing:
+            community.report(f"the plan of {day} lacks {', '.join(missing)}")
+        if len(community.planner.parties.get(run_id, ())) > 1:
+            community.report(f"the processes have derived different inputs for {day}")
+        return is_planned
+
+    def check_control(self, start_s: float, day: date) -> None:
+        """Check that the undisturbed members of a day's plan followed a signal since a time."""
+        community, now_s = self._community, self._community.now_s()
+        planned = community.planner.planned.get(str(day), set())
+        members = [process.node for process in community.members() if process.node in planned]
+        sound = [node for node in members if not self.is_disturbed(node, start_s, now_s)]
+        if sum(self.is_disturbed(party, start_s, now_s) for party in PARTIES) > 1:
+            return
+        if len(sound) < max(3, 0.75 * len(members)):
+            return
+        if without := [node for node in sound if community.signalled_s.get(node, 0.0) < start_s]:
+            community.report(f"live control has not reached {', '.join(without)}")
+
+    def check_readings(self, process: Process, day: date) -> None:
+        """Check that a process's history has the readings of a day that it has acknowledged."""
+        community = self._community
+        home, horizon = community.homes.by_bus[process.bus], community.recording.day(day).horizon
+        if home.counters and home.counters[0].time_s <= community.recording.time_s(day, 24.0):
+            return
+        means = MeterHistory(process.settings).means(horizon, 0.9)
+        stored_kwh = 1e3 * horizon.hours * means.get((GRID_TABLE, process.bus), np.nan)
+        if not np.allclose(stored_kwh, home.metered_kwh[day], rtol=0.0, atol=1e-4):
+            community.report(f"{process.node} has lost or changed readings of {day}")
+
+    def check_bills(self, period: Period) -> bool:
+        """Return whether a period is billed; check its revisions and its final amounts."""
+        community = self._community
+        revisions = community.processes[OPERATOR].bills.of_period(period)
+        if not revisions:
+            community.report(f"the period from {period.label} is not billed")
+            return False
+        if len(revisions) > _REVISIONS_MAX or any(b.revision != n for n, b in enumerate(revisions)):
+            numbers = [each.revision for each in revisions]
+            community.report(f"the period from {period.label} has the revisions {numbers}")
+        final, days = revisions[-1], period.days()
+        members = {m.join.buses[0]: m.join.node for d in days for m in self.log.members_on(str(d))}
+        if sorted(statement.member for statement in final.statements) != sorted(members):
+            community.report(f"the bill from {period.label} has other members than the log")
+            return True
+        for bus, node in members.items():
+            own = community.processes[NodeId(node)].bills.of_period(period)
+            if _amounts(own, bus) != _amounts(revisions, bus):
+                community.report(f"{node} and the operator have different bills of {period.label}")
+        estimated = [
+            members[statement.member]
+            for statement in final.statements
+            if statement.missing or statement.totals.estimated_intervals
+        ]
+        slots_s = map(period.due_s, range(_REVISIONS_MAX))
+        passed_s = [time_s for time_s in slots_s if time_s + HOUR_S < community.now_s()]
+        for node in estimated:
+            if not all(self.is_disturbed(node, s - 12 * HOUR_S, s + HOUR_S) for s in passed_s):
+                community.report(f"the bill from {period.label} estimates the readings of {node}")
+        if not estimated:
+            self._check_amounts(final, days, members)
+        return True
+
+    def _check_amounts(self, final: Bill, days: list[date], members: dict[str, str]) -> None:
+        """Compare a bill with `veilgrid.bill` on the true readings and prices."""
+        community = self._community
+        scenarios = [community.recording.day(day) for day in days]
+        times = pd.DatetimeIndex([time for s in scenarios for time in s.horizon.local_times()])
+        readings = {
+            bus: np.concatenate(
+                [
+                    community.homes.by_bus[bus].metered_kwh[day]
+                    * self.log.members[node].includes(str(day))
+                    for day in days
+                ]
+            )
+            for bus, node in members.items()
+        }
+        rules = self.log.charter_on(str(days[0])).deployment
+        tariff = {
+            f"{key} [{rules.currency}/MWh]": np.concatenate([getattr(s, key) for s in scenarios])
+            for key in ("buy", "sell")
+        }
+        expected = bill(
+            pd.DataFrame(readings, times),
+            pd.DataFrame(tariff, times),
+            community_price=rules.community_price,
+            network_fee=rules.network_fee,
+            unit="kWh",
+            direction="net",
+        )
+        cents = {statement.member: statement.total_cents for statement in expected.statements}
+        for statement in final.statements:
+            if abs(statement.total_cents - cents[statement.member]) > _CENTS_MAX:
+                community.report(
+                    f"statement {statement.number} of {statement.member} has "
+                    f"{statement.total_cents} cents; its readings give {cents[statement.member]}"
+                )
+
+
+def _amounts(revisions: Sequence[Bill], member: str) -> list[tuple[str, int, int]]:
+    statements = (s for each in revisions for s in each.statements if s.member == member)
+    return [(s.number, s.total_cents, s.previous_cents) for s in statements]
+
+
+def _forget_oldest(recent: dict[Any, Any]) -> None:
+    if len(recent) > _RECENT_MAX:
+        del recent[next(iter(recent))]

@@ -1,0 +1,37 @@
+"""`veilgrid demo` serves a community whose readings change, and cleans up after Ctrl-C."""
+
+import json
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import httpx
+import pytest
+
+
+@pytest.mark.slow
+def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
+    command = [sys.executable, "-m", "veilgrid", "demo", "--port", "0", "--json"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            started = json.loads(process.stdout.readline())
+            assert started["url"].startswith("http://127.0.0.1:")
+            with httpx.Client(base_url=started["url"], timeout=120, trust_env=False) as client:
+                readings, end_s = {}, time.monotonic() + 600
+                while len(set(readings.values())) < 3 and time.monotonic() < end_s:
+                    time.sleep(1)
+                    member = client.get("api/member").json()
+                    if measured := member["measured"]:
+                        readings[measured["time"]] = measured["grid_kw"]
+                assert len(set(readings.values())) == 3, readings
+                assert (member["status"], member["problems"]) == ("converged", [])
+                operator = client.get("api/operator").json()
+                assert (operator["is_planned"], operator["problems"]) == (True, [])
+                assert {client.get(page).status_code for page in ("member", "operator")} == {200}
+            process.send_signal(signal.SIGINT)
+            assert process.wait(120) == 0
+        finally:
+            process.kill()
+    assert not Path(started["folder"]).exists()

@@ -1,0 +1,89 @@
+"""The shipped process machines for days under faults, and bugs that the invariants must find."""
+
+import json
+from dataclasses import replace
+from datetime import date
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support.community import veilgrid
+from tests.support.simulated_homes import record_street
+from veilgrid.deploy.log import wal
+from veilgrid.deploy.service import meters
+from veilgrid.deploy.service.billing import periods
+from veilgrid.errors import InputError
+from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.scenario.folders import save_scenario
+from veilgrid.study.community import simulation
+from veilgrid.study.community.invariants import Invariants
+from veilgrid.study.community.process import SparseController
+from veilgrid.study.community.recording import Recording
+from veilgrid.study.community.simulation import simulate_community
+
+SEED = 1
+"""Its two days have a blackout at gate closure, a corrupt party, a clock jump and a lost write."""
+
+
+@pytest.fixture(scope="module")
+def street(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("street") / "recorded"
+    record_street(folder)
+    return folder
+
+
+@pytest.mark.slow
+def test_a_community_plans_controls_and_bills_under_faults(street: Path) -> None:
+    output = veilgrid("simulate", street, "--days", 2, "--seed", SEED, "--json")
+    result = json.loads(output.splitlines()[-1])
+    assert result["violations"] == []
+    assert (result["days_planned"], result["periods_billed"]) == (2, 2)
+    assert result["faults"].keys() == {"blackout", "clock_jump", "crash", "lie", "lost_write"}
+    assert result["faults_injected"] == sum(result["faults"].values())
+    assert result["signals"] >= 10
+    assert len(result["changes"]) == 3
+
+
+def forget_log_records(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(wal.WriteAheadLog, "append", lambda log, records: log.records.extend(records))
+
+
+def skip_the_flush_of_readings(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(meters, "METER_HISTORY", replace(meters.METER_HISTORY, is_flushed=False))
+
+
+def bill_at_the_next_hours_price(patch: pytest.MonkeyPatch) -> None:
+    per_kwh = periods._per_kwh
+    patch.setattr(periods, "_per_kwh", lambda prices: per_kwh(np.roll(prices, -1, axis=1)))
+
+
+@pytest.mark.parametrize(
+    ("plant", "days", "violation"),
+    [
+        (forget_log_records, 2, "has lost a part of the log"),
+        (skip_the_flush_of_readings, 2, "has lost or changed readings"),
+        (bill_at_the_next_hours_price, 1, "its readings give"),
+    ],
+)
+def test_a_planted_bug_is_found(
+    street: Path, monkeypatch: pytest.MonkeyPatch, plant, days: int, violation: str
+) -> None:
+    plant(monkeypatch)
+    monkeypatch.setattr(simulation, "_VIOLATIONS_MAX", 1)
+    # Live control is the costliest part, and none of these bugs needs it.
+    monkeypatch.setattr(SparseController, "stored_runs", lambda _: [])
+    monkeypatch.setattr(Invariants, "check_control", lambda *_: None)
+    result = simulate_community(Recording(street), days, SEED)
+    assert result.violations
+    assert violation in result.violations[0], result.violations
+    if plant is forget_log_records:
+        assert simulate_community(Recording(street), days, SEED) == result
+
+
+def test_unsuitable_input_is_rejected(street: Path, tmp_path: Path) -> None:
+    with pytest.raises(InputError, match="--runs: cannot be combined with --days"):
+        veilgrid("simulate", street, "--days", 1, "--runs", 2)
+    morning = slice_scenario(Recording(street).day(date(2025, 3, 3)), 0, 12)
+    with pytest.raises(InputError, match="does not cover a whole day"):
+        veilgrid("simulate", save_scenario(morning, tmp_path / "morning"), "--days", 1)
