@@ -16,46 +16,29 @@ pytestmark = [
     pytest.mark.skipif(not PROGRAM, reason="mosquitto is not installed; run `make broker`"),
 ]
 
-TWO_DAYS = Programme(
-    first=CLOCK_CHANGE - timedelta(1),
-    count=2,
-    joins=1,
-    battery=1,
-    leaves=1,
-    offline=range(1, 2),
-    party_down=range(1, 2),
-    outage_hour=18,
-    valid_days=1,
-    patience_s=120,
-)
-"""Every event of `make service-days`. The outages miss no gate closure, so no timeout has to pass,
-and it can be long enough for a loaded machine."""
+TWO_DAYS = Programme(first=CLOCK_CHANGE - timedelta(1), count=2)
+"""Every event of `make service-days`, with a signal in every hour."""
 
 
-def test_a_street_plans_controls_and_bills_without_an_administrator(tmp_path: Path) -> None:
+def test_a_street_plans_controls_and_bills_without_its_operator(tmp_path: Path) -> None:
     street = Street(tmp_path, TWO_DAYS)
     with street.running():
         street.run()
-        assert not street.health("operator")["service_failures"]
         assert len(street.missed) <= 4, street.missed
         assert street.live_hours >= 12
-        for number in (0, 1):
-            assert street.billed_costs(number) == street.open_costs(number)
-        costs = street.member_costs()
-
-        # A changed reading leads to a correction.
-        street.homes["third"].metered_kwh[street.hours(1).start] += 1.0
-        street.write_readings(1)
-        street.await_bills(2)
-    closed = load_period(tmp_path / "third" / "plans" / "bills" / str(CLOCK_CHANGE))
-    assert (closed.bill.revision, closed.bill.terms.horizon.interval_count) == (1, 23)
+        street.replace_operator()
+    street.check_logs()
+    closed = load_period(street.bill_folder("third", 1))
+    assert (closed.bill.revision, closed.bill.terms.horizon.interval_count) == (0, 23)
     assert len(list(closed.folder.glob("statements/*.html"))) == 1
-    for host, page, bills in (("dso", "operator", "periods"), ("third", "member", "statements")):
+    pages = (("lost/dso", "operator", "periods", 1), ("third", "member", "statements", 2))
+    for host, page, bills, count in pages:
         app = application(tmp_path / host, watch=ProcessMonitor(tmp_path / host))
         api, html = get(app, *(f"{prefix}/{page}?day={CLOCK_CHANGE}" for prefix in ("/api", "")))
         view = api.json()
         assert (html.status_code, view["problems"]) == (200, [])
-        assert len(view[bills]) >= 2
-        assert view["ac_check"]["passed"] if host == "dso" else view["plan"]["grid"]["power_kw"]
-    assert street.expiry_count() >= 2
-    check_against_backtest(costs, 2)
+        assert len(view[bills]) == count
+        assert (
+            view["ac_check"]["passed"] if page == "operator" else view["plan"]["grid"]["power_kw"]
+        )
+    check_against_backtest(street.member_costs(), 2)

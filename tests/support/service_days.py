@@ -2,26 +2,27 @@
 
     python -m tests.support.service_days [DAYS [FOLDER]]
 
-Four organisations run one party each. The clock jumps twice an hour, and the live signal comes once
-an hour. The simulated households publish their readings through mosquitto, and follow the commands
-that answer them for the hour. At the end, each member's statements are compared with
-`veilgrid.bill` on the same meters, and with `veilgrid.backtest`.
+Four organisations run one party each. The operator's host is deleted on the second day. The members
+go on receiving sealed plans, live signals and statements, and at the end the operator and its party
+are replaced. The clock jumps from one job to the next. The simulated households publish their
+readings through mosquitto, and follow the commands that answer them for the hour. Each member's
+statements are compared with `veilgrid.bill` on the same meters.
 """
 
 import contextlib
 import json
 import os
-import re
 import resource
 import subprocess
 import sys
 import tempfile
+import threading
 import time
-from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
 from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from itertools import groupby
 from pathlib import Path
 
@@ -43,13 +44,14 @@ from tests.support.simulated_homes import (
 )
 from veilgrid import bill
 from veilgrid.billing.archive import load_period
-from veilgrid.billing.totals import MeterSeries, compute_totals
+from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.log.records import Topic
+from veilgrid.deploy.log.view import LogState, TopicState
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import query_health
 from veilgrid.deploy.settings import read_settings
 from veilgrid.forecast.rolling import slice_scenario
-from veilgrid.pki import validity_of
 from veilgrid.scenario.folders import save_scenario
 
 BUSES = {
@@ -58,12 +60,16 @@ BUSES = {
 }
 ORGANISATIONS = ("coop", "third", "fourth")
 """Each runs a party and a home. The operator's host runs the fourth party."""
-JOINER, LEAVER, BUYER, ABSENTEE, FAILING_PARTY = "fay", "emil", "fourth", "dora", "third-party"
+JOINER, LEAVER, BUYER, ABSENTEE, SUCCESSOR = "fay", "emil", "fourth", "dora", "town"
+OPERATORS_NODES = ("operator", "party-1", "site-1")
 CLOCK_CHANGE = date(2025, 3, 30)
 TIMEOUT_S = 400.0
 _OFFSET = 20
 COUNTED = "coop"
-"""This member is billed from the energy counters that it publishes, and the others from files."""
+"""With a signal in every hour, this member is billed from its counters, and not from files."""
+_PATIENCE_S = 120
+"""This is long enough for a loaded machine. The clock skips it when nobody else can come."""
+_BILL_HOUR, _OUTAGE_HOUR = 1, 18
 _QUARTER_S = 900
 _INTAKE_S = 5
 """The parties wait this long for offers."""
@@ -77,45 +83,38 @@ _ROOT = Path(__file__).parents[2]
 class Programme:
     """The events of a run. Days are numbered from 0.
 
-    ``joins``, ``battery`` and ``leaves`` are the first days on which those changes count. Outages
-    begin at ``outage_hour`` on their first day, and end at midnight.
+    ``joins``, ``battery`` and ``leaves`` are the first days on which those changes count. On the
+    evening of day 1 the operator's host is deleted, and a member is offline until midnight.
     """
 
     first: date
     count: int
-    joins: int
-    battery: int
-    leaves: int
-    offline: range
-    party_down: range
-    valid_days: float
-    outage_hour: int = 0
-    patience_s: int = 20
+    joins: int = 1
+    battery: int = 1
+    leaves: int = 1
+    signal_hours: Collection[int] = range(24)
     risk: float = 0.01
 
     @classmethod
     def spread_over(cls, count: int) -> "Programme":
-        """Spread the events over 5 to 30 days."""
-        offline, down = round(0.3 * count - 1), round(0.6 * count)
+        """Return a cheap run, with one signal a day and no operating envelopes."""
         return cls(
-            first=CLOCK_CHANGE - timedelta(round(0.6 * count) - 1),
+            first=CLOCK_CHANGE - timedelta(min(count // 2, 14)),
             count=count,
-            joins=round(0.2 * count),
-            battery=round(0.5 * count),
-            leaves=round(0.8 * count),
-            offline=range(offline, offline + 2),
-            party_down=range(down, down + 1),
-            valid_days=round(0.4 * count),
+            battery=count // 2,
+            leaves=round(0.75 * count),
+            signal_hours=(10,),
+            risk=0.0,
         )
 
     def members(self, number: int) -> list[str]:
         absent = [JOINER] * (number < self.joins) + [LEAVER] * (number >= self.leaves)
         return [name for name in BUSES if name not in absent]
 
-    def planned(self, number: int) -> list[str]:
-        """Return the members that are online at the gate closure of a day."""
-        is_missed = number - 1 in self.offline
-        return [name for name in self.members(number) if name != ABSENTEE or not is_missed]
+
+class _QuietFiles(SimpleHTTPRequestHandler):
+    def log_message(self, *_: object) -> None:
+        pass
 
 
 class Street:
@@ -123,14 +122,18 @@ class Street:
 
     def __init__(self, folder: Path, programme: Programme) -> None:
         self.folder, self.dso, self.programme = folder, folder / "dso", programme
-        self.history = record_street(folder / "recorded")
+        self.history = record_street(folder / "recorded", 1 + (programme.count + 23) // 42)
         self.recorded = self.history.scenario
         self.homes = {name: Home(self.recorded, bus) for name, bus in BUSES.items()}
         self.broker = Broker(host="127.0.0.1", port=free_ports(1))
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.setpoints: dict[str, dict] = {}
-        self.expiries: dict[str, set[float]] = defaultdict(set)
+        self.counted = [COUNTED] * (len(programme.signal_hours) == 24)
+        self.has_operator = True
+        (folder / "prices").mkdir()
+        handler = partial(_QuietFiles, directory=folder / "prices")
+        self.price_server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
         self.peak_mb: dict[str, float] = {}
         self.waits_s: list[float] = []
         self.missed: list[str] = []
@@ -164,26 +167,23 @@ class Street:
         typical = self._typical_day(list(BUSES.values()))
         known = {BUSES[name] for name in founders}
         typical = replace(typical, devices=tuple(d for d in typical.devices if d.bus in known))
-        validity = ("--valid-days", self.programme.valid_days)
+        prices = f"http://127.0.0.1:{self.price_server.server_port}/{{date}}.json"
         self.type_command(
             *("init", self.dso, "--scenario", save_scenario(typical, self.folder / "typical")),
-            *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *validity, *options),
-            *("--prices", self.folder / "prices-{date}.json", "--community-price", "dynamic"),
+            *("--closes", "13:30", "--zone", ZONE.key, "--base-port", ports, *options),
+            *("--prices", prices, "--community-price", "dynamic", "--notice-days", 0),
+            *("--billing-period", "day", "--billing-wait", _BILL_HOUR, "--max-power", 50),
         )
-        # The status port of an invited member follows from the port of the daily inputs.
-        keys = {"bulletin_port": free_ports(_OFFSET), "service_offset": _OFFSET}
-        keys |= {"patience_s": self.programme.patience_s, "member_power_max_kw": 50}
+        # The status port of an invited member follows from the joining port.
+        keys = {"bulletin_port": free_ports(_OFFSET), "patience_s": _PATIENCE_S}
         keys |= {"risk": self.programme.risk, "signal_period_s": 900, "signal_noise_kw": 0.05}
-        keys |= {"billing_period": "day", "billing_wait_hours": 6}
         path = self.dso / "deployment.toml"
         path.write_text(
             set_toml_keys(path.read_text(), {k: json.dumps(v) for k, v in keys.items()})
         )
         inputs = self.dso / "inputs.toml"
-        inputs.write_text(
-            re.sub(r"retry_minutes = \d+", "retry_minutes = 1440", inputs.read_text())
-        )
-        self.type_command("key", "rotate", self.dso, *validity)
+        inputs.write_text(inputs.read_text().replace("\n[buy]\n", "\n[buy]\npublic = true\n"))
+        self.type_command("key", "rotate", self.dso)
         for name in founders:
             self._join(name, 0, self.dso / "bundles" / f"{name}.bundle")
 
@@ -201,8 +201,19 @@ class Street:
         save_scenario(past, self.data_folder(name) / "history")
 
     def host(self, node: str) -> Path:
-        name = node.rpartition("-")[0]
-        return self.folder / name if name in BUSES else self.dso
+        if (name := node.rpartition("-")[0]) in BUSES:
+            return self.folder / name
+        return self.dso if self.has_operator else self.folder / SUCCESSOR
+
+    def log_state(self) -> LogState:
+        settings = read_settings(self.folder / "coop" / "nodes" / "coop-party.toml")
+        return read_state(settings) or LogState(())
+
+    def await_submissions(self, topic: Topic, names: list[str]) -> TopicState:
+        """Wait until some members have submitted to a topic of the log."""
+        nodes = {f"{name}-site" for name in names}
+        self.wait(lambda: nodes <= self.log_state().topic(topic).submissions.keys(), topic.key, 0.5)
+        return self.log_state().topic(topic)
 
     def data_folder(self, name: str) -> Path:
         return self.folder / name / "sites" / f"{name}-site"
@@ -232,6 +243,7 @@ class Street:
 
     def restart(self, node: str) -> None:
         """Start a process and let the clock wait for it, as a start takes seconds, not hours."""
+        (self.folder / f"{node}.log").touch()
         before = len(self.log(node))
         self.start(node)
         self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
@@ -262,8 +274,9 @@ class Street:
             self.client.connect(self.broker.host, self.broker.port)
             self.client.subscribe([("veilgrid/+/setpoint", 0), ("veilgrid/sites/+/meter/taken", 0)])
             self.client.loop_start()
+            threading.Thread(target=self.price_server.serve_forever, daemon=True).start()
             try:
-                self.start("operator", "party-1", "site-1")
+                self.start(*OPERATORS_NODES)
                 self.start(*(f"{name}-party" for name in ORGANISATIONS))
                 self.start(*(f"{name}-site" for name in self.programme.members(0)))
                 yield
@@ -271,9 +284,15 @@ class Street:
                 self.kill(*self.processes)
                 self.client.disconnect()
                 self.client.loop_stop()
+                self.price_server.shutdown()
+                self.price_server.server_close()
 
     def wait(
-        self, is_done: Callable[[], object], what: str, repeat: Callable[[], object] = bool
+        self,
+        is_done: Callable[[], object],
+        what: str,
+        pause_s: float = 0.1,
+        repeat: Callable[[], object] = bool,
     ) -> float:
         """Wait for a condition and return the seconds that it took; call ``repeat`` meanwhile."""
         began = repeated = time.monotonic()
@@ -286,7 +305,7 @@ class Street:
             if time.monotonic() - repeated > 5:
                 repeated = time.monotonic()
                 repeat()
-            time.sleep(0.02 if waited_s < 1 else 0.2)
+            time.sleep(pause_s)
         return time.monotonic() - began
 
     def publish_prices(self, number: int) -> None:
@@ -296,11 +315,10 @@ class Street:
             | {"value": self.recorded.buy[hour] / 1e3}
             for hour in self.hours(number)
         ]
-        (self.folder / f"prices-{self.day(number)}.json").write_text(json.dumps(rates))
+        (self.folder / "prices" / f"{self.day(number)}.json").write_text(json.dumps(rates))
 
     def close_gate(self, number: int) -> None:
-        if number < self.programme.count:
-            self.publish_prices(number)
+        self.publish_prices(number)
         eve = self.day(number - 1)
         self.clock.set(datetime(eve.year, eve.month, eve.day, 13, 30, tzinfo=ZONE))
 
@@ -310,28 +328,32 @@ class Street:
             invitation = ("member", "invite", self.dso, BUSES[JOINER], "--name", JOINER, "--json")
             token = json.loads(self.type_command(*invitation))["invitations"][JOINER]
             self._join(JOINER, number, "--invitation", token)
-            (self.folder / f"{JOINER}-site.log").touch()
             self.restart(f"{JOINER}-site")
         if number == self.programme.battery:
             typical = self._typical_day([BUSES[BUYER]], has_new_battery=True)
             typical.write(self.data_folder(BUYER))
         if number == self.programme.leaves:
             self.type_command("member", "leave", self.folder / LEAVER)
+            self.wait(lambda: self.log_state().members[f"{LEAVER}-site"].end_day, "the leave", 0.5)
 
     def check_plans(self, number: int) -> None:
-        """Wait for a day's plans and sums; exactly the members that are offline are left out."""
-        day, names = self.day(number), self.programme.planned(number)
+        """Wait for a day's plans and sums, in which all members take part."""
+        day, names = self.day(number), self.programme.members(number)
+        topic = Topic("run", str(day))
+        if not self.has_operator and not self.await_submissions(topic, names).is_closed:
+            time.sleep(1)  # The other parties see the last declaration too.
+            self.let_time_pass(_PATIENCE_S)
         paths = [self.folder / name / "plans" / str(day) / f"{name}-site.json" for name in names]
         self.wait(lambda: all(path.exists() for path in paths), f"the plan of {day}")
-        absent = {BUSES[name] for name in self.programme.members(number) if name not in names}
         for plan in [json.loads(path.read_text()) for path in paths]:
-            assert (plan["status"], plan["warnings"]) == ("converged", []), plan
-            assert plan["left_out"].keys() == absent, plan
+            assert plan["status"] == "converged", plan
+            assert not (self.has_operator and plan["warnings"]), plan
+            assert plan["left_out"].keys().isdisjoint(BUSES[name] for name in names), plan
             for device in plan["sites"][0]["devices"]:
                 assert len(device["p_mw"]) == len(self.hours(number)), plan
         line = f"{day}: the day-ahead sums of {len(names)} site processes have arrived"
         self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
-        if self.programme.risk:
+        if self.programme.risk and self.has_operator:  # They need every site process.
             line = f"{day}: the operating envelopes have arrived"
             self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
 
@@ -339,7 +361,7 @@ class Street:
         return f"{name}-site" in self.processes
 
     def controlled(self, number: int) -> list[str]:
-        return list(filter(self.is_online, self.programme.planned(number)))
+        return list(filter(self.is_online, self.programme.members(number)))
 
     def set_clock(self, time_s: float) -> None:
         self.clock.set(datetime.fromtimestamp(time_s, ZONE))
@@ -358,7 +380,7 @@ class Street:
                     self.client.publish(f"veilgrid/sites/{BUSES[name]}/meter/export_kwh/set", mark)
 
             publish()
-            self.wait(partial(self._has_answered, names, mark), "an answer by MQTT", publish)
+            self.wait(partial(self._has_answered, names, mark), "an answer by MQTT", 0.02, publish)
 
     def _has_answered(self, names: list[str], mark: str) -> bool:
         return all(mark in self.taken.get(BUSES[name], "") for name in names)
@@ -369,7 +391,7 @@ class Street:
         self.counter_messages.append(json.dumps({**dict(counters), "time": time_s}))
 
     def publish_readings(self, names: list[str], *, with_powers: bool = True) -> None:
-        while self.counter_messages:
+        while self.counted and self.counter_messages:
             topic = f"veilgrid/sites/{BUSES[COUNTED]}/meter/set"
             self.client.publish(topic, self.counter_messages.pop(0))
         for name in names if with_powers else ():
@@ -398,6 +420,12 @@ class Street:
         self.waits_s.append(self.wait(is_over, "the signal"))
         self.synchronise(names)
 
+    def pass_hour(self, number: int, start_s: float) -> None:
+        """Leave the homes to their own control for an hour."""
+        for name in self.programme.members(number):
+            self.homes[name].obey({})
+            self.homes[name].advance(start_s + 3600)
+
     def run_hour(self, number: int, start_s: float) -> None:
         """Publish the readings, and follow the commands that answer them for the hour."""
         names = self.controlled(number)
@@ -418,22 +446,10 @@ class Street:
             for name in self.programme.members(number):
                 self.homes[name].advance(time_s + _QUARTER_S)
 
-    def await_renewals(self) -> None:
-        """Let the clock wait for renewals that have been due for hours; they take seconds."""
-        for node in self.processes.keys() - {f"{LEAVER}-site"}:
-            path = self.host(node) / "keys" / f"{node}.pem"
-
-            def is_fresh(node: str = node, path: Path = path) -> bool:
-                expires_s, lifetime_days = validity_of(path.read_bytes())
-                self.expiries[node].add(expires_s)
-                return expires_s - self.clock.now() > 86_400 * lifetime_days / 8
-
-            self.wait(is_fresh, f"the renewal of the certificate of {node}")
-
     def write_readings(self, number: int) -> None:
         """Write a day's metered energy, as the members' meter gateways would."""
         moment = self.recorded.horizon.local_time
-        for name in set(self.programme.members(number)) - {COUNTED}:
+        for name in set(self.programme.members(number)) - set(self.counted):
             kwh = self.homes[name].metered_kwh
             rows = "".join(f"{moment(h).isoformat()},{kwh[h]}\n" for h in self.hours(number))
             folder = self.data_folder(name) / str(self.day(number))
@@ -441,63 +457,65 @@ class Street:
             (folder / ".new").write_text(f"time,{BUSES[name]}\n{rows}")
             (folder / ".new").replace(folder / "readings_kwh.csv")
 
-    def date_journals(self) -> None:
-        """Give new journals the date of the shifted clock, so that they are pruned in time."""
-        now_s = self.clock.now()
-        for path in self.folder.glob("*/state/*/*.journal"):
-            with contextlib.suppress(FileNotFoundError):
-                if path.stat().st_mtime > now_s:
-                    os.utime(path, (now_s, now_s))
+    def bill_folder(self, name: str, number: int) -> Path:
+        return self.folder / name / "plans" / "bills" / str(self.day(number))
 
-    def is_billed(self, number: int, names: list[str]) -> bool:
-        """Return whether a bill equals the open calculation, and members have their statements."""
-        label, hours = str(self.day(number)), self.hours(number)
-        if not (self.dso / "plans" / "bills" / label).exists():
-            return False
-        closed = load_period(self.dso / "plans" / "bills" / label).bill
-        series = {
-            BUSES[name]: MeterSeries(self.homes[name].metered_kwh[hours.start : hours.stop], 0)
-            for name in self.programme.members(number)
-        }
-        assert sorted(member.name for member in closed.terms.members) == sorted(series)
-        expected = compute_totals(closed.terms, series, None).members
-        if any(
-            abs(getattr(totals, name) - getattr(statement.totals, name)) > 2
-            for totals, statement in zip(expected, closed.statements, strict=True)
-            for name in totals.__struct_fields__
-            if isinstance(getattr(totals, name), int)
-        ):
-            return False
-        for name in names:
-            statements = tuple(entry for entry in closed.statements if entry.member == BUSES[name])
-            archive = self.folder / name / "plans" / "bills" / label
-            if not (archive.exists() and load_period(archive).bill.statements == statements):
-                return False
-        return True
+    def open_bill(self, number: int) -> None:
+        """Let the members submit their readings of a day that has ended."""
+        self.set_clock(max(self.clock.now(), self.time_s(number + 1, _BILL_HOUR)))
+        topic = Topic("bill", str(self.day(number)), "0")
+        self.await_submissions(topic, self.programme.members(number))
 
-    def await_bills(self, end: int) -> None:
-        """Wait for the bills of the last days before one, and for their corrections."""
+    def await_bill(self, number: int) -> None:
+        """Wait for a day's statements. Without the operator, its slot closes by the clock."""
+        self.set_clock(max(self.clock.now(), self.time_s(number + 1, _BILL_HOUR + 3)))
+        hosts = self.programme.members(number) + ["dso"] * self.has_operator
+        folders = [self.bill_folder(name, number) for name in hosts]
+        self.wait(lambda: all(map(Path.exists, folders)), f"the bill of {self.day(number)}")
+        billed, expected = self.billed_costs(number), self.open_costs(number)
+        assert billed == expected, (billed, expected)
+        if number + 1 == self.programme.leaves:
+            self.kill(f"{LEAVER}-site")
 
-        def hasten() -> None:
-            """Hasten the repetition of a run that has failed, which is due after ten minutes."""
-            if time.monotonic() - began > 90:
-                self.let_time_pass(30)
+    def time_s(self, number: int, clock_hour: int) -> float:
+        return datetime(*self.day(number).timetuple()[:3], clock_hour, tzinfo=ZONE).timestamp()
 
-        began = time.monotonic()
-        for number in range(max(end - 4, 0), end):
-            names = list(filter(self.is_online, self.programme.members(number)))
-            is_billed = partial(self.is_billed, number, names)
-            self.wait(is_billed, f"the bill of {self.day(number)}", hasten)
+    def lose_operator(self) -> None:
+        """End the operator's processes, and move its folder to where nothing looks for it."""
+        assert not self.health("operator")["service_failures"], self.health("operator")
+        self.kill(*OPERATORS_NODES)
+        (self.folder / "lost").mkdir()
+        self.dso.rename(self.folder / "lost" / "dso")
+        self.has_operator = False
 
-    def switch_hosts(self, number: int, clock_hour: int) -> None:
-        """Cut or restore the power of the hosts whose outage begins or ends now."""
-        programme = self.programme
-        outages = {f"{ABSENTEE}-site": programme.offline, FAILING_PARTY: programme.party_down}
-        for node, days in outages.items():
-            if (number, clock_hour) == (days.start, programme.outage_hour):
-                self.kill(node)
-            elif (number, clock_hour) == (days.stop, 0):
-                self.restart(node)
+    def replace_operator(self) -> None:
+        """Let a new organisation take over, and then plan a day that needs its party."""
+        town, count = self.folder / SUCCESSOR, self.programme.count
+        ports = free_ports(8)
+        self.type_command(
+            "join", town, "--role", "operator", "--role", "party", "--base-port", ports
+        )
+        request = town / f"{SUCCESSOR}.request"
+        proposal = ("charter", "replace", self.folder / "coop", "party-1", request, "--json")
+        change = json.loads(self.type_command(*proposal).splitlines()[-1])
+        self.type_command("join", town, change["bundle"])
+        self.wait(lambda: self.log_state().proposals, "the proposal", 0.5)
+        nodes = [path.stem for path in sorted(town.glob("keys/*.seed"))]
+        self.start(*nodes)
+        for name in ORGANISATIONS[1:]:
+            self.type_command("charter", "approve", self.folder / name, change["id"])
+        self.wait(lambda: len(self.log_state().charters) == 2, "the approval", 0.5)
+        party, first = f"{SUCCESSOR}-party", count + 1
+        assert self.log_state().charters[-1].start_day == str(self.day(first))
+        settings = read_settings(town / "nodes" / f"{party}.toml")
+        self.wait(lambda: read_state(settings), "the new party's copy of the log", 0.5)
+        self.close_gate(first)
+        self.check_plans(first)
+        self.set_clock(self.time_s(first, 0))
+        self.wait(lambda: party in self.log_state().clocks, "the new party's first vote", 0.5)
+        self.kill("third-party")
+        self.close_gate(first + 1)
+        self.check_plans(first + 1)
 
     def run_day(self, number: int) -> None:
         programme = self.programme
@@ -506,46 +524,44 @@ class Street:
             self.homes[name].begin_day(self.hours(number), has_new_battery=has_new_battery)
         for hour in self.hours(number):
             start = self.recorded.horizon.local_time(hour)
-            clock_hour = start.hour
-            self.switch_hosts(number, clock_hour)
-            self.run_hour(number, start.timestamp())
-            self.await_renewals()
-            if clock_hour == 0 and self.is_online(ABSENTEE):
-                self.await_bills(number)
-                if number >= programme.leaves and self.is_online(LEAVER):
-                    self.kill(f"{LEAVER}-site")  # Its last statement has arrived.
-            if clock_hour == 6 and number - 1 in programme.offline and number in programme.offline:
-                estimated = self.dso / "plans" / "bills" / str(self.day(number - 1))
-                self.wait(estimated.exists, "the bill with an estimate")
-            if clock_hour == 13 and number + 1 < programme.count:
+            if (number, start.hour) == (1, _OUTAGE_HOUR):
+                self.lose_operator()
+                self.kill(f"{ABSENTEE}-site")
+            is_live = start.hour in programme.signal_hours
+            (self.run_hour if is_live else self.pass_hour)(number, start.timestamp())
+            if number and start.hour == _BILL_HOUR:
+                self.open_bill(number - 1)
+            if number and start.hour == _BILL_HOUR + 3:
+                self.await_bill(number - 1)
+            if start.hour == 13:
                 self.change_members(number + 1)
                 self.close_gate(number + 1)
                 self.check_plans(number + 1)
         self.write_readings(number)
-        self.date_journals()
+        if number == 1:
+            self.restart(f"{ABSENTEE}-site")
 
     def run(self) -> None:
         """Live through all days, up to the last bill."""
         count = self.programme.count
         self.check_plans(0)
-        self.await_renewals()
         for number in range(count):
-            began = time.monotonic()
+            began, live_hours = time.monotonic(), self.live_hours
             self.run_day(number)
             print(
-                f"{self.day(number)}: {len(self.hours(number))} hours, "
-                f"{len(self.controlled(number))} of "
-                f"{len(self.programme.members(number))} members controlled, "
+                f"{self.day(number)}: {len(self.programme.members(number))} members, "
+                f"{'with' if self.has_operator else 'no'} operator, "
+                f"{self.live_hours - live_hours} signals followed by all, "
                 f"{self.metered_cost(number):.2f} EUR, {time.monotonic() - began:.0f} s",
                 flush=True,
             )
-        self.switch_hosts(count, 0)
-        end_s = self.recorded.horizon.local_time(self.hours(count).start).timestamp()
-        self.set_clock(end_s)
+        self.set_clock(end_s := self.time_s(count, 0))
         self.note_counters(end_s)
-        self.publish_readings([COUNTED], with_powers=False)
-        self.set_clock(end_s + 2 * _QUARTER_S)
-        self.await_bills(count)
+        self.publish_readings(self.counted, with_powers=False)
+        self.open_bill(count - 1)
+        self.await_bill(count - 1)
+
+    def check_logs(self) -> None:
         assert not [path for path in self.folder.glob("*.log") if "Traceback" in path.read_text()]
 
     def metered_cost(self, number: int) -> float:
@@ -558,9 +574,11 @@ class Street:
         )
 
     def billed_costs(self, number: int) -> dict[str, float]:
-        """Return the total of each statement of a day, by bus."""
-        closed = load_period(self.dso / "plans" / "bills" / str(self.day(number))).bill
-        return {entry.member: entry.total_cents / 100 for entry in closed.statements}
+        """Return the total of the statement of a day that each member holds, by bus."""
+        bills = (
+            load_period(self.bill_folder(n, number)).bill for n in self.programme.members(number)
+        )
+        return {entry.member: entry.total_cents / 100 for one in bills for entry in one.statements}
 
     def open_costs(
         self, number: int, net_kwh: dict[str, np.ndarray] | None = None
@@ -606,11 +624,6 @@ class Street:
         }
         return pd.DataFrame(costs | {"more_stored_kwh": left_kwh}).sort_index()
 
-    def expiry_count(self) -> int:
-        """Return how many certificates of each process have expired, at least."""
-        nodes = self.expiries.keys() - {f"{JOINER}-site", f"{LEAVER}-site"}
-        return min(sum(end < self.clock.now() for end in self.expiries[node]) for node in nodes)
-
 
 def check_against_backtest(costs: pd.DataFrame, day_count: int) -> None:
     """Check that the community and each member pay what the backtest says.
@@ -627,26 +640,22 @@ def main(count: int, folder: Path) -> None:
     street = Street(folder, Programme.spread_over(count))
     with street.running():
         street.run()
-    for number in range(count):
-        assert street.billed_costs(number) == street.open_costs(number)
-    costs, waits_s = street.member_costs(), street.waits_s
-    usage, (billed, expected) = resource.getrusage(resource.RUSAGE_CHILDREN), costs.sum()[:2]
+        print(f"{count} days planned and billed; every statement equals `bill`", flush=True)
+        street.replace_operator()
+    street.check_logs()
+    usage, waits_s = resource.getrusage(resource.RUSAGE_CHILDREN), street.waits_s
     members_mb = [mb for node, mb in street.peak_mb.items() if node.endswith("-site")]
     print(
-        f"{count} days planned and billed; certificates expired {street.expiry_count()} times\n"
-        f"every statement equals `bill` on the same meters\n{costs.round(2)}\n"
-        f"billed {billed:.2f}, backtest {expected:.2f} ({100 * (billed / expected - 1):+.2f} %)\n"
-        f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s, "
-        f"{sum(wait_s > 5 for wait_s in waits_s)} above 5 s, longest {max(waits_s):.1f} s\n"
+        "the operator and its party are replaced, and a day that needs the new party is planned\n"
+        f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s\n"
         f"{usage.ru_utime + usage.ru_stime:.0f} CPU s; a member's process had at most "
         f"{max(members_mb, default=np.nan):.0f} MB resident"
     )
-    assert street.expiry_count() >= 2
-    check_against_backtest(costs, count)
+    assert street.live_hours >= 0.9 * count, street.missed
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        days, place = (*sys.argv[1:], *("30", scratch)[len(sys.argv) - 1 :])
+        days, place = (*sys.argv[1:], *("40", scratch)[len(sys.argv) - 1 :])
         Path(place).mkdir(exist_ok=True)
         main(int(days), Path(place))

@@ -89,9 +89,11 @@ class ShiftedClock:
 def main() -> None:
     with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
         from veilgrid.cli import main as run
+        from veilgrid.deploy import maintenance
         from veilgrid.deploy.devices import agent, live_site, mqtt_link
         from veilgrid.deploy.service.sums.schedule import Schedule
 
+        maintenance._WAKE_S = 5.0
         agent.datetime = mqtt_link.datetime = _ShiftedDatetime
         # The clock skips most minutes, so the signal and the controller's step come once an hour.
         live_site._STEP_S, set_up = 5400.0, Schedule.__init__

@@ -38,8 +38,8 @@ load_power_factor = 0.95
 """
 
 
-def record_street(folder: Path) -> History:
-    """Write and open six weeks of readings and prices on the cable of the example street."""
+def record_street(folder: Path, repeats: int = 1) -> History:
+    """Write and open readings and prices on the example street's cable; six weeks, repeated."""
     example = folder.with_name("example")
     veilgrid("new", "street", example)
     folder.mkdir()
@@ -50,7 +50,7 @@ def record_street(folder: Path) -> History:
     buses = [bus.name for bus in source.network.buses]
     roofs = {device.bus: device.available_mw for device in source.devices if device.kind == "pv"}
     start_s = datetime(*FIRST_READING.timetuple()[:3], tzinfo=ZONE).timestamp()
-    count = source.horizon.interval_count // 4
+    count = repeats * source.horizon.interval_count // 4
     times = [datetime.fromtimestamp(start_s + 3600 * hour, ZONE) for hour in range(count)]
 
     def write(name: str, columns: dict[str, np.ndarray]) -> None:
@@ -59,7 +59,7 @@ def record_street(folder: Path) -> History:
         (folder / name).write_text("\n".join([",".join(["time", *columns]), *lines, ""]))
 
     def hourly_kw(values_mw: np.ndarray) -> np.ndarray:
-        return 1e3 * values_mw.reshape(-1, 4).mean(axis=1)
+        return np.tile(1e3 * values_mw.reshape(-1, 4).mean(axis=1), repeats)
 
     homes = dict(enumerate(_PROFILES, 1))
     loads = {f"home-{n}": source.load_p_mw[buses.index(bus)] for n, bus in homes.items()}
@@ -67,7 +67,8 @@ def record_street(folder: Path) -> History:
     write("available_kw.csv", {f"pv-{n}": hourly_kw(roofs[homes[n]]) for n in range(1, 5)})
     # The street's time-of-use tariff, times a random factor for each day and one for each hour.
     generator = np.random.default_rng(0)
-    daily = generator.uniform(0.75, 1.25, 43)[[(t.date() - FIRST_READING).days for t in times]]
+    daily = generator.uniform(0.75, 1.25, 43 * repeats)
+    daily = daily[[(time.date() - FIRST_READING).days for time in times]]
     buy = source.buy[[4 * time.hour for time in times]] / 1e3 * daily
     buy *= generator.uniform(0.9, 1.1, count)
     write("tariff.csv", {"buy [EUR/kWh]": buy, "sell [EUR/kWh]": np.full(count, 0.08)})
