@@ -84,6 +84,9 @@ ROW ?= 3
 days: $(READY)  ## plan ROW=3 days on three hosts, with outages, a wrong clock and a full disk (needs root)
 	VEILGRID_DAYS=$(ROW) $(BIN)/python -m pytest -q -s tests/e2e/test_three_organisations.py -k days
 
+year: $(READY)  ## simulate a community under faults for YEAR_DAYS=365 days from YEAR_SEED=1
+	$(BIN)/veilgrid simulate street --days $(or $(YEAR_DAYS),365) --seed $(or $(YEAR_SEED),1)
+
 service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 days on an accelerated clock (needs mosquitto)
 	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),30)
 

@@ -16,8 +16,9 @@ pytestmark = [
     pytest.mark.skipif(not PROGRAM, reason="mosquitto is not installed; run `make broker`"),
 ]
 
-TWO_DAYS = Programme(first=CLOCK_CHANGE - timedelta(1), count=2)
-"""Every event of `make service-days`, with a signal in every hour."""
+TWO_DAYS = Programme(first=CLOCK_CHANGE - timedelta(1), count=2, patience_s=120)
+"""Every event of `make service-days`, with a signal in every hour. No timeout has to pass in real
+time, so it can be long enough for a loaded machine."""
 
 
 def test_a_street_plans_controls_and_bills_without_its_operator(tmp_path: Path) -> None:

@@ -67,8 +67,6 @@ TIMEOUT_S = 400.0
 _OFFSET = 20
 COUNTED = "coop"
 """With a signal in every hour, this member is billed from its counters, and not from files."""
-_PATIENCE_S = 120
-"""This is long enough for a loaded machine. The clock skips it when nobody else can come."""
 _BILL_HOUR, _OUTAGE_HOUR = 1, 18
 _QUARTER_S = 900
 _INTAKE_S = 5
@@ -93,18 +91,18 @@ class Programme:
     battery: int = 1
     leaves: int = 1
     signal_hours: Collection[int] = range(24)
+    patience_s: int = 20
     risk: float = 0.01
 
     @classmethod
     def spread_over(cls, count: int) -> "Programme":
-        """Return a cheap run, with one signal a day and no operating envelopes."""
+        """Return a cheap run, with one signal a day."""
         return cls(
             first=CLOCK_CHANGE - timedelta(min(count // 2, 14)),
             count=count,
             battery=count // 2,
             leaves=round(0.75 * count),
             signal_hours=(10,),
-            risk=0.0,
         )
 
     def members(self, number: int) -> list[str]:
@@ -175,7 +173,7 @@ class Street:
             *("--billing-period", "day", "--billing-wait", _BILL_HOUR, "--max-power", 50),
         )
         # The status port of an invited member follows from the joining port.
-        keys = {"bulletin_port": free_ports(_OFFSET), "patience_s": _PATIENCE_S}
+        keys = {"bulletin_port": free_ports(_OFFSET), "patience_s": self.programme.patience_s}
         keys |= {"risk": self.programme.risk, "signal_period_s": 900, "signal_noise_kw": 0.05}
         path = self.dso / "deployment.toml"
         path.write_text(
@@ -342,7 +340,7 @@ class Street:
         topic = Topic("run", str(day))
         if not self.has_operator and not self.await_submissions(topic, names).is_closed:
             time.sleep(1)  # The other parties see the last declaration too.
-            self.let_time_pass(_PATIENCE_S)
+            self.let_time_pass(self.programme.patience_s)
         paths = [self.folder / name / "plans" / str(day) / f"{name}-site.json" for name in names]
         self.wait(lambda: all(path.exists() for path in paths), f"the plan of {day}")
         for plan in [json.loads(path.read_text()) for path in paths]:
@@ -353,9 +351,8 @@ class Street:
                 assert len(device["p_mw"]) == len(self.hours(number)), plan
         line = f"{day}: the day-ahead sums of {len(names)} site processes have arrived"
         self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
-        if self.programme.risk and self.has_operator:  # They need every site process.
-            line = f"{day}: the operating envelopes have arrived"
-            self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
+        line = f"{day}: the operating envelopes have arrived"
+        self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
 
     def is_online(self, name: str) -> bool:
         return f"{name}-site" in self.processes
@@ -489,7 +486,7 @@ class Street:
         self.has_operator = False
 
     def replace_operator(self) -> None:
-        """Let a new organisation take over, and then plan a day that needs its party."""
+        """Let a new organisation take over, up to the first plan and the first vote of its party."""
         town, count = self.folder / SUCCESSOR, self.programme.count
         ports = free_ports(8)
         self.type_command(
@@ -513,9 +510,6 @@ class Street:
         self.check_plans(first)
         self.set_clock(self.time_s(first, 0))
         self.wait(lambda: party in self.log_state().clocks, "the new party's first vote", 0.5)
-        self.kill("third-party")
-        self.close_gate(first + 1)
-        self.check_plans(first + 1)
 
     def run_day(self, number: int) -> None:
         programme = self.programme
@@ -642,6 +636,9 @@ def main(count: int, folder: Path) -> None:
         street.run()
         print(f"{count} days planned and billed; every statement equals `bill`", flush=True)
         street.replace_operator()
+        street.kill("third-party")  # From here on, every quorum needs the new party.
+        street.close_gate(count + 2)
+        street.check_plans(count + 2)
     street.check_logs()
     usage, waits_s = resource.getrusage(resource.RUSAGE_CHILDREN), street.waits_s
     members_mb = [mb for node, mb in street.peak_mb.items() if node.endswith("-site")]

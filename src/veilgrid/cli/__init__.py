@@ -34,6 +34,7 @@ _COMMANDS = {
     "invoice": "veilgrid.cli.billing.invoice:invoice",
     "bench": "veilgrid.cli.bench:bench",
     "simulate": "veilgrid.cli.simulate:simulate",
+    "demo": "veilgrid.cli.demo:demo",
     "up": "veilgrid.cli.deploy.up:up",
     "node": "veilgrid.cli.deploy.node:node",
     "verify": "veilgrid.cli.verify:verify",
@@ -70,7 +71,8 @@ _SUMMARIES = {
     "bill": "Bill a community's members from meter readings.",
     "invoice": "Issue invoices and SEPA files for a billed period.",
     "bench": "Run benchmarks against reference implementations.",
-    "simulate": "Simulate a day with injected network and process faults.",
+    "simulate": "Simulate a day, or a community for many days, with injected faults.",
+    "demo": "Watch a simulated community in the browser.",
     "up": "Run a multi-process deployment on this machine.",
     "node": "Run one process of a deployment.",
     "verify": "Verify a billing statement, a ledger export or an attestation.",
@@ -89,7 +91,7 @@ _SUMMARIES = {
 """One-line summary of each command, so that ``--help`` need not import it."""
 
 _SECTIONS = {
-    "First steps": ("help",),
+    "First steps": ("demo", "help"),
     "Evaluate or bill your meter files": ("new", "backtest", "bill", "invoice", "verify"),
     "Take part as a household": ("home", "join", "connect", "up", "serve", "devices"),
     "Run a community": ("init", "member", "charter", "flexibility", "key", "node"),

@@ -450,10 +450,14 @@ class Controller:
         """Return the day that covers a time, or else the latest one."""
         return self._day_at(time_s) or next(reversed(self._days.values()), None)
 
+    def stored_runs(self) -> list[tuple[str, float | None]]:
+        """Return the runs that guide control, each with the date of its plan."""
+        return controlled_runs(self.settings.state)
+
     def load_plans(self) -> None:
         """Read the plans that have been stored since the last call."""
         days: dict[tuple[str, float | None], PlannedDay] = {}
-        for key in controlled_runs(self.settings.state):
+        for key in self.stored_runs():
             day = self._days.get(key) or self._load_plan(key[0])
             days |= {key: day} if day.sites else {}
         now_s = self._scanned_s = self._clock()

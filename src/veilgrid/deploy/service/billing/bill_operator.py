@@ -3,6 +3,7 @@
 The operator starts nothing. It keeps the `RunStatus` of each period for its page.
 """
 
+import contextlib
 import dataclasses
 import logging
 import math
@@ -31,7 +32,7 @@ from veilgrid.deploy.service.billing.supplied import supplied_series
 from veilgrid.deploy.service.billing.supply_monitor import SupplyMonitor
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.settings import parties_needed
-from veilgrid.deploy.state import BILLING_STATUS, PERIOD_RECORDS
+from veilgrid.deploy.state import BILLING_STATUS, PERIOD_RECORDS, StateError
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.machine import Effect
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -61,8 +62,9 @@ class OperatorBilling(BillingClient):
             self.status.set_failure(f"billing_{label}", "")
             self.status.set_warning(f"billing_{label}", "")
         if statuses != self._statuses:
-            self.context.state.save(BILLING_STATUS, statuses)
-            self._statuses = statuses
+            with contextlib.suppress(StateError):  # Only the page needs it, so billing goes on.
+                self.context.state.save(BILLING_STATUS, statuses)
+                self._statuses = statuses
         return effects
 
     def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
