@@ -4,6 +4,7 @@ The pages link to each other as they do in the repository. They are therefore st
 layout, together with the files to which they link.
 """
 
+import logging
 import re
 import shutil
 import sys
@@ -36,6 +37,7 @@ def stage(source: Path, staged: Path) -> None:
 
 def main(site: Path) -> None:
     """Write the site into a folder."""
+    logging.basicConfig(level=logging.WARNING, format="%(message)s")
     with tempfile.TemporaryDirectory() as staged:
         for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
             stage(page, Path(staged))

@@ -63,7 +63,7 @@ class TimedParties(SumServices):
         self.settings = {party: self.settings[party] for party in self.parties}
         super().publish()
 
-    def start(self, *nodes: str) -> None:
+    def start(self, *nodes: str) -> None:  # noqa: ARG002
         super().start(*self.parties)
         self.cpu_s, self.answered = Counter(), Counter()
         for party in self.parties:

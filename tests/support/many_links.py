@@ -18,6 +18,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
+from tests.support.sum_services import signer_of
 from veilgrid.bench.dispatch import replicate_feeder
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.deploy.local.sealed import Participants, sealed_specs
@@ -36,8 +37,6 @@ from veilgrid.scenario import BUNDLED_DAY
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
-
-from tests.support.sum_services import signer_of
 
 TIMEOUT_S = 1800.0
 _BATCH = 40

@@ -486,7 +486,7 @@ class Street:
         self.has_operator = False
 
     def replace_operator(self) -> None:
-        """Let a new organisation take over, up to the first plan and the first vote of its party."""
+        """Let a new organisation take over, up to its party's first plan and first vote."""
         town, count = self.folder / SUCCESSOR, self.programme.count
         ports = free_ports(8)
         self.type_command(

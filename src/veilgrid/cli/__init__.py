@@ -34,7 +34,7 @@ _COMMANDS = {
     "invoice": "veilgrid.cli.billing.invoice:invoice",
     "bench": "veilgrid.cli.bench:bench",
     "simulate": "veilgrid.cli.simulate:simulate",
-    "demo": "veilgrid.cli.demo:demo",
+    "demo": "veilgrid.cli.deploy.demo:demo",
     "up": "veilgrid.cli.deploy.up:up",
     "node": "veilgrid.cli.deploy.node:node",
     "verify": "veilgrid.cli.verify:verify",

@@ -48,8 +48,8 @@ from veilgrid.committee.server.source_changes import SourceChanges
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
 from veilgrid.pki import Credentials
-from veilgrid.runtime.posix import raise_file_limit
 from veilgrid.runtime.node import NodeProcess
+from veilgrid.runtime.posix import raise_file_limit
 from veilgrid.source import messages as wire
 from veilgrid.source.messages import (
     CoordinatorResponse,
