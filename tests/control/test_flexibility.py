@@ -167,10 +167,14 @@ def test_no_member_whose_devices_deliver_pays_more_than_without_the_request(mixe
 
 
 @pytest.mark.slow
-def test_a_stated_amount_is_missed_only_with_exhausted_devices_or_a_silent_member() -> None:
-    """Twelve requests cannot measure a rate of 95 %; `make flexibility` does that."""
-    trials = flexibility_campaign.run_campaign(12, 1, finds_deliverable=False)
-    assert sum(trial.stated_kw >= 10.0 for trial in trials) == 12
+def test_requests_for_the_stated_amount_are_delivered_despite_failing_devices() -> None:
+    """A miss needs exhausted devices or a silent member. `make flexibility` has a larger sample."""
+    trials = flexibility_campaign.run_campaign(48, 1)
+    count, delivered, ratio = flexibility_campaign.summarise(trials)
+    assert count == 48
+    assert delivered >= 11 / 12
+    assert ratio >= 0.5
+    assert sum(trial.stated_kw >= 10.0 for trial in trials) >= 12
     missed = [trial for trial in trials if trial.is_delivered is False]
     assert all(trial.is_reported or "" in trial.failures for trial in missed)
     assert sum(bool(trial.is_delivered) for trial in trials if any(trial.failures)) >= 3
