@@ -38,7 +38,7 @@ from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.link import RunIdentity
 from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import NodeProcess, until_fatal
-from veilgrid.runtime.posix import try_lock
+from veilgrid.runtime.posix import raise_file_limit, try_lock
 
 _CHANNEL: Final = "services"
 _LINKS, _PORT = "service_links", "listening_port"
@@ -60,6 +60,7 @@ def plan_daily(
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: planner.stop.set())
+    raise_file_limit()  # A party has two connections for each member.
     settings, status = planner.read_settings(), ServiceStatus(registry.update)
     if settings.me.role == "site" and settings.deployment.scheme in MPC_SCHEMES:
         from veilgrid.coordination.storage_kernel import compile_storage_kernel
