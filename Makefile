@@ -87,8 +87,8 @@ days: $(READY)  ## plan ROW=3 days on three hosts, with outages, a wrong clock a
 year: $(READY)  ## simulate a community under faults for YEAR_DAYS=365 days from YEAR_SEED=1
 	$(BIN)/veilgrid simulate street --days $(or $(YEAR_DAYS),365) --seed $(or $(YEAR_SEED),1)
 
-service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 days on an accelerated clock (needs mosquitto)
-	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),30)
+service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=40 days on an accelerated clock (needs mosquitto)
+	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),40)
 
 flexibility: $(READY)  ## request the stated firm amount 500 times, with typical hardware and devices that fail
 	$(BIN)/python -m tests.support.flexibility_campaign
