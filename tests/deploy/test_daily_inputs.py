@@ -16,7 +16,7 @@ from tests.support.community import PARTIES, Community
 from veilgrid.deploy.daily import sources
 from veilgrid.deploy.daily.derive import encode_declaration, run_topic
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs, Reading, toml_text
-from veilgrid.deploy.daily.prices import final_prices, inputs_topic, price_topic, reading_topic
+from veilgrid.deploy.daily.prices import inputs_topic, price_topic, prices_of, reading_topic
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
 from veilgrid.deploy.daily.store import (
@@ -127,14 +127,15 @@ def test_final_prices_follow_estimates_without_changing_the_plan(
     if is_public:
         request.getfixturevalue("feed")
     bulletin = community.open(NEXT, SITES)
-    assert final_prices(community.log.state, NEXT.day, "buy") is None
+    assert prices_of(community.log.state, NEXT, "buy").estimated
     publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
     window = community.gates["party-1"]._progress.window
     for _ in range(3):
         community.now_s += 3600
         for node in ("operator", *PARTIES):
             community.step(node, window)
-    assert final_prices(community.log.state, NEXT.day, "buy").tolist() == [250.0] * 24
+    final = prices_of(community.log.state, NEXT, "buy")
+    assert (final.values.tolist(), final.estimated) == ([250.0] * 24, ())
     assert community.step("party-4", window)[0].daily_inputs == bulletin, "it was absent until now"
 
 

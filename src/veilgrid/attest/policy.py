@@ -18,7 +18,7 @@ AGE_MAX_S: Final = 300.0
 CLOCK_ERROR_S: Final = 60.0
 POLICY_HEADER: Final = (
     "# Policy for the attestation evidence of other nodes: "
-    "docs/protocols/attestation.md 4\nformat = 1\n\n# Software evidence is not "
+    "`veilgrid help attestation`, section 4\nformat = 1\n\n# Software evidence is not "
     "hardware and proves nothing about a machine.\n"
 )
 _MEASUREMENT_LENGTH: Final = {"sgx": 32, "tdx": 48, "sev-snp": 48, "nitro": 48, "software": 48}

@@ -137,7 +137,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The time for which an MPC party waits for a site or for another party. It waits three times
         as long for a lost party to return. It must be longer than a process takes to restart.
     service_offset
-        Any value but 0 turns real-time control and billing on. It no longer opens a port.
+        Any value but 0 turns real-time control and billing on.
     min_group_size
         No sum over fewer site processes is revealed.
     member_power_max_kw

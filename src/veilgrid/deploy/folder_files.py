@@ -75,7 +75,8 @@ def entry_text(entry: ProcessEntry) -> str:
 def node_text(file: NodeFile) -> str:
     """Return the contents of ``nodes/NODE.toml``."""
     lines = [
-        "# The settings of one process. Paths are relative to this file; see docs/deploy.md.",
+        "# The settings of one process. Paths are relative to this file; see "
+        "`veilgrid help deploy`.",
         f"format = {FORMAT}",
     ]
     string_keys = (
@@ -114,7 +115,7 @@ def inputs_text(
             f"surcharge_per_kwh = {surcharge_per_kwh}",
         ]
     lines = [
-        "# Where each day's prices and network limit come from; see docs/operator.md.",
+        "# Where each day's prices and network limit come from; see `veilgrid help operator`.",
         *("retry_minutes = 30", "", "[buy]", *buy, ""),
         *("[sell]", "fixed = true  # the scenario's feed-in tariff", ""),
     ]

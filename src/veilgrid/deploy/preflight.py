@@ -6,7 +6,9 @@ from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError
 
-_ADVICE = "`veilgrid join` installs a host's bundle; docs/deploy.md says which files it needs"
+_ADVICE = (
+    "`veilgrid join` installs a host's bundle; `veilgrid help deploy` says which files it needs"
+)
 
 
 def check_files(settings: Settings, now_s: float) -> list[str]:

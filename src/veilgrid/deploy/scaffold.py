@@ -34,12 +34,13 @@ from veilgrid.deploy.folder_files import (
 )
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import SITES_FOLDER, write_template
-from veilgrid.deploy.members.rules import MEMBERS_FILE, check_rules
+from veilgrid.deploy.members.rules import check_rules
 from veilgrid.deploy.next_day import (
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
     write_public_scenario,
 )
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DAILY_INPUTS_PORT_OFFSET,
@@ -372,7 +373,8 @@ def _split_evenly(buses: Sequence[str], count: int) -> list[tuple[str, ...]]:
 def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) -> str:
     parties = len([process for process in processes if process.role == "party"])
     lines = [
-        "# The members. This file is the same on all hosts and not secret; see docs/deploy.md.",
+        "# The members. This file is the same on all hosts and not secret; see "
+        "`veilgrid help deploy`.",
         f"format = {FORMAT}",
         f"name = {toml_string(spec.name)}",
         f"scenario = {toml_string(spec.scenario)}",
@@ -385,7 +387,7 @@ def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) ->
         )
         lines.append(f"register_sha256 = {toml_string(digest)}")
     if spec.is_software_accepted:
-        lines.append("attested = true  # in software only; see docs/protocols/attestation.md")
+        lines.append("attested = true  # in software only; see `veilgrid help attestation`")
     if spec.ledger != "embedded":
         lines.append(f"ledger = {toml_string(spec.ledger)}")
     if spec.gate_closure_time:

@@ -476,7 +476,8 @@ SCHEMES: dict[str, Scheme] = {
             audit_verdict=(
                 "No private value of the site was recovered by a single party, another site, the "
                 "ledger or the operator. The public outputs, which include the prices when no "
-                "limit binds, are listed in docs/protocols/sealed.md 4.3. The control experiments "
+                "limit binds, are listed in "
+                "`veilgrid help sealed`, section 4.3. The control experiments "
                 "show that the same attacks recover everything when more parties than the "
                 "threshold combine their shares, and that all other sites together learn the "
                 "site's total cost, because sums are public."

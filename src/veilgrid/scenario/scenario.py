@@ -118,7 +118,7 @@ class Scenario(ScenarioData):
                 unreadable.append(Finding(name, f"cannot be read: {error.strerror or error}"))
         if not any(refers_to_table(name, FILES) for name in contents) and not unreadable:
             problem = f"holds none of the files of a scenario: {', '.join(FILES)}"
-            unreadable.append(Finding("folder", problem, "see docs/scenario-format.md"))
+            unreadable.append(Finding("folder", problem, "see `veilgrid help scenario-format`"))
         if unreadable:
             raise ScenarioError(unreadable)
         return cls.from_files(contents, best_effort=best_effort, own_buses=own_buses)

@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 import click
 import msgspec
 
+from veilgrid.cli.deploy.charter import JSON, SEED
 from veilgrid.control.flexibility.terms import Request, request_at
 from veilgrid.deploy.log import outbox
 from veilgrid.deploy.log.folder import read_state
@@ -27,10 +28,6 @@ from veilgrid.errors import SetupError
 _WAIT_S: Final = 15.0
 _NOT_OFFERED: Final = "the community offers no flexibility; its charter needs a table [flexibility]"
 _config = click.argument("config", metavar="CONFIG.toml", type=click.Path(path_type=Path))
-_seed = click.option(
-    "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
-)
-_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
 @click.group()
@@ -40,8 +37,8 @@ def flexibility() -> None:
 
 @flexibility.command()
 @_config
-@_seed
-@_json
+@SEED
+@JSON
 def show(config: Path, as_json: bool) -> None:
     """Show the firm flexibility, the requests and their records.
 
@@ -95,8 +92,8 @@ def show(config: Path, as_json: bool) -> None:
     help="Start with a UTC offset, such as 2026-06-01T18:00+02:00. Default: the next signal.",
 )
 @click.option("--cancel", is_flag=True, help="End the requests of the next day, or of --minutes.")
-@_seed
-@_json
+@SEED
+@JSON
 def request(config: Path, as_json: bool, **options: Any) -> None:
     """Request a temporary limit on the community's net exchange.
 

@@ -62,7 +62,8 @@ _RECOMMENDED_PARTIES = 4
 _COMMUNITY_OPTIONS = ("prices", "community_price", "join_approvals", "notice_days")
 _PRICE_OPTIONS = ("surcharge", "price_factor", "price_unit")
 _MASKED_WARNING = (
-    "warning: the default scheme, masked, does not keep schedules private (docs/privacy.md). "
+    "warning: the default scheme, masked, does not keep schedules private ("
+    "`veilgrid help privacy`). "
     "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
 )
 

@@ -221,7 +221,9 @@ def attest(
         measurement, evidence = software.measurement, software.quote(report_data, now_s)
     else:
         problem = "has no [hardware] table" + ("" if pccs else " and names no software_root")
-        raise InputError([Finding(str(settings.path), problem, "docs/protocols/attestation.md 9")])
+        raise InputError(
+            [Finding(str(settings.path), problem, "`veilgrid help attestation`, section 9")]
+        )
     path = (out or folder) / f"{node}.evidence.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     write_public(path, encode(evidence))

@@ -47,7 +47,7 @@ _POWER = click.option(
     default=0.0,
     type=click.FloatRange(0, POWER_LIMIT_KW),
     metavar="KW",
-    help="Power of the member's connection, which bounds its readings and offers. "
+    help="Power of the member's connection, which bounds its offers and its declared range. "
     "Default: the community's largest.",
 )
 
@@ -264,7 +264,7 @@ def _member_sites(folder: Path) -> list[Settings]:
     ]
     if not sites or any(process.me.role == "operator" for process in processes):
         problem = "is not a member's folder of a deployment with daily inputs"
-        raise InputError([Finding(str(folder), problem, "see docs/member.md")])
+        raise InputError([Finding(str(folder), problem, "see `veilgrid help member`")])
     return sites
 
 

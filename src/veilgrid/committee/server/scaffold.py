@@ -256,7 +256,8 @@ def _format_deployment_file(
 ) -> str:
     parties = len([process for process in processes if process.role == "party"])
     lines = [
-        "# The members. This file is the same on all hosts and not secret; see docs/committee.md.",
+        "# The members. This file is the same on all hosts and not secret; see "
+        "`veilgrid help committee`.",
         f"format = {FORMAT}",
         f"name = {json.dumps(plan.name, ensure_ascii=False)}",
         f'scheme = "{COMMITTEE}"',

@@ -159,14 +159,11 @@ class SignalLimits(NamedTuple):
     ----------
     share
         The part of the interval that does not precede the request. It scales the other values.
-    margin_kw
-        How far inside the request's limits they lie.
     """
 
     import_max_kw: float
     export_max_kw: float
     share: float
-    margin_kw: float
 
 
 def signal_limits(
@@ -190,7 +187,6 @@ def signal_limits(
         share * max(min(import_max - margin, network_import), -network_export),
         share * max(min(export_max - margin, network_export), -network_import),
         share,
-        share * margin,
     )
 
 

@@ -55,7 +55,7 @@ def choose_bus(settings: Settings, wanted: str, previous: Connection | None) -> 
         It is not clear, or the deployment has no live control.
     """
     if not settings.deployment.service_offset:
-        advice = "ask the operator to turn it on; see docs/operator.md"
+        advice = "ask the operator to turn it on; see `veilgrid help operator`"
         raise InputError([Finding("the community", "has no live control", advice)])
     buses = settings.me.buses
     bus = wanted or (previous.bus if previous else buses[0] if len(buses) == 1 else "")

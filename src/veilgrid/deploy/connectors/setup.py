@@ -98,7 +98,7 @@ def connect_home_assistant(
         }
         commanded = [name for name, device in devices.items() if device.actions]
         if request.is_controlling and not commanded:
-            advice = "pick the entities that command one; see docs/home-assistant.md"
+            advice = "pick the entities that command one; see `veilgrid help home-assistant`"
             raise InputError([Finding("--control", "has no device to command", advice)])
         solar_kw = history.get(AVAILABLE_TABLE, {}).get(NEW_NAMES["pv"], {})
         add_devices(settings, bus, new, solar_kw)

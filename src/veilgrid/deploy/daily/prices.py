@@ -117,12 +117,6 @@ def decode_reading(data: bytes | None, quantity: Quantity, horizon: Horizon) -> 
     return Reading(values=reading.values, problem=texts[0], notes=tuple(texts[1:]))
 
 
-def final_prices(state: LogState, day: str, quantity: Quantity) -> Floats | None:
-    """Return the prices that bills use, in currency/MWh; None while they are only estimated."""
-    series = prices_of(state, PlanningRun(0.0, day), quantity)
-    return None if series.estimated else series.values
-
-
 def known_prices(
     state: LogState, day: str, quantity: Quantity, at: int | None = None
 ) -> tuple[Floats, Reading | None]:

@@ -135,24 +135,6 @@ class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
     requests: Source | None = None
 
 
-def inputs_text(prices: str) -> str:
-    """Return a new ``inputs.toml`` that takes the purchase price from a file or URL."""
-    if prices and not prices.startswith(_URL_SCHEMES):
-        prices = str(Path(prices).absolute())
-    return f"""# Where each day's prices and network limit come from; see docs/operator.md.
-retry_minutes = 30
-
-[buy]
-source = {json.dumps(prices, ensure_ascii=False)}  # a file or URL; for a fixed tariff: fixed = true
-# Plans and bills use factor * published price + surcharge_per_kwh, which must be net of VAT.
-factor = 1.0
-surcharge_per_kwh = 0.0  # for a wholesale price: the supplier's margin, network fees and levies
-
-[sell]
-fixed = true  # the scenario's feed-in tariff; or a source, as above
-"""
-
-
 def read_inputs_file(path: Path) -> InputsFile:
     """Read ``inputs.toml``.
 

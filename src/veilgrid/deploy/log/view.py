@@ -22,7 +22,6 @@ from veilgrid.deploy.log.records import (
     Topic,
     TopicKind,
     corrupt_max,
-    is_run_by_operator,
     quorum,
 )
 
@@ -257,11 +256,6 @@ class LogState(_Part, frozen=True):
             # Otherwise it is unknown which party the operator runs, and it might count twice.
             names[operator.node] = operator.organisation
         return len({names[node] for node in proposal.approvers if node in names}), needed
-
-    def independent_members(self, day: str) -> list[str]:
-        """Return the site processes that count towards the smallest group on a day."""
-        sites = [entry.node for entry in self.deployment_on(day).process if entry.role == "site"]
-        return [node for node in sites if not is_run_by_operator(node)] or sites
 
     def _moved(self, entry: ProcessEntry, at: int | None = None) -> ProcessEntry:
         for position, move in reversed(self.moves):

@@ -32,12 +32,12 @@ from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.maintenance import renew_certificate
 from veilgrid.deploy.member_data import SITES_FOLDER, write_template
 from veilgrid.deploy.members.host import Host, provisional_state
-from veilgrid.deploy.members.rules import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.next_day import (
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
     write_public_scenario,
 )
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.settings import (
     DEPLOYMENT_FILE,
     FORMAT,

@@ -15,8 +15,9 @@ from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
 from veilgrid.deploy.log.records import is_run_by_operator
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.descriptions import rules_of
-from veilgrid.deploy.members.rules import LOCAL_KEYS, MEMBERS_FILE, SHARES_FILE
+from veilgrid.deploy.members.rules import LOCAL_KEYS
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.settings import (
     DEPLOYMENT_FILE,
     INPUTS_FILE,

@@ -7,14 +7,13 @@ import msgspec
 
 from veilgrid.billing.inputs.members import read_contracts, read_shares
 from veilgrid.deploy.deployment_file import DeploymentFile, validate_deployment
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import Diagnostics, suggest_name
 
-MEMBERS_FILE: Final = "members.csv"
-SHARES_FILE: Final = "shares.csv"
 LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
 """The keys that describe the files of one host, and are no rules."""
 T = TypeVar("T", bound=msgspec.Struct)

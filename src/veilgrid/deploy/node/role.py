@@ -156,7 +156,7 @@ def attestation_provider(settings: Settings) -> Provider:
     if provider is None:
         raise SetupError(
             f"{settings.deployment_path} says attested = true, but {settings.path} names no "
-            "software_root and has no [hardware] table; see docs/protocols/attestation.md 9"
+            "software_root and has no [hardware] table; see `veilgrid help attestation`, section 9"
         )
     return provider
 

@@ -85,7 +85,9 @@ def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedI
         problem = (
             "is missing; it names the folder with the devices and loads of the process's sites"
         )
-        raise ConfigError([Finding(f"{settings.path}, key data", problem, "see docs/deploy.md 4")])
+        raise ConfigError(
+            [Finding(f"{settings.path}, key data", problem, "see `veilgrid help deploy`")]
+        )
     folder = settings.data_folder
     scenario = open_member_data(folder, settings.me.buses)
     day = scenario.day()

@@ -20,6 +20,7 @@ from veilgrid.deploy.log.records import (
 )
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.process import Context, Service
 from veilgrid.deploy.settings import INPUTS_FILE, DeploymentFile, ProcessEntry, Settings
@@ -28,7 +29,7 @@ from veilgrid.machine import Effect
 from veilgrid.scenario.folders import open_scenario
 
 _FOUNDING: Final = "first_charter"
-_CONTRACT_TABLES: Final = ("members.csv", "shares.csv")
+_CONTRACT_TABLES: Final = (MEMBERS_FILE, SHARES_FILE)
 _LOCAL_KEYS: Final = ("process", "run", "scenario", "register", "register_sha256")
 _CLOCK_GAP_MAX_S: Final = 86_400 + 3600
 

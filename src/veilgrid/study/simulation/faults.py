@@ -242,7 +242,9 @@ def _check_adversary(
     if not is_site and (adversary.node not in nodes or role not in ("validator", "worker")):
         problem = f"{adversary.node!r} is neither a validator, nor a worker, nor site:BUS"
         yield Finding(
-            f"{where}, key node", problem, "the names are listed in docs/protocols/masked.md 10"
+            f"{where}, key node",
+            problem,
+            "the names are listed in `veilgrid help masked`, section 10",
         )
     elif adversary.kind not in _BEHAVIOURS_BY_ROLE[role]:
         problem = f"a {role} cannot be {adversary.kind!r}"

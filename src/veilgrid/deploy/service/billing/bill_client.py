@@ -1,6 +1,7 @@
 """What sites and the operator do alike: submit an input to each slot, and collect its result."""
 
 import logging
+from abc import abstractmethod
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -95,13 +96,13 @@ class BillingClient(BillingService):
             self._collected = self.context.state.load(BILLS_COLLECTED, set[BillSlot]) or set()
         return self._collected
 
+    @abstractmethod
     def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
         """Return this process's input, if it has one now. ``closed`` are the period's bills."""
-        raise NotImplementedError
 
+    @abstractmethod
     def _store(self, collected: CollectedBill) -> None:
         """Write the statements of a result."""
-        raise NotImplementedError
 
     def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
         effects: list[Effect] = []

@@ -55,7 +55,7 @@ def operator_settings(folder: Path) -> Settings:
         if settings.me.role == "operator" and settings.deployment.service_offset:
             return settings
     problem = "is not the operator's folder of a deployment with billing"
-    raise InputError([Finding(str(folder), problem, "see docs/operator.md")])
+    raise InputError([Finding(str(folder), problem, "see `veilgrid help operator`")])
 
 
 def create_links(settings: Settings, buses: Collection[str], since: date | None) -> dict[str, str]:

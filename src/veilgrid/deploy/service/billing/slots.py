@@ -9,6 +9,7 @@
 """
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import date
@@ -256,7 +257,7 @@ def _certified_header(
     return header if is_valid else None
 
 
-class BillingService(Service):
+class BillingService(Service, ABC):
     """The base of the three roles. It calls `_advance` only when that may have something to do."""
 
     messages = BillingMessage
@@ -331,5 +332,6 @@ class BillingService(Service):
         _, states = self._slots.get(slot.label, (None, []))
         return states[slot.index] if slot.index < len(states) else None
 
+    @abstractmethod
     def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
-        raise NotImplementedError
+        """Do this role's work on the periods that have ended, given the slots of each."""
