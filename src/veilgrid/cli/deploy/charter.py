@@ -33,7 +33,7 @@ from veilgrid.deploy.members.rules import LOCAL_KEYS
 from veilgrid.deploy.settings import INPUTS_FILE
 from veilgrid.errors import Finding, InputError
 
-_Decorator = Callable[[Callable[..., int]], Any]
+_Decorator = Callable[[Callable[..., Any]], Any]
 FOLDER: _Decorator = click.argument(
     "folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
 )
