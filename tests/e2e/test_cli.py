@@ -154,4 +154,4 @@ def test_version_and_help_come_without_a_scenario() -> None:
     assert out.startswith("veilgrid, version ")
     code, out, _ = finished("--help")
     assert code == 0
-    assert "Start with `veilgrid run`" in out
+    assert "Start with `veilgrid demo`" in out

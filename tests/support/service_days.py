@@ -410,6 +410,7 @@ class Street:
 
         before, began = counts(), time.monotonic()
         self.set_clock(start_s)
+        time.sleep(1.0)  # An idle process takes this long to notice that the clock has jumped.
         for _ in range(3):  # This takes as long as the offers do, on a loaded machine too.
             time.sleep(0.2)
             self.synchronise(names)
