@@ -69,7 +69,7 @@ def morning_without_margin() -> Scenario:
 
 
 def hour_without_margin() -> Scenario:
-    """One hour of a small feeder whose first plan fails under ``ledger`` and ``sealed`` too."""
+    """One hour of a small feeder whose only optimal plan fails the AC power flow."""
     scenario = small(1, low=0.98)
     return replace(scenario, load_p_mw=1.2 * scenario.load_p_mw)
 
@@ -156,8 +156,10 @@ def test_a_margin_of_the_network_is_used_from_the_start() -> None:
 @pytest.mark.parametrize("scheme", sorted(SCHEMES))
 def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str) -> None:
     """Either the AC check passes, or the plan is unsuccessful and lists its violations."""
-    # In the morning, the first plan of these two schemes passes, which would prove nothing.
-    scenario = hour_without_margin() if scheme in ("ledger", "sealed") else morning_without_margin()
+    # The morning has many optimal plans, and one that passes at once would prove nothing. These
+    # schemes find such a plan, `masked` depending on its random masks.
+    needs_unique_plan = scheme in ("ledger", "masked", "sealed")
+    scenario = hour_without_margin() if needs_unique_plan else morning_without_margin()
     plan = plan_day(scenario.day(), scheme)
     assert plan.ac_check is not None
     if scheme == "alone":
