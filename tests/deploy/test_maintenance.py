@@ -235,7 +235,10 @@ def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Pat
                     (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
                 else:
                     assert mode == "rw", "Docker creates only folders"
-            assert check_files(read_settings(root / service["command"][2][1:]), time.time()) == []
+            settings_file = root / service["healthcheck"]["test"][3][1:]
+            assert check_files(read_settings(settings_file), time.time()) == []
+            household = ["home", "/grid"] if folder.name == "anna" else None
+            assert service["command"][1:] == (household or service["healthcheck"]["test"][2:4])
     operator = read_settings(tmp_path / "containers/operator/grid/nodes/operator.toml")
     assert founding_record(operator) == founding_record(community.settings("operator"))
 

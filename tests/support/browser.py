@@ -127,7 +127,7 @@ class Householder:
             finally:
                 process.kill()
 
-    def join(self) -> None:
+    def join(self, on_parties: Callable[[], object] = lambda: None) -> None:
         user, hosts = self.user, create_hosts(self._home / "original", "--zone", ZONE)
         with ChangingCommunity.copy(hosts, self._home / "hosts") as community:
             community.world.run(10)
@@ -137,6 +137,7 @@ class Householder:
             assert "fourth" in user.field("parties").text
             assert self.sees("One approval admits a member")
             user.check_page()
+            on_parties()
             user.follow("Join")
 
     def connect(self, url: str, token: str) -> str:

@@ -52,7 +52,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     issued = dashboard(community.dso).submit("/administration", action="invite", bus="home-2")
     (invitation,) = re.findall(r"vg1_[\w-]+", issued.text)
     (folder := community.home / "home-2").mkdir()
-    home = Home(folder=folder, token=Token(Secret(TOKEN)))
+    home = Home(folder=folder, token=Token(Secret(TOKEN)), options=("--port", "80"))
     member, pages = Browser(create_home_app(home, clock=lambda: community.state().time_s)), []
     assert member.get("/").url.path == "/login"
     assert member.post("/join", data={"invitation": invitation}).status_code == 401
@@ -72,6 +72,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     assert "Another invitation" in step(422, action="join", community="other")
     assert "Connect your devices" in step(action="join", community=shown)
     assert home.joined.is_set()
+    assert f' home "{folder}" "--port" "80"\n' in (folder / "veilgrid.service").read_text()
 
     mock = HomeAssistantMock(Clock(time.time()))
     connect = {"action": "connect", "system": "home-assistant", "url": mock.url}
@@ -88,8 +89,16 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     assert 'value="sensor.chargin"' in pages[-1].text
     assert "has no device to command" in step(422, action="finish", control="on")
     assert "kWh by" in step(**picks | {"pick:car.power": "sensor.charging"})
+    settings = Host.open(folder).main
+    assert load_connection(settings).picks == ("car.power=sensor.charging",)
+    step(**{"action": "save", "pick:grid.power": "-sensor.grid"})
+    step(**connect | {"pick:grid.power": ""})
+    assert "grid.power=-sensor.grid" in load_connection(settings).picks, "a new token keeps picks"
+    assert member.post("/join", data={"action": "disconnect"}).status_code == 403
+    assert "Disconnect" in text(member.get("/join?step=connect"))
+    assert "Disconnect" not in step(action="disconnect")
+    assert load_connection(settings) is None
     mock.close()
-    assert load_connection(Host.open(folder).main).picks == ("car.power=sensor.charging",)
     for secret in (invitation[20:60], ACCESS_TOKEN, TOKEN):
         assert not any(secret in page.text for page in pages)
 

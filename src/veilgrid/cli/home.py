@@ -81,37 +81,54 @@ def home(
     except OSError as error:
         raise SetupError(f"{folder} cannot be created ({error.strerror})") from None
     has_joined = is_deployment(folder) and bool(_site_file(folder))
-    token = read_or_create_token(token_file := folder / TOKEN_FILE)
+    token = read_or_create_token(folder / TOKEN_FILE)
+    proxy_option = ("--trusted-proxy", str(trusted_proxy)) if trusted_proxy else ()
     member = Home(
         folder=folder,
         token=Token(Secret(token)),
         home_assistant_url=suggested_url,
         trusted_proxy=str(trusted_proxy or ""),
+        options=("--host", host, "--port", str(port), *proxy_option),
     )
     if has_joined:
         member.joined.set()
+    try:
+        _start_page(member, token, host, port, as_json=as_json)
+    except SetupError as error:
+        if not has_joined:
+            raise
+        # A port that another program has taken must not keep the member out of the plans.
+        click.echo(f"warning: {error}; your process runs without its page", err=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        member.joined.wait()
+    except KeyboardInterrupt:
+        return 0
+    with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
+        code: int = context.invoke(node, config=_site_file(folder), out=results_folder(folder))
+    return code
+
+
+def _start_page(member: Home, token: str, host: str, port: int, *, as_json: bool) -> None:
+    """Serve the pages in a thread until the process ends, and say how to open them."""
     app = create_home_app(member, (*LOOPBACK, host.lower()), is_exposed=not is_loopback(host))
-    with listen(host, port) as listener:
-        url = url_of("127.0.0.1" if host == "0.0.0.0" else host, listener)  # noqa: S104
-        if as_json:
-            click.echo(json.dumps({"url": url, "token_file": str(token_file)}))
-        elif sys.stdout.isatty():  # Any other output may be a log.
-            click.echo(f"Open {url}login#{token}\nPress Ctrl-C to stop.")
-        else:
-            click.echo(f"Open {url} and log in with the token in {token_file}.")
-        if not (is_loopback(host) or trusted_proxy):
-            click.echo("warning: the page has no TLS; use it only in a trusted network", err=True)
-        sys.stdout.flush()
-        serving = (app, listener, EventFeed())
-        threading.Thread(target=run_server, args=serving, name="page", daemon=True).start()
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        try:
-            member.joined.wait()
-        except KeyboardInterrupt:
-            return 0
-        with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
-            code: int = context.invoke(node, config=_site_file(folder), out=results_folder(folder))
-        return code
+    listener, token_file = listen(host, port), member.folder / TOKEN_FILE
+    is_everywhere = host == "0.0.0.0"  # noqa: S104
+    url = url_of("127.0.0.1" if is_everywhere else host, listener)
+    if as_json:
+        click.echo(json.dumps({"url": url, "token_file": str(token_file)}))
+    elif sys.stdout.isatty():  # Any other output may be a log.
+        click.echo(f"Open {url}login#{token}")
+        if is_everywhere:
+            click.echo("On another device, replace 127.0.0.1 with this computer's name or address.")
+        click.echo("Press Ctrl-C to stop.")
+    else:
+        click.echo(f"Open {url} and log in with the token in {token_file}.")
+    if not (is_loopback(host) or member.trusted_proxy):
+        click.echo("warning: the page has no TLS; use it only in a trusted network", err=True)
+    sys.stdout.flush()
+    serving = (app, listener, EventFeed())
+    threading.Thread(target=run_server, args=serving, name="page", daemon=True).start()
 
 
 def _site_file(folder: Path) -> Path:

@@ -6,7 +6,7 @@ import shlex
 import shutil
 import stat
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -44,14 +44,18 @@ RestrictNamespaces=true
 RestrictRealtime=true
 RestrictSUIDSGID=true
 SystemCallArchitectures=native
-RemoveIPC=true
 SystemCallFilter=@system-service
 SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM"""
 
 
-def write_services(folder: Path, nodes: Sequence[str], final_folder: Path) -> None:
+def write_services(
+    folder: Path, nodes: Sequence[str], final_folder: Path, page_options: Sequence[str] = ()
+) -> None:
     """Write both files for the processes of one host.
+
+    A household, whose only process is a site that plans every day, runs ``veilgrid home``, so that
+    its page is served too.
 
     Parameters
     ----------
@@ -61,25 +65,37 @@ def write_services(folder: Path, nodes: Sequence[str], final_folder: Path) -> No
         The processes whose keys are on this host.
     final_folder
         The location of the folder when they start.
+    page_options
+        The options of ``veilgrid home``, such as the address of its page.
     """
-    write_public(folder / UNIT_FILE, _unit_text(final_folder).encode())
-    write_public(folder / COMPOSE_FILE, _compose_text(folder.resolve(), nodes).encode())
+    processes = [read_settings(folder.resolve() / "nodes" / f"{node}.toml") for node in nodes]
+    is_household = [p.me.role for p in processes if p.deployment.gate_closure_time] == ["site"]
+    options = page_options if is_household else None
+    owner = folder.stat().st_uid if is_household else 0
+    write_public(folder / UNIT_FILE, _unit_text(final_folder, options, owner).encode())
+    write_public(
+        folder / COMPOSE_FILE, _compose_text(folder.resolve(), processes, options).encode()
+    )
 
 
-def _unit_text(final_folder: Path) -> str:
+def _unit_text(final_folder: Path, page_options: Sequence[str] | None, owner: int) -> str:
+    """Return the unit. It runs as the user with the ID ``owner``, or for 0 as the user veilgrid."""
     program = shutil.which("veilgrid")
     command = " ".join(
         map(_quote_word, [program] if program else [sys.executable, "-m", "veilgrid"])
     )
+    words = (str(final_folder), *(page_options or ()))
+    arguments = " ".join(map(_quote_word, words)).replace("$", "$$")
     quoted_folder = shlex.quote(str(final_folder)).replace("\n", " ")
-    paths = [Path(program or sys.executable), Path(sys.executable).resolve()]
-    notice = "".join(
-        f"# The user veilgrid cannot enter {str(closed)!r}, where the program is installed.\n"
-        "# Install veilgrid with a Python that all users can run, for example in /opt/veilgrid, "
-        "and change ExecStart.\n"
-        for closed in list(filter(None, map(_closed_folder, paths)))[:1]
-    )
-    return f"""{notice}# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}
+    preparation = ""
+    if not owner:
+        preparation = "".join(_access_notices(Path(program or sys.executable), final_folder))
+        preparation += (
+            f"# sudo useradd --system veilgrid && sudo chown -R veilgrid: {quoted_folder}\n"
+        )
+    # RemoveIPC would also delete the shared memory of a person's other programs.
+    user = f"User={owner}" if owner else "User=veilgrid\nRemoveIPC=true"
+    return f"""{preparation}\
 # sudo cp {quoted_folder}/{UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
 Description=veilgrid, all processes of one deployment on this host
@@ -88,8 +104,8 @@ After=network-online.target time-sync.target
 StartLimitIntervalSec=0
 
 [Service]
-User=veilgrid
-ExecStart={command} up {_quote_word(str(final_folder)).replace("$", "$$")}
+{user}
+ExecStart={command} {"up" if page_options is None else "home"} {arguments}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
 RestartSec=10
@@ -107,9 +123,24 @@ WantedBy=multi-user.target
 """
 
 
+def _access_notices(program: Path, final_folder: Path) -> Iterator[str]:
+    """Yield a comment for the program and for the folder if the user veilgrid cannot reach it."""
+    if closed := _closed_folder(program) or _closed_folder(Path(sys.executable).resolve()):
+        yield (
+            f"# The user veilgrid cannot enter {str(closed)!r}, where the program is installed.\n"
+            "# Install veilgrid with a Python that all users can run, for example in "
+            "/opt/veilgrid, and change ExecStart.\n"
+        )
+    if closed := _closed_folder(final_folder):
+        yield (
+            f"# The user veilgrid cannot enter {str(closed)!r}. Move the deployment's folder out "
+            "of it, for example to /srv/veilgrid, and change its path below.\n"
+        )
+
+
 def _closed_folder(path: Path) -> Path | None:
     """Return the outermost folder above a path that other users cannot enter, if there is one."""
-    parents = reversed(path.absolute().parents)
+    parents = filter(Path.exists, reversed(path.absolute().parents))
     return next((folder for folder in parents if not folder.stat().st_mode & stat.S_IXOTH), None)
 
 
@@ -118,20 +149,25 @@ def _quote_word(word: str) -> str:
     return json.dumps(word, ensure_ascii=False).replace("%", "%%")
 
 
-def _compose_text(folder: Path, nodes: Sequence[str]) -> str:
+def _compose_text(
+    folder: Path, processes: Sequence[Settings], page_options: Sequence[str] | None
+) -> str:
     """Return one service for each process; the image is any in which veilgrid is installed."""
     lines = [
         "# VEILGRID_IMAGE names an image in which veilgrid is installed.",
         "# VEILGRID_USER, such as 1000:1000, runs the processes as the owner of this folder.",
         "services:",
     ]
-    for node in nodes:
-        config = f"/grid/nodes/{node}.toml"
-        mounts = _mounts(folder, read_settings(folder / "nodes" / f"{node}.toml"))
+    for settings in processes:
+        node, mounts = settings.me.node, _mounts(folder, settings)
+        command = ["veilgrid", "node", config := f"/grid/nodes/{node}.toml"]
+        if page_options is not None:  # The page changes the household's tables.
+            command = ["veilgrid", "home", "/grid", *page_options]
+            mounts = [".:/grid", *(mount for mount in mounts if ":/grid/" not in mount)]
         lines += [
             f"  {node.replace('.', '-').lower()}:",
             "    image: ${VEILGRID_IMAGE:-veilgrid}",
-            f"    command: {json.dumps(['veilgrid', 'node', config])}",
+            f"    command: {json.dumps(command)}",
             "    volumes:",
             *(f"      - {json.dumps(mount).replace('$', '$$')}" for mount in mounts),
             "    init: true",

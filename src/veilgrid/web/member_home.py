@@ -27,6 +27,7 @@ from veilgrid.web.host import HostFiles, position_in
 _FLAT_FRACTION: Final = 0.1
 """Prices that vary by less than this fraction of the highest one make no time better."""
 _LISTED_COMMANDS: Final = 12
+_LOAD_TOLERANCE_KW: Final = 0.1
 
 
 class DeviceReading(msgspec.Struct, frozen=True):
@@ -102,6 +103,8 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
     ----------
     grid_kw
         The import, or None without a current reading.
+    load_kw
+        The consumption without the listed devices, or None unless all have a current reading.
     can_control
         Whether the community has live control, without which wishes have no effect.
     reserve_percent
@@ -119,6 +122,7 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     grid_kw: float | None
+    load_kw: float | None
     devices: list[DeviceReading]
     advice: Advice | None
     can_control: bool
@@ -172,9 +176,11 @@ def home_view(
     devices = [d for d in own.devices if d.bus == site and d.kind != "inverter"] if own else []
     log, today = host.log_state(process), host.now.date().isoformat()
     membership = log.members.get(process.me.node) if log else None
+    readings = [_reading(device, report.readings.get(device.name, {})) for device in devices]
     return HomeView(
         grid_kw=report.grid_kw,
-        devices=[_reading(device, report.readings.get(device.name, {})) for device in devices],
+        load_kw=_load_kw([report.grid_kw, *(reading.kw for reading in readings)]),
+        devices=readings,
         advice=advice,
         can_control=bool(process.deployment.service_offset),
         is_paused=wishes.is_paused,
@@ -232,6 +238,13 @@ def _reading(device: Device, values: dict[str, float]) -> DeviceReading:
         soc_percent = round(0.1 * values["kwh"] / capacity_mwh, 1)
     kw = values.get("kw", values.get("available_kw"))
     return DeviceReading(device.name, device.kind, kw, soc_percent)
+
+
+def _load_kw(supplies_kw: Sequence[float | None]) -> float | None:
+    """Return what remains of all supplies. Sensors that lag can make that clearly negative."""
+    known = [kw for kw in supplies_kw if kw is not None]
+    is_plausible = len(known) == len(supplies_kw) and sum(known) > -_LOAD_TOLERANCE_KW
+    return round(max(sum(known), 0.0), 4) if is_plausible else None
 
 
 def _car(

@@ -52,6 +52,8 @@ class Home:
         The address that the joining page suggests.
     trusted_proxy
         The address of a proxy that has authenticated every request it forwards, or empty.
+    options
+        The command's options, with which a service starts it again.
     joined
         Is set as soon as the folder holds a member that can run.
     invitation
@@ -62,6 +64,7 @@ class Home:
     token: Token
     home_assistant_url: str = "http://homeassistant.local:8123"
     trusted_proxy: str = ""
+    options: Sequence[str] = ()
     joined: threading.Event = field(default_factory=threading.Event)
     invitation: MemberInvitation | None = field(default=None, repr=False)
 

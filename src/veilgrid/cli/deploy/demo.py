@@ -54,6 +54,7 @@ def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
     clear. Everything is kept in a temporary folder, which is deleted at the end.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGHUP, lambda *_: signal.raise_signal(signal.SIGTERM))
     with (
         listen(_HOST, port) as listener,
         tempfile.TemporaryDirectory(prefix="veilgrid-demo-") as scratch,
@@ -78,6 +79,7 @@ def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
             click.echo(f"the operator's page: {url}operator")
             click.echo(f"log in for changes:  {url}login#{token}")
             click.echo(f"The clock runs {speed:g} times as fast as yours. Press Ctrl-C to stop.")
+            click.echo("The first start compiles code for about half a minute before values move.")
         sys.stdout.flush()
         stopped, errors = threading.Event(), list[BaseException]()
 

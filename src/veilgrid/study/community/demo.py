@@ -1,5 +1,6 @@
 """A community without faults whose clock runs faster than real time: ``veilgrid demo``."""
 
+import contextlib
 import threading
 import time
 from datetime import date, timedelta
@@ -35,6 +36,10 @@ _CAR: Final = ElectricVehicleCharger(
 _HOME_COUNT: Final = 8
 
 
+class _Stopped(BaseException):
+    """Ends a tick early. It is no `Exception`, which would count as the failure of a process."""
+
+
 class Demo:
     """Runs the shipped machines on a real deployment folder, which the pages read.
 
@@ -61,10 +66,17 @@ class Demo:
 
     def run(self, speed: float, stopped: threading.Event) -> None:
         """Advance ``speed`` times as fast as real time, or as fast as this computer can."""
-        while not stopped.is_set():
-            due_s = time.monotonic() + _TICK_S / speed
-            self.tick()
-            stopped.wait(max(due_s - time.monotonic(), 0.01))
+
+        def end_tick(_: Process) -> None:  # A tick that compiles kernels takes half a minute.
+            if stopped.is_set():
+                raise _Stopped
+
+        self.community.observers.append(end_tick)
+        with contextlib.suppress(_Stopped):
+            while not stopped.is_set():
+                due_s = time.monotonic() + _TICK_S / speed
+                self.tick()
+                stopped.wait(max(due_s - time.monotonic(), 0.01))
 
     def health_of(self, node: str) -> dict[str, object]:
         """Return what a process's health endpoint would answer. Any thread may ask."""

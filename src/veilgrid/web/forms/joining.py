@@ -31,6 +31,7 @@ from veilgrid.deploy.members.invitations import decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation, preview_invitation
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.state import CONNECTION
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.web.forms.login import findings_of, number_of, text_of
 from veilgrid.web.processes import ProcessMonitor
@@ -77,6 +78,8 @@ def join_step(request: Request, form: FormData) -> Response:
     try:
         if not home.joined.is_set():
             return _join(request, home, form)
+        if action == "disconnect":
+            return _page(request, warnings=setup.disconnect(_site(request)))
         result = _connect(_site(request), form, state_of(request).clock())
     except VeilgridError as error:
         step = "connect" if action == "connect" else ""
@@ -106,8 +109,8 @@ def _join(request: Request, home: Home, form: FormData) -> Response:
         return _render(request, "parties", preview=preview, fingerprint=fingerprint)
     if text_of(form, "community") != home.invitation.operator_key.hex():
         raise InputError([Finding("", "Another invitation has been pasted since. Start again.")])
-    entries = join_with_invitation(home.folder, home.invitation).entries
-    write_services(home.folder, [entry.node for entry in entries], home.folder.absolute())
+    nodes = [entry.node for entry in join_with_invitation(home.folder, home.invitation).entries]
+    write_services(home.folder, nodes, home.folder.absolute(), home.options)
     state_of(request).monitor, home.invitation = ProcessMonitor(home.folder), None
     home.joined.set()
     return RedirectResponse("join", 303)
@@ -124,10 +127,11 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
         for name, label in (("battery_kw", "The power"), ("battery_kwh", "The capacity"))
         if text_of(form, name)
     }
+    # The form of the connection does not show earlier picks, so its empty fields remove none.
     picks = [
         f"{name.removeprefix(_PICK)}={str(value).strip()}"
         for name, value in form.multi_items()
-        if name.startswith(_PICK)
+        if name.startswith(_PICK) and (str(value).strip() or action != "connect")
     ]
     request = SetupRequest(
         url=text_of(form, "url"),
@@ -160,9 +164,10 @@ def _page(
     """Render the step that is due. ``form`` has the picks that were rejected."""
     if not _home(request).joined.is_set():
         return _render(request, "invitation", **context)
-    connection = None
+    settings, connection = _site(request), None
+    context["is_connected"] = settings.state.exists(CONNECTION)
     try:
-        connection = load_connection(settings := _site(request))
+        connection = load_connection(settings)
         if connection is not None and step != "connect":
             return _render(request, "devices", **_devices(settings, connection, form), **context)
     except VeilgridError as error:

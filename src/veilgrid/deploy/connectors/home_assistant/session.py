@@ -131,7 +131,8 @@ class HomeAssistantSession:
         if watchdog != "on" or lease_value(device, states) is None:
             yield (
                 f"{device.watchdog} or {device.lease} is missing. Unless Home Assistant is "
-                "starting, run `veilgrid connect home-assistant DIR --control`."
+                "starting, finish “Set up devices” on your page again, or run `veilgrid connect "
+                "home-assistant DIR --control`."
             )
         for problem in self._entity_problems(device, *device.actions):
             yield f"{problem}. Check it in Home Assistant, or pick another entity."
