@@ -81,6 +81,13 @@ def test_a_small_bias_and_many_liars_at_once_go_unpunished() -> None:
     assert not any(replaced_by_day([dict.fromkeys(range(3), 20.0)] * 4))
 
 
+def test_a_liar_is_not_shielded_by_the_errors_that_it_causes_in_honest_offers() -> None:
+    swung = dict.fromkeys(range(1, 6), 3.0)
+    assert not any(replaced_by_day([swung] * 3)), "without the liar, these are too many"
+    assert replaced_by_day([swung | {0: 20.0}] * 3) == [[], [0], [0]]
+    assert replaced_by_day([{0: 20.0, 1: 3.0}] * 3) == [[], [0], [0]]
+
+
 def test_a_backtest_names_each_fault_and_no_sound_home(tmp_path) -> None:
     folder = write_community(tmp_path / "street", community_tables(days=7, homes=7))
     faults = {"home-1": "sign", "home-2": "watts", "home-3": "frozen", "home-4": "lie"}

@@ -13,7 +13,7 @@ from veilgrid.backtesting.bills import open_billing
 from veilgrid.control.flexibility.availability import RATE_SCALE, Availability, failure_model
 from veilgrid.control.flexibility.firm import FlexibilityQuery
 from veilgrid.control.flexibility.settings import FlexibilitySettings
-from veilgrid.control.flexibility.terms import Headroom, Request, build_timeline
+from veilgrid.control.flexibility.terms import Headroom, Request, build_timeline, limit_hours
 from veilgrid.control.terms import SharingRules
 from veilgrid.forecast.rolling import slice_scenario
 
@@ -25,11 +25,18 @@ def request(start_h, end_h, import_max_kw=None, export_max_kw=None):
     return Request("test", start_s, end_s, import_max_kw, export_max_kw)
 
 
+def within_four_hours(requests):
+    def day_at(time_s):
+        return str((time_s - MIDNIGHT_S) // 86_400)
+
+    return limit_hours(build_timeline(requests), day_at, lambda _day: 4.0)
+
+
 def test_a_later_request_replaces_an_earlier_one_within_the_daily_hours() -> None:
     given = [request(1, 4, 5), request(2, 3, 1), request(3.5, 9), request(10, 14, 0)]
     kept = [request(1, 2, 5), request(2, 3, 1), request(3, 3.5, 5), request(10, 11.5, 0)]
-    assert build_timeline([*given, request(20, 21, 0)], 4.0) == kept
-    assert build_timeline([*given, request(36, 40, 0)], 4.0) == [*kept, request(36, 40, 0)]
+    assert within_four_hours([*given, request(20, 21, 0)]) == kept
+    assert within_four_hours([*given, request(36, 40, 0)]) == [*kept, request(36, 40, 0)]
 
 
 @pytest.mark.parametrize("seed", range(6))

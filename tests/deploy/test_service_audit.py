@@ -122,6 +122,27 @@ def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() ->
     assert not street.replaced()
 
 
+def test_a_liar_cannot_open_the_comparison_so_that_it_closes_on_the_operators_inputs() -> None:
+    street, inputs = Street(), []
+    street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
+    street.run_slots(0, 8)
+
+    def hold_back(sender, send):
+        is_input = sender == "operator" and isinstance(send.message, SlotInput)
+        return inputs.append(send) if is_input else street._record(sender, send)
+
+    street.tamper = hold_back
+    street.audit(street.metered_kw())
+    for party in street.parties:
+        street.send("emil", Send(party, inputs[0].message))
+    street.run(0.1)
+    street.now_s += 600 + 2 * street.deployment.timeout_s - 0.2
+    for send in inputs[:-4]:  # One input is missing, so the parties wait for it.
+        street.send("operator", send)
+    street.run(2 * street.deployment.timeout_s)
+    assert {result.rejected for result in street.results} == {("emil",)}
+
+
 def test_without_the_communitys_consent_the_operator_learns_nothing() -> None:
     street, submitted = Street(compare_offers=False), []
     street.run_slots(0, 8)

@@ -35,8 +35,9 @@ from veilgrid.deploy.service.party import party_machine
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.service.site import site_machine
 from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.deploy.service.sums.messages import Slot, SlotResult
 from veilgrid.errors import InputError
-from veilgrid.machine import START, Compute, Computed, TimerFired
+from veilgrid.machine import START, Compute, Computed, Send, TimerFired
 from veilgrid.secret import SeededRandomness
 
 NAMES = ["anna", "ben", "cara", "dora", "emil"]
@@ -205,6 +206,7 @@ def test_a_request_holds_from_the_next_signal_and_is_recorded(limit, held_kw, ab
     assert street.exchange_kw == pytest.approx(usual_kw)
     (record,) = street.status()["records"]
     assert (record["start_s"], record["member_count"]) == (request.start_s, len(NAMES))
+    assert record["group_size"] == len(NAMES)
     assert (record["exchange_kw"], record["shortfall_kw"]) == (round(held_kw), 0.0)
     each_kwh = abs(held_kw - usual_kw) / len(NAMES) / 12
     assert record["shifted_kwh"] == pytest.approx(len(NAMES) * each_kwh, abs=0.1)
@@ -231,6 +233,48 @@ def test_an_impossible_request_is_met_as_far_as_possible_and_reported_at_once(li
         [],
         "",
     )
+
+
+def test_an_offer_that_comes_a_slot_early_does_not_keep_a_request_out_of_that_slot():
+    street = Street()
+    street.run(25)
+    emil = street.machines["emil"].services["sums"].sums
+    early = emil._submit(Slot("live", int(street.now_s // 60) + 1), "emil", offer_mw(16.0, 4.0))
+    for party in street.parties[:2]:
+        street.send("emil", Send(party, early))
+    street.run(20)
+    street.request(import_max=16.0, minutes=5)
+    street.run(35)
+    assert street.exchange_kw < 16.0
+
+
+def test_a_request_at_the_same_time_each_day_keeps_its_length():
+    street = Street()
+    requests = [
+        street.request(import_max=16.0, minutes=180, start=f"2026-10-{day:02}T17:00Z")
+        for day in range(5, 11)
+    ]
+    street.run(2)
+    for request in requests:
+        assert (
+            request_at(timeline_at(street.log.state, request.start_s), request.start_s) == request
+        )
+
+
+def test_a_repeated_statement_uses_the_failure_rates_of_the_first(monkeypatch):
+    """The parties have observed different rates, and none hears that the others have finished."""
+    street, used, firm = Street(publish=True), [], FlexibilityQuery.firm
+    for number, party in enumerate(street.parties, 1):
+        availability = street.machines[party].services["flexibility"]._availability
+        monkeypatch.setattr(availability, "rates", lambda _, n=number: [100 * n] * 7)
+    monkeypatch.setattr(FlexibilityQuery, "firm", lambda *a: used.append(a[-1][0]) or firm(*a))
+    street.tamper = lambda _sender, send: (
+        None if isinstance(getattr(send.message, "message", None), SlotResult) else send
+    )
+    street.now_s += 720
+    street.run(50)
+    assert len(used) >= 9
+    assert len(set(used)) == 1
 
 
 def test_the_operator_is_warned_if_a_request_has_no_signal():

@@ -1,15 +1,17 @@
 """The live signal and the sums of a plan, against faulty parties, members and operators."""
 
 import dataclasses
+import itertools
 from datetime import timedelta
 
 import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from tests.support import sum_services
 from tests.support.live_sum import measure
 from tests.support.recorded_days import community_tables, write_community
-from tests.support.sum_services import DAY, SumServices, offer_mw
+from tests.support.sum_services import DAY, SumServices, offer_mw, signer_of
 from veilgrid.control import secure_signal
 from veilgrid.control.clearing import BUY_POSITION
 from veilgrid.control.policy import CAPACITY_HOURS_MAX
@@ -301,13 +303,53 @@ def test_inputs_to_a_plan_without_such_a_slot_cause_one_read_in_a_period(monkeyp
     assert len(reads) == 2 * count
 
 
-def test_a_falling_curve_does_not_count(monkeypatch) -> None:
-    services = live_services(party_count=3)
-    site = services.machines["emil"].services["sums"].sums
-    falling = offer_mw(16.0, -20.0)
-    monkeypatch.setattr(site, "_live_inputs", lambda slot: [site._submit(slot, "emil", falling)])
+def test_a_curve_that_falls_or_leaves_its_range_anywhere_does_not_count(monkeypatch) -> None:
+    services = live_services(party_count=3, member_power_max_kw=40.0)
+    site, rising = services.machines["ben"].services["sums"].sums, offer_mw(16.0)
+    offers = [offer_mw(16.0, -20.0)]
+    for index, kw in ((0, -41.0), (6, 30.0), (13, 41.0), (14, 41.0), (14, -41.0)):
+        offers.append(np.where(np.arange(len(rising)) == index, kw / 1e3, rising))
+    left = iter(offers)
+    monkeypatch.setattr(site._schedule, "input_bound", lambda *_: 2**34)
+    monkeypatch.setattr(site, "_live_inputs", lambda slot: [site._submit(slot, "ben", next(left))])
+    services.run(8 * len(offers))
+    expected = pytest.approx(6.5 - 29 * 13 / 160, abs=0.01)
+    assert services.inputs["anna"].signals == [expected] * len(offers)
+
+
+def test_a_member_that_sends_each_party_another_offer_stops_no_signal() -> None:
+    """Emil's offers differ, and their seeds are unreadable for some parties or for all."""
+    services = live_services()
+    site, count = services.machines["emil"].services["sums"].sums, itertools.count()
+
+    def equivocate(sender, send):
+        if sender != "emil" or not isinstance(send.message, SlotInput):
+            return send
+        slot, number = send.message.slot, next(count)
+        if number % (2 if number // 4 % 2 else 4) == 0:
+            keys = [signer_of("stranger").verify_key] * (number // 4) + honest_keys[number // 4 :]
+            site._encryption_keys = keys
+            equivocate.message = site._submit(slot, "emil", offer_mw(number))
+        return Send(send.to, equivocate.message)
+
+    honest_keys, services.tamper = site._encryption_keys, equivocate
+    services.run(5 * 8)
+    assert [len(services.inputs[name].signals) for name in NAMES[:4]] == [5] * 4
+
+
+def test_the_signal_continues_when_a_party_gets_a_new_key_under_its_name(monkeypatch) -> None:
+    services = live_services(NAMES[:3], 3)
     services.run(8)
-    assert services.inputs["anna"].signals == [pytest.approx(6.5 - 15 * 13 / 160, abs=0.01)]
+    signer = signer_of("another key")
+    monkeypatch.setattr(
+        sum_services, "signer_of", lambda n: signer if n == "party-2" else signer_of(n)
+    )
+    services.start("party-2")
+    for machine in services.machines.values():
+        entries = machine.context.directory.entries
+        entries["party-2"] = replace(entries["party-2"], verify_key=signer.verify_key.hex())
+    services.run(3 * 8)
+    assert len(services.inputs["anna"].signals) >= 3
 
 
 def test_one_broken_link_loses_nothing_with_three_parties() -> None:

@@ -217,6 +217,18 @@ def test_the_owner_is_told_that_the_grid_meter_is_flipped(site: Settings) -> Non
     assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
 
 
+def test_the_small_values_of_a_meter_in_watts_do_not_pass_as_kilowatts(site: Settings) -> None:
+    """A battery holds the meter near zero, and all larger values exceed the connection's power."""
+    now_s = store_plans(site, 20)
+    rules = replace(site.deployment, member_power_max_kw=44.0)
+    home = Driven(replaced(site, deployment=rules), now_s)
+    assert "in kW, not in W" in home.send(grid_kw=700.0)
+    assert home.controller.offer_mw().max() < 0.044
+    problems = [home.send(30, grid_kw=watts) for watts in (900.0, 400.0, 25.0)]
+    assert "implausible" in problems[-1]
+    assert "probably in W instead of kW" in home.status.warnings["meter_readings"]
+
+
 def test_the_driver_falls_back_from_the_signal_to_its_tariff_and_to_own_control(
     site: Settings,
 ) -> None:

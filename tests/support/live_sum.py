@@ -3,7 +3,7 @@
 Usage: python -m tests.support.live_sum SITES [--parties 4] [--pace]
 
 The services are those of a deployment. Each message is charged for its framing, TLS and TCP too.
-With ``--pace`` only the parties run, on prepared offers, and each one's CPU time is printed.
+With ``--pace`` only the parties run, on prepared offers, and their CPU time is printed.
 """
 
 import argparse
@@ -65,7 +65,7 @@ class TimedParties(SumServices):
 
     def start(self, *nodes: str) -> None:  # noqa: ARG002
         super().start(*self.parties)
-        self.cpu_s, self.answered = Counter(), Counter()
+        self.cpu_s, self.answered, self.step_max_s = Counter(), Counter(), 0.0
         for party in self.parties:
             self.machines[party].handle = self._timed(party, self.machines[party].handle)
         self.machines |= dict.fromkeys(self.sites)  # They count as connected.
@@ -80,21 +80,23 @@ class TimedParties(SumServices):
         def timed(event):
             start_s, effects = time.process_time(), handle(event)
             is_offer = isinstance(event, Received) and isinstance(event.message, SlotInput)
-            self.cpu_s[party, "offers" if is_offer else "rest"] += time.process_time() - start_s
+            step_s = time.process_time() - start_s
+            self.cpu_s[party, "offers" if is_offer else "rest"] += step_s
+            self.step_max_s = max(self.step_max_s, step_s)
             return effects
 
         return timed
 
 
 def print_pace(site_count: int, party_count: int) -> None:
-    """Print the CPU time of the busiest party in three slots, of which the first warms up."""
+    """Print the CPU time of the busiest party in two slots; the second one holds earlier offers."""
     services = TimedParties([f"home-{k}" for k in range(site_count)], party_count)
     schedule = Schedule(services.machines["party-1"].context.directory)
     keys = [*map(derive_encryption_key, schedule.party_keys.values())]
     common = {"degree": schedule.degree, "encryption_keys": keys, "randomness": SeededRandomness(0)}
     offer = encode_input(offer_mw(1.0))
     services.run(10.5)
-    for _ in range(3):
+    for _ in range(2):
         slot = Slot("live", schedule.live_index(services.now_s))
         for site in services.sites:
             own = submit(schedule.session(slot), site, offer, signer=signer_of(site), **common)
@@ -102,13 +104,19 @@ def print_pace(site_count: int, party_count: int) -> None:
                 services.send(site, Send(party, SlotInput(slot, own)))
         services.cpu_s.clear()
         services.answered.clear()
+        services.bytes_sent.clear()
         services.run(schedule.period_s)
         assert min(services.answered[site] for site in services.sites) > schedule.degree
         intake_s, rest_s = (
             max(services.cpu_s[party, part] for party in services.parties)
             for part in ("offers", "rest")
         )
-        print(f"a party takes {intake_s:.2f} CPU s for the offers and {rest_s:.2f} for the signal")
+        print(
+            f"a party takes {intake_s:.2f} CPU s for the offers and {rest_s:.2f} for the signal, "
+            f"at most {services.step_max_s:.2f} in one step, and sends "
+            f"{max(services.bytes_sent.values()) / 1e6:.1f} MB to the other parties; "
+            f"all parties take {services.cpu_s.total():.1f} CPU s"
+        )
 
 
 if __name__ == "__main__":

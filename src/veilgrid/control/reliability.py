@@ -39,6 +39,11 @@ OUTLIER_COUNT: Final = 4
 """A day's squared errors may add up to its squared tolerances. No sample counts for more than one
 in this many parts of that, because a site needs some time to notice that its meter has failed."""
 
+GROSS_FACTOR: Final = 3
+"""If some members are beyond this multiple of their tolerance, only they disagree. A liar that
+swings the signal makes honest offers miss the interval's mean too, but by far less than its own,
+which have to outweigh all of them."""
+
 _COMPARISON_BITS: Final = 76
 
 REPUTATION: Final = ReputationSettings(memory=0.5, severity=1.0, smoothing=0.7)
@@ -110,17 +115,24 @@ def classify(
     counts = [len(member.positions) for member in evidence.values()]
     spans = [slice(*ends) for ends in pairwise([0, *accumulate(counts)])]
     terms = concatenate(_terms(member) for member in evidence.values())
-    bits_max = (_COMPARISON_BITS - (OUTLIER_COUNT * (max(counts) + 2) ** 2).bit_length()) // 2
+    bits_max = (_COMPARISON_BITS - (2 * (GROSS_FACTOR * (max(counts) + 3)) ** 2).bit_length()) // 2
     if (shift := terms.bound.bit_length() - bits_max) > 0:
         terms = yield from mpc.truncate_approximately(terms, shift)
     squares = yield from mpc.multiply(terms, terms)
-    allowed = [squares[::3][span].sum() for span in spans]
-    ceilings = concatenate(own.repeat(count) for own, count in zip(allowed, counts, strict=True))
-    beyond = (squares[1::3] + squares[2::3]) * OUTLIER_COUNT - ceilings
-    clipped = ceilings + (yield from mpc.select_if_negative(beyond, beyond))
-    pairs = zip(allowed, spans, strict=True)
-    margins = concatenate(own * OUTLIER_COUNT - clipped[span].sum() for own, span in pairs)
-    disagrees = yield from mpc.is_negative(margins)
+    allowed = concatenate(squares[::3][span].sum() for span in spans)
+    errors = (squares[1::3] + squares[2::3]) * OUTLIER_COUNT
+
+    def exceeds(limits: Shares) -> MpcCoroutine[Shares]:
+        ceilings = limits[np.repeat(np.arange(len(counts)), counts)]
+        beyond = errors - ceilings
+        clipped = ceilings + (yield from mpc.select_if_negative(beyond, beyond))
+        sums = concatenate(clipped[span].sum() for span in spans)
+        return (yield from mpc.is_negative(limits * OUTLIER_COUNT - sums))
+
+    is_beyond = yield from exceeds(allowed)
+    is_gross = yield from exceeds(allowed * GROSS_FACTOR**2)
+    is_any_gross = (yield from mpc.is_negative(-is_gross.sum())).repeat(len(counts))
+    disagrees = is_beyond + (yield from mpc.multiply(is_any_gross, is_gross - is_beyond))
     if (yield from mpc.open_negative(count_max - disagrees.sum()))[0]:
         return None
     classes = Behaviour.NEAR_MEDIAN, Behaviour.LARGE_DEVIATION

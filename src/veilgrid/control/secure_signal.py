@@ -5,15 +5,17 @@ and the noise stay secret. A coin then decides whether the offers are kept for t
 (:mod:`veilgrid.control.secure_reliability`).
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.control.clearing import CURVE_LENGTH, exchange_bound
+from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH, exchange_bound
 from veilgrid.control.flexibility.terms import exhausted_side
-from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations, range_slacks
+from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations
 from veilgrid.control.signal import (
     FADE_S,
     NOISE_STEPS,
@@ -27,7 +29,7 @@ from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.noise import discrete_gaussian
 from veilgrid.mpc.rounds import Round
-from veilgrid.sealed.iteration.inputs import input_shares
+from veilgrid.sealed.iteration.inputs import expand_inputs
 
 SUBSTATION: Final = "the substation"
 """The client name of the substation's meter. No process can have it, because of the space."""
@@ -138,7 +140,7 @@ def compute_signal(
     """
 
     def independent(names: Collection[str]) -> list[str]:
-        return [name for name in query.independent if name in names]
+        return sorted(set(query.independent).intersection(names))
 
     agreed = yield from agree_on_submissions(mpc, fresh_offers, sorted(fresh_offers.clients), {})
     if len(independent(agreed)) < query.needed:
@@ -148,19 +150,20 @@ def compute_signal(
     weights, unreliable = yield from _agree_on_weights(members, history)
     replaced = unreliable[: query.replaced_count_max]
     listening = [name for name in replaced if name in agreed]
-    agreed = {name: digest for name, digest in agreed.items() if name not in replaced}
-    vectors = {name: input_shares(mpc, fresh_offers, name, INPUT_BOUND) for name in agreed}
+    for name in listening:
+        del agreed[name]
+    vectors = dict(
+        zip(agreed, expand_inputs(mpc, fresh_offers, [*agreed], INPUT_BOUND), strict=True)
+    )
     if silent := [name for name in weights if name not in agreed]:
-        for name in (yield from agree_on_submissions(mpc, history.held, silent, {})):
-            vectors[name] = input_shares(mpc, history.held, name, INPUT_BOUND)[CURVE_LENGTH]
+        vectors |= yield from _agreed_elements(mpc, history.held, silent, CURVE_LENGTH)
     if clients := [FORECAST + n for n in replaced if FORECAST + n in history.forecasts.clients]:
-        for client in (yield from agree_on_submissions(mpc, history.forecasts, clients, {})):
-            forecast = input_shares(mpc, history.forecasts, client, INPUT_BOUND)
-            vectors[client] = forecast[query.forecast_index]
-    bounds = {name: query.input_bounds[name.removeprefix(FORECAST)] for name in vectors}
-    slacks = {name: _slacks(offer, bounds[name]) for name, offer in vectors.items()}
-    rejected = yield from find_violations(mpc, slacks, max(query.input_bounds.values()))
-    vectors = {name: shares for name, shares in vectors.items() if name not in rejected}
+        vectors |= yield from _agreed_elements(
+            mpc, history.forecasts, clients, query.forecast_index
+        )
+    rejected = yield from _find_invalid(mpc, vectors, query.input_bounds)
+    for name in rejected:
+        del vectors[name]
     substation = vectors.pop(SUBSTATION, None)
     fresh = [name for name in vectors if name in agreed]
     if len(independent(fresh)) < query.needed:
@@ -169,13 +172,17 @@ def compute_signal(
     count = established_count(weights, independent(fresh))
     if count < query.needed:
         return SignalResult(None, count, fresh, rejected, weights, replaced)
-    # A held member's vector has one element, which is added to all of the total's.
-    total = mpc.constant([0])
+    by_weight = defaultdict[int, list[Shares]](list)
     for name, shares in vectors.items():
         weight = weights.get(name.removeprefix(FORECAST), 0)
         if name.startswith(FORECAST):
             weight = round(query.forecast_share * (FADE_S - weight))
-        total = total + shares * weight
+        # A held member's vector has one element, which is added to all of the total's.
+        by_weight[weight].append(shares if name in agreed else shares.repeat(OFFER_LENGTH))
+    total = mpc.constant([0])
+    for weight, offers in by_weight.items():
+        by_element = np.arange(len(offers) * OFFER_LENGTH).reshape(len(offers), -1).T.ravel()
+        total = total + concatenate(offers)[by_element].sum(len(offers)) * weight
     curve = total[:CURVE_LENGTH]
     if substation is not None:
         curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
@@ -216,17 +223,42 @@ def _draw_noise(mpc: Engine, step: float) -> MpcCoroutine[Shares]:
     return noise
 
 
-def _slacks(offer: Shares, bound: int) -> Shares:
-    """Return numbers that are non-negative only if an offer is in range and its curve never falls.
+def _agreed_elements(
+    mpc: Engine, mailbox: Mailbox, names: Sequence[str], index: int
+) -> MpcCoroutine[dict[str, Shares]]:
+    """Return one element of each of the earlier inputs on which the parties agree."""
+    agreed = list((yield from agree_on_submissions(mpc, mailbox, names, {})))
+    vectors = expand_inputs(mpc, mailbox, agreed, INPUT_BOUND)
+    return {name: vector[index] for name, vector in zip(agreed, vectors, strict=True)}
 
-    Every second knot is compared with the upper bound. No more than three slacks then add up to a
-    number in range, which is too few for large field elements to wrap around.
+
+def _find_invalid(
+    mpc: Engine, vectors: Mapping[str, Shares], bounds: Mapping[str, int]
+) -> MpcCoroutine[list[str]]:
+    """Return the clients whose offer or single demand is out of range, or whose curve falls.
+
+    Each slack is the difference of two values that have to be in order, among a vector's elements
+    and its two bounds. Every second knot is compared with the upper bound. No more than three
+    slacks then add up to a number in range, which is too few for large field elements to wrap
+    around.
     """
-    if len(offer) == 1:
-        return range_slacks(offer, bound)
-    curve, ceilings = offer[:CURVE_LENGTH], [*range(1, CURVE_LENGTH - 1, 2), CURVE_LENGTH - 1]
-    rises = [curve[0] + bound, curve[1:] - curve[:-1]]
-    return concatenate([*rises, bound - curve[ceilings], range_slacks(offer[CURVE_LENGTH], bound)])
+    floor, ceiling, last = -2, -1, CURVE_LENGTH - 1
+    rises = [(floor, 0), *pairwise(range(CURVE_LENGTH))]
+    ceilings = [(knot, ceiling) for knot in (*range(1, last, 2), last)]
+    pairs = {
+        1: np.array([(floor, 0), (0, ceiling)]),
+        OFFER_LENGTH: np.array([*rises, *ceilings, (floor, last + 1), (last + 1, ceiling)]),
+    }
+    limits = {bound: mpc.constant([-bound, bound]) for bound in set(bounds.values())}
+    parts, indices, first = list[Shares](), [], 2
+    for name, vector in vectors.items():
+        parts += [limits[bounds[name.removeprefix(FORECAST)]], vector]
+        indices.append(first + pairs[len(vector)])
+        first += len(vector) + 2
+    values, (lower, upper) = concatenate(parts), np.concatenate(indices).T
+    counts = {name: len(pairs[len(vector)]) for name, vector in vectors.items()}
+    slacks = values[upper] - values[lower]
+    return (yield from find_violations(mpc, slacks, counts, max(bounds.values())))
 
 
 def _agree_on_weights(

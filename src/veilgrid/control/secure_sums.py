@@ -14,6 +14,7 @@ envelope is chosen.
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
 from typing import Any, Final, Literal
 
 import numpy as np
@@ -137,8 +138,9 @@ def accept_inputs(
     }
     if bounds is None or len(vectors) < min_group_size:
         return vectors, []
-    slacks = {name: range_slacks(values, bounds[name]) for name, values in vectors.items()}
-    rejected = yield from find_violations(mpc, slacks, max(bounds.values()))
+    slacks = concatenate(range_slacks(values, bounds[name]) for name, values in vectors.items())
+    counts = {name: 2 * len(values) for name, values in vectors.items()}
+    rejected = yield from find_violations(mpc, slacks, counts, max(bounds.values()))
     return {name: shares for name, shares in vectors.items() if name not in rejected}, rejected
 
 
@@ -148,16 +150,16 @@ def range_slacks(values: Shares, bound: int) -> Shares:
 
 
 def find_violations(
-    mpc: Engine, slacks: Mapping[str, Shares], bound_max: int
+    mpc: Engine, slacks: Shares, counts: Mapping[str, int], bound_max: int
 ) -> MpcCoroutine[list[str]]:
     """Return the clients with a negative slack; an honest one's are at most ``2 * bound_max``.
 
-    Only the outcome of each comparison is opened, which is known in advance for an honest client.
+    ``counts`` gives the number of slacks of each client, in their order. Only the outcome of each
+    comparison is opened, which is known in advance for an honest client.
     """
-    is_within = yield from not_negative(mpc, concatenate(slacks.values()), 2 * bound_max)
-    ends = np.cumsum([len(values) for values in slacks.values()])
-    by_client = np.split(np.array(is_within), ends[:-1])
-    return [name for name, checks in zip(slacks, by_client, strict=True) if not checks.all()]
+    is_within = yield from not_negative(mpc, slacks, 2 * bound_max)
+    is_valid = np.logical_and.reduceat(is_within, np.cumsum([0, *counts.values()])[:-1])
+    return list(compress(counts, ~is_valid))
 
 
 def encode_weights(weights: Floats) -> tuple[Integers, Floats]:

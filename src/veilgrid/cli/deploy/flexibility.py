@@ -61,10 +61,7 @@ def show(config: Path, as_json: bool) -> None:
                 f"{own['absorb_kw']:g} kW, from an expected import of {own['baseline_kw']:g} kW"
             )
     for record in status["records"]:
-        click.echo(
-            f"Ended: {_describe(record, zone)}; the mean import was {record['exchange_kw']:g} kW, "
-            f"and {record['shifted_kwh']:.1f} kWh were shifted."
-        )
+        click.echo(_describe_record(record, zone))
     for asked in status["requests"]:
         click.echo(f"Requested: {_describe(asked, zone)}.")
     if status["shortfall_kw"]:
@@ -134,6 +131,14 @@ def _open(config: Path) -> tuple[Settings, LogState]:
 
 def _time(time_s: float, zone: ZoneInfo) -> str:
     return f"{datetime.fromtimestamp(time_s, zone):%Y-%m-%d %H:%M}"
+
+
+def _describe_record(record: dict[str, Any], zone: ZoneInfo) -> str:
+    return (
+        f"Ended: {_describe(record, zone)}; the mean import of {record['member_count']} of "
+        f"{record['group_size']} site processes was {record['exchange_kw']:g} kW, and "
+        f"{record['shifted_kwh']:.1f} kWh were shifted."
+    )
 
 
 def _describe(fields: dict[str, Any], zone: ZoneInfo) -> str:

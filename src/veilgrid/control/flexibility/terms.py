@@ -5,7 +5,8 @@ each *window*, which is the part of a billing interval that the request covers.
 """
 
 import math
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -21,8 +22,6 @@ LEAD_S: Final = 180.0
 """A quarter hour's flexibility is computed this long before it begins, so it can be requested."""
 
 _MARGIN_KW: Final = 0.5
-
-_DAY_S: Final = 86_400.0
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -126,25 +125,34 @@ def parse_firm(values: Sequence[float]) -> list[Firm]:
     ]
 
 
-def build_timeline(requests: Iterable[Request], hours_per_day_max: float = 24.0) -> list[Request]:
+def build_timeline(requests: Iterable[Request]) -> list[Request]:
     """Return the requests in force, in the order of time and without overlaps.
 
-    Where two overlap, the later in ``requests`` holds. A request is cut short once the 24 hours
-    before its start and the request itself have used ``hours_per_day_max``.
+    Where two overlap, the later in ``requests`` holds.
     """
     parts: list[Request] = []
     for new in requests:
         before = [replace(old, end_s=min(old.end_s, new.start_s)) for old in parts]
         after = [replace(old, start_s=max(old.start_s, new.end_s)) for old in parts]
         parts = [part for part in (*before, new, *after) if part.end_s > part.start_s]
-    timeline: list[Request] = []
-    for part in parts:
-        since_s = part.start_s - _DAY_S
-        used_s = sum(max(old.end_s - max(old.start_s, since_s), 0.0) for old in timeline)
-        left_s = 3600.0 * hours_per_day_max - used_s if hours_per_day_max < 24.0 else math.inf
-        if left_s > 0.0 and min(part.limits_kw) < math.inf:
-            timeline.append(replace(part, end_s=min(part.end_s, part.start_s + left_s)))
-    return timeline
+    return [part for part in parts if min(part.limits_kw) < math.inf]
+
+
+def limit_hours(
+    timeline: Iterable[Request], day_at: Callable[[float], str], hours_on: Callable[[str], float]
+) -> list[Request]:
+    """Cut requests short once those that start on one day have used that day's hours.
+
+    No day depends on what was cut on another, so every process derives the same from a few days.
+    """
+    used_s, kept = defaultdict[str, float](float), []
+    for part in timeline:
+        hours = hours_on(day := day_at(part.start_s))
+        left_s = 3600.0 * hours - used_s[day] if hours < 24.0 else math.inf
+        if left_s > 0.0:
+            kept.append(replace(part, end_s=min(part.end_s, part.start_s + left_s)))
+        used_s[day] += part.end_s - part.start_s
+    return kept
 
 
 def request_at(timeline: Sequence[Request], time_s: float) -> Request | None:

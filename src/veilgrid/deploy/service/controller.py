@@ -150,7 +150,12 @@ class Controller:
             site = self._sites.get(bus)
             # The controller reads the grid meter in the light of what the devices have reported.
             for sample in sorted(samples, key=lambda sample: sample.device == GRID):
-                problem = range_problem(sample, power_max_kw) or (site.read(sample) if site else "")
+                problem = range_problem(sample, power_max_kw)
+                # A meter in W must show its large values, or its small ones would pass as kW.
+                is_evidence = sample.key == "grid_kw" and abs(sample.value) > power_max_kw
+                if site and (not problem or (is_evidence and bus in day.members)):
+                    rejection = site.read(sample)
+                    problem = problem or rejection
                 if problem:
                     problems.append(problem)
                     continue

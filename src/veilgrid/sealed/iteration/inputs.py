@@ -52,7 +52,7 @@ def accept_inputs(mpc: Engine, mailbox: Mailbox, bound: int) -> MpcCoroutine[Acc
     agreed = yield from agree_on_submissions(mpc, mailbox, names, rejection_reasons)
     accepted = [name for name in names if name in agreed]
     vectors = dict(
-        zip(map(bus_of, accepted), _expand_inputs(mpc, mailbox, accepted, bound), strict=True)
+        zip(map(bus_of, accepted), expand_inputs(mpc, mailbox, accepted, bound), strict=True)
     )
     return AcceptedInputs(
         vectors, {bus_of(name): reason for name, reason in rejection_reasons.items()}
@@ -63,16 +63,16 @@ def input_shares(
     mpc: Engine, mailbox: Mailbox, name: str, bound: int, count: int | None = None
 ) -> Shares:
     """Return shares of a client's vector, or of its first ``count`` elements."""
-    return _expand_inputs(mpc, mailbox, [name], bound, count)[0]
+    return expand_inputs(mpc, mailbox, [name], bound, count)[0]
 
 
 def input_shares_by_bus(mpc: Engine, mailbox: Mailbox, bound: int) -> dict[int, Shares]:
     """Return shares of all vectors, by bus, of a task that accepted every site's message."""
     names = sorted(mailbox.clients)
-    return dict(zip(map(bus_of, names), _expand_inputs(mpc, mailbox, names, bound), strict=True))
+    return dict(zip(map(bus_of, names), expand_inputs(mpc, mailbox, names, bound), strict=True))
 
 
-def _expand_inputs(
+def expand_inputs(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], bound: int, count: int | None = None
 ) -> list[Shares]:
     """Return shares of several clients' vectors, in one pass over all their elements."""

@@ -82,6 +82,15 @@ class _FlexibilitySlot(PlanSlot):
             self._ready_s = min(self._ready_s, self._context.clock() + _INTAKE_S)
         return []
 
+    def _agree_on_parameters(self, mpc: Engine) -> MpcCoroutine[list[int]]:  # noqa: ARG002
+        """Return the median of the failure rates, which lies between those of honest parties."""
+        if self.terms.request is not None:
+            return []
+        own = self._parameters or self._rates  # A locked party repeats what it has locked.
+        incoming = yield Round(np.array(own, np.uint64), label="failure rates")
+        median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
+        return list(median.clip(0, RATE_SCALE).tolist())
+
     def _compute(self, mpc: Engine, inputs: Mailbox) -> MpcCoroutine[dict[str, Any]]:
         terms, values = self.terms, list[float]()
         batch = yield from receive_batch(mpc, _AgreedInputs(inputs, terms.layout), 0)
@@ -89,10 +98,8 @@ class _FlexibilitySlot(PlanSlot):
             pass
         elif terms.request is not None:
             values = yield from terms.query.delivery(mpc, batch)
-        else:  # The median lies between the observations of honest parties.
-            incoming = yield Round(np.array(self._rates, np.uint64), label="failure rates")
-            median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
-            values = yield from terms.query.firm(mpc, batch, median.clip(0, RATE_SCALE).tolist())
+        else:
+            values = yield from terms.query.firm(mpc, batch, self._parameters)
         rejected = [name for name, flag in batch.flags.items() if flag == "invalid"]
         return {"counted": batch.clients, "rejected": rejected, "values": values}
 
@@ -176,7 +183,8 @@ class PartyFlexibility(Service):
         for state in self._slots.values():
             if (request := state.terms.request) and state.result and state.result.values:
                 topic = record_topic(log.state, request)
-                record = DeliveryRecord(request, state.member_count, *state.result.values)
+                counts = state.member_count, len(state.terms.clients)
+                record = DeliveryRecord(request, *counts, *state.result.values)
                 if log.state.decided(topic) is None:
                     log.submit(Report(topic, msgspec.msgpack.encode(record)))
         return [

@@ -19,6 +19,7 @@ from veilgrid.control.flexibility.terms import (
     SignalLimits,
     build_timeline,
     exhausted_side,
+    limit_hours,
     request_price,
 )
 from veilgrid.deploy.log.records import Submit, Topic
@@ -41,14 +42,15 @@ class DeliveryRecord(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    member_count
-        The site processes that have reported their part.
+    member_count, group_size
+        How many site processes have reported their part, and how many should have.
     exchange_kw, shifted_kw
         Their mean net import during the request, and the mean power that their devices shifted.
     """
 
     request: Request
     member_count: int
+    group_size: int
     exchange_kw: float
     shifted_kw: float
 
@@ -57,6 +59,7 @@ class DeliveryRecord(msgspec.Struct, frozen=True):
         request = self.request
         return msgspec.structs.asdict(request) | {
             "member_count": self.member_count,
+            "group_size": self.group_size,
             "exchange_kw": self.exchange_kw,
             "shortfall_kw": request.excess_kw(self.exchange_kw),
             "shifted_kwh": self.shifted_kw * (request.end_s - request.start_s) / 3600.0,
@@ -207,9 +210,12 @@ def timeline_at(state: LogState, time_s: float) -> list[Request]:
 
 
 def _timeline_on(state: LogState, day: str) -> list[Request]:
-    if (settings := state.charter_on(day).deployment.flexibility) is None:
-        return []
-    return build_timeline(confirmed_requests(state, add_days(day, -3)), settings.hours_per_day_max)
+    def hours_on(start_day: str) -> float:
+        settings = state.charter_on(start_day).deployment.flexibility
+        return settings.hours_per_day_max if settings else 0.0
+
+    parts = build_timeline(confirmed_requests(state, add_days(day, -3)))
+    return limit_hours(parts, state.day_at, hours_on)
 
 
 def record_topic(state: LogState, request: Request) -> Topic:

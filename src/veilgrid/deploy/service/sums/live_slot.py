@@ -70,7 +70,8 @@ class LiveSlot:
         self._unreliable = reliability.forecasts(terms.query.replaced_count_max)
         self._context, self._slot, self._terms, self._group = context, slot, terms, group
         schedule, period_s = context.schedule, context.schedule.period_s
-        self._first_attempt_s = slot.index * period_s + min(period_s / 4, _INTAKE_MAX_S)
+        self._start_s = slot.index * period_s
+        self._first_attempt_s = self._start_s + min(period_s / 4, _INTAKE_MAX_S)
         self._window_s = min(period_s / 8, _WINDOW_MAX_S)
         self.end_s = (slot.index + 2) * period_s
         has_standby = len(schedule.parties) > schedule.computing_count
@@ -78,9 +79,8 @@ class LiveSlot:
             slot.index, slot.index + (len(schedule.parties) if has_standby else 1)
         )
         self._offers = context.mailbox(slot, terms.clients)
-        self._attempts = Attempts(
-            context, slot, terms.query, _TIMEOUT_S, self._program, self._on_finished
-        )
+        self._attempts, self._is_early = self._new_attempts(), context.clock() < self._start_s
+        self._last_held: tuple[object, int] = None, 0
         self._earlier_weights: dict[str, int] | None = None
         self._is_locked = self._is_over = False
         self.result: SlotResult | None = None
@@ -93,6 +93,7 @@ class LiveSlot:
 
     def on_event(self, attempt: int, event: Event) -> list[Effect]:
         """Pass a message or a timer to an attempt."""
+        self._update_terms()
         is_open = attempt in self._numbers and not self._is_over
         return self._attempts.handle(attempt, event) if is_open else []
 
@@ -111,6 +112,7 @@ class LiveSlot:
 
     def on_tick(self, now_s: float) -> list[Effect]:
         """Start the attempt that is due."""
+        self._update_terms()
         if now_s < self._first_attempt_s or not self._offers.received:
             return []
         if self._earlier_weights is None:
@@ -122,9 +124,12 @@ class LiveSlot:
 
     def hold_offers(self) -> None:
         """Keep this slot's offers for the members that are silent in later ones."""
-        received = self._offers.received
+        received, (last, count) = self._offers.received, self._last_held
+        if last is self._group.held and count == len(received):
+            return  # This is called for each of the next slot's messages.
         held = self._group.held | {n: received[n] for n in received if n not in self._unreliable}
         self._group.held = {name: held[name] for name in self._terms.holdable if name in held}
+        self._last_held = self._group.held, len(received)
 
     def keep_sample(self) -> None:
         """Store the offers for the daily audit, if the parties' coin has chosen this slot."""
@@ -136,6 +141,18 @@ class LiveSlot:
     def has_failed(self) -> bool:
         """True if offers have arrived, but no attempt has finished."""
         return self.result is None and bool(self._offers.received)
+
+    def _new_attempts(self) -> Attempts:
+        context, query = self._context, self._terms.query
+        return Attempts(context, self._slot, query, _TIMEOUT_S, self._program, self._on_finished)
+
+    def _update_terms(self) -> None:
+        """Take the terms at the slot's start, so that an early offer keeps out no new request."""
+        if self._is_early and self._context.clock() >= self._start_s:
+            self._is_early = False
+            if (terms := self._context.schedule.live_terms(self._slot)) and terms != self._terms:
+                self._terms, self._offers.clients = terms, dict(terms.clients)
+                self._attempts = self._new_attempts()
 
     def _advance_weights(self) -> None:
         """Follow the weights from the offers received, since this party may be on standby."""

@@ -43,6 +43,7 @@ class PlanSlot:
         self._ready_s, self._is_locked = math.inf, False
         self._finished_parties: set[NodeId] = set()
         self._counted: list[str] = []
+        self._parameters: list[int] = []
         self.result: SlotResult | None = None
 
     def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
@@ -54,8 +55,8 @@ class PlanSlot:
             now_s, received = self._context.clock(), self._inputs.received
             if len(received) == len(self._terms.clients):
                 self._ready_s = -math.inf
-            elif self._count(received) >= self._terms.needed:
-                self._ready_s = min(self._ready_s, now_s + self._context.schedule.timeout_s)
+            elif self._ready_s == math.inf and self._count(received) >= self._terms.needed:
+                self._ready_s = now_s + self._context.schedule.timeout_s
         return []
 
     def on_event(self, attempt: int, event: Event) -> list[Effect]:
@@ -107,16 +108,22 @@ class PlanSlot:
         agreed = yield from agree_on_submissions(mpc, inputs, list(inputs.clients), {})
         if self._count(agreed) < self._terms.needed:
             raise RunAborted("too few inputs have reached enough parties")
+        parameters = yield from self._agree_on_parameters(mpc)
         yield from mpc.verify_and_agree()
         # After a restart the bounds may differ, and with them the inputs that count.
-        encoded = msgspec.msgpack.encode((agreed, self._public), order="sorted")
+        encoded = msgspec.msgpack.encode((agreed, self._public, parameters), order="sorted")
         digest = hashlib.sha256(encoded).digest()
         self._context.lock(self._slot, digest, self.end_s)
         inputs.received = {name: inputs.received[name] for name in agreed}
         self._inputs, self._is_locked = snapshot(inputs, members), True
-        self._ready_s = -math.inf
+        self._ready_s, self._parameters = -math.inf, parameters
         yield from mpc.check_same_public(digest)  # After this round, all parties have locked.
         return (yield from self._compute(mpc, inputs))
+
+    def _agree_on_parameters(self, mpc: Engine) -> MpcCoroutine[list[int]]:  # noqa: ARG002
+        """Return the public numbers on which the result depends besides the terms."""
+        yield from ()
+        return []
 
     def _compute(self, mpc: Engine, inputs: Mailbox) -> MpcCoroutine[dict[str, Any]]:
         result: dict[str, Any] = yield from cast("PlanTerms", self._terms).program_of(inputs)(mpc)

@@ -135,7 +135,8 @@ class Schedule:
     def _present_terms(self) -> tuple[object, ...]:
         directory, deployment = self._directory, self._directory.settings.deployment
         timing = deployment.signal_period_s, deployment.timeout_s
-        return directory.operator, directory.parties, timing, deployment.substation_meter
+        parties = [(party, directory.verify_key(party)) for party in directory.parties]
+        return directory.operator, parties, timing, deployment.substation_meter
 
     @property
     def computing_count(self) -> int:
