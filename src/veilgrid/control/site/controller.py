@@ -298,7 +298,7 @@ class SiteController:
     def _is_plausible(self, time_s: float, kw: float) -> bool:
         """Check a power of the grid meter, once the devices' roles are known."""
         if self._day is None or self._t < 0:
-            return self.meter_check.fault is None
+            return self.meter_check.fault is None and abs(kw) <= self.meter_check.connection_kw
         site = self._expectation.surroundings(time_s, self._devices.values())
         is_accepted = self.meter_check.accepts(time_s, kw, site)
         self._drop_faulty_meter()
