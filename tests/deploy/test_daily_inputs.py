@@ -15,7 +15,13 @@ import pytest
 from tests.support.community import PARTIES, Community
 from veilgrid.deploy.daily import sources
 from veilgrid.deploy.daily.derive import encode_declaration, run_topic
-from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs, Reading, toml_text
+from veilgrid.deploy.daily.messages import (
+    DailyInputs,
+    Declaration,
+    OperatorInputs,
+    Reading,
+    toml_text,
+)
 from veilgrid.deploy.daily.prices import inputs_topic, price_topic, prices_of, reading_topic
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
@@ -26,13 +32,24 @@ from veilgrid.deploy.daily.store import (
     settings_for_run,
 )
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import Close, Join, Leave, Rejection, ReplaceKey, Report, Submit
+from veilgrid.deploy.http_client import ErrorResponse
+from veilgrid.deploy.log.records import (
+    Close,
+    Join,
+    Leave,
+    Rejection,
+    ReplaceKey,
+    Report,
+    Submit,
+    Tick,
+)
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.role import session_name
 from veilgrid.deploy.node.sealed_roles import _day_config
 from veilgrid.deploy.service.envelopes import exchange_limits_at
 from veilgrid.deploy.state import DAILY_INPUTS, PLANS, MemoryDisk
 from veilgrid.grid.lindistflow import linear_flows
+from veilgrid.runtime.driver import EXIT_BUG
 from veilgrid.scenario.folders import open_scenario
 
 MEMBERS = ("anna-site", "ben-site", "cleo-site", "dora-site")
@@ -83,6 +100,11 @@ def set_limit(community: Community, settings: str = "") -> None:
     (community.dso / "limit.json").write_text(json.dumps([rate]))
     with (community.dso / "inputs.toml").open("a") as file:
         file.write(LIMIT + settings)
+
+
+def retry_nothing(community: Community) -> None:
+    path = community.dso / "inputs.toml"
+    path.write_text("retry_minutes = 0\n" + path.read_text())
 
 
 def encoded(*values: float) -> bytes:
@@ -137,6 +159,30 @@ def test_final_prices_follow_estimates_without_changing_the_plan(
     final = prices_of(community.log.state, NEXT, "buy")
     assert (final.values.tolist(), final.estimated) == ([250.0] * 24, ())
     assert community.step("party-4", window)[0].daily_inputs == bulletin, "it was absent until now"
+
+
+def test_a_bill_months_later_has_the_known_part_of_a_days_prices(community: Community) -> None:
+    retry_nothing(community)
+    publish(community, "2026-10-26T00:00+01:00", [300.0] * 22)
+    planned = community.open(NEXT, SITES).inputs
+    community.now_s += 100 * 86_400
+    community.log.execute("party-1", Tick())
+    billed = prices_of(community.log.state, NEXT, "buy")
+    assert (tuple(billed.values), billed.estimated) == (planned.buy, (22, 23))
+
+
+@pytest.mark.usefixtures("feed")
+def test_a_party_publishes_no_answer_of_a_server_that_the_operator_has_named(
+    community: Community, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(*_: object, **__: object) -> bytes:
+        raise ErrorResponse("answers 403 Forbidden: internal-name", 0.0)
+
+    retry_nothing(community)
+    monkeypatch.setattr(sources, "fetch", refuse)
+    assert "the source has failed" in community.open(NEXT, SITES).inputs.warnings[0]
+    assert b"internal-name" not in msgspec.msgpack.encode(community.log.state)
+    assert "internal-name" in caplog.text
 
 
 @pytest.mark.usefixtures("feed")
@@ -215,6 +261,26 @@ def test_malformed_values_of_the_operator_are_estimated(community: Community, pa
     assert all(text.endswith("values are malformed") for text in inputs.warnings)
 
 
+def test_tiny_prices_and_control_characters_reach_no_plan_or_log(community: Community) -> None:
+    """Every party would have failed on the penalties that follow from such prices."""
+    community.begin(NEXT)
+    reading = Reading(values=(1e-300,) * 24, notes=("a\x1b[2J\nb",))
+    topic = price_topic(NEXT.day, "buy")
+    community.log.execute("operator", Submit(topic, msgspec.msgpack.encode(reading)))
+    inputs = community.close_gate(NEXT, PARTIES)["party-1"].daily_inputs.inputs
+    assert (inputs.buy, inputs.warnings) == ((0.0,) * 24, ("a [2J b",))
+
+
+def test_a_bug_in_a_planning_run_does_not_end_the_process_that_holds_the_log(
+    community: Community, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = community.close_gate(NEXT, EVERYBODY)["party-1"]
+    monkeypatch.setattr("veilgrid.deploy.node.main.serve", lambda *_: 1 / 0)
+    result = community.planner("party-1").plan(request)
+    assert (result.code == EXIT_BUG, result.is_final) == (False, False)
+    assert "has met a bug" in community.registries["party-1"].status.warnings[0]
+
+
 def test_absent_and_faulty_members_are_left_out_with_a_reserve(community: Community) -> None:
     devices = community.home / "anna" / "sites" / "anna-site" / "devices.csv"
     valid = devices.read_text()
@@ -262,6 +328,35 @@ def test_a_replan_has_the_group_of_the_first_plan_or_does_not_take_place(
     assert community.settings("anna-site").state.keys(DAILY_INPUTS)[-1] == LATER.run_id
 
 
+def test_a_withheld_vote_on_an_earlier_run_changes_no_later_group(community: Community) -> None:
+    """The third party is down for the first plan, and the first one votes after the re-plan."""
+    publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+    window = community.begin(NEXT)
+    for _ in range(4):
+        for node in ("operator", "party-2", "party-4", *SITES[:-1]):
+            community.step(node, window)
+        assert community.log.execute("party-1", Close(inputs_topic(NEXT))) is None
+        community.now_s += 100
+    assert community.log.state.topic(run_topic(NEXT)).closers == ("party-2", "party-4")
+    bulletin = community.open(REPLAN, SITES)
+    assert bulletin.excluded == {}
+    assert community.log.execute("party-1", Close(run_topic(NEXT))) is None
+    assert community.close_gate(REPLAN, ["party-4"])["party-4"].daily_inputs == bulletin
+
+
+@pytest.mark.parametrize("sites", [SITES, SITES[:-1]])
+def test_a_replan_keeps_the_group_of_a_plan_from_before_the_log(
+    community: Community, sites: tuple[str, ...]
+) -> None:
+    community.open(NEXT, SITES)
+    upgraded = Community(community.home, is_new=False)
+    requests = upgraded.close_gate(REPLAN, ("operator", *PARTIES, *sites))
+    assert not upgraded.log.state.topic(run_topic(NEXT)).is_closed
+    for request in requests.values():
+        assert ("before the upgrade" in request.skip_reason) == (sites != SITES)
+        assert (request.daily_inputs is None) == (sites != SITES)
+
+
 def test_the_live_signal_holds_the_limit_of_a_skipped_replan(community: Community) -> None:
     """The fourth party is offline for the first plan, and catches up when it is back."""
     set_limit(community)
@@ -304,6 +399,16 @@ def test_a_false_declaration_costs_only_its_sender_the_plan(community: Community
         "dora-site": "it declared other buses than its own",
     }
     assert not bulletin.no_joint_plan
+
+
+def test_a_small_message_cannot_declare_a_huge_problem(community: Community) -> None:
+    """Its 7 kB would have added 48 MB to the public parameters that every process stores."""
+    community.begin(NEXT)
+    (site,) = make_declaration(open_scenario(community.home / "street"), ["home-4"]).sites
+    entries = dict.fromkeys(("reactive_rows", "reactive_columns"), [0] * 3_000_000)
+    huge = Declaration((msgspec.structs.replace(site, arrays=site.arrays | entries),))
+    community.log.execute("dora-site", Submit(run_topic(NEXT), encode_declaration(huge)))
+    assert community.open(NEXT, SITES).excluded == {"dora-site": "its declaration is too large"}
 
 
 def test_members_join_leave_and_change_keys_without_the_others_doing_anything(
@@ -419,7 +524,12 @@ def test_a_declared_size_cannot_replace_a_checked_array() -> None:
 
 
 @pytest.mark.parametrize(
-    "change", [{"columns": [10**6]}, {"inject_p": [0, 0, 2]}, {"inject_p": [99, 0, 1]}, {"x": []}]
+    "change",
+    [
+        *({"columns": [10**6]}, {"inject_p": [0, 0, 2]}, {"inject_p": [99, 0, 1]}, {"x": []}),
+        # With these, the check of its proof would accept a gap that is too small.
+        *({"curved": [0, 0]}, {"has_upper": [0] * 48}),
+    ],
 )
 def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -> None:
     (site,) = make_declaration(open_scenario("six-bus"), ["village"]).sites

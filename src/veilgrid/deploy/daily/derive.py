@@ -4,6 +4,7 @@ The totals of a plan become public. So a plan needs a smallest group, and all pl
 the same group: the difference between two totals would be the demand of whoever is in only one.
 """
 
+import math
 import zlib
 from collections.abc import Mapping
 from functools import lru_cache
@@ -28,7 +29,8 @@ from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
-_DECLARATION_MAX: Final = 16 << 20
+_DECLARATION_BYTES_MAX: Final = 16_000
+"""For each bus and interval, uncompressed: enough for about 250 batteries behind one meter."""
 _last_parameters: Final[dict[bytes, bytes]] = {}
 """The last result by all that it depends on. The processes of a simulation share it."""
 
@@ -100,12 +102,14 @@ def derive_group(state: LogState, run: PlanningRun) -> Group:
 
 
 def first_group(state: LogState, run: PlanningRun) -> Group | None:
-    """Return the group of the day's first joint plan, if that came before a run."""
-    earlier = (
-        _declared_group(state, other)
-        for other in runs_of(state, run.day)
-        if other.run_id < run.run_id and state.topic(run_topic(other)).is_closed
-    )
+    """Return the group of the day's first joint plan, if that was closed before a run.
+
+    The order is that of the log, because a party can withhold the last vote on an earlier run.
+    """
+    closed = {state.topic(run_topic(other)).closed_at: other for other in runs_of(state, run.day)}
+    end = state.topic(run_topic(run)).closed_at or math.inf
+    positions = sorted(at for at in closed if at is not None and at < end)
+    earlier = (_declared_group(state, closed[at]) for at in positions)
     return next((other for other in earlier if not other.no_joint_plan), None)
 
 
@@ -170,10 +174,11 @@ def _read_declaration(
     data: bytes, buses: tuple[str, ...], interval_count: int
 ) -> tuple[DeclaredSite, ...] | str:
     """Return the sites that a process has declared, or the reason why it cannot take part."""
+    bytes_max = _DECLARATION_BYTES_MAX * len(buses) * interval_count
     try:
-        sites = msgspec.msgpack.decode(
-            zlib.decompressobj().decompress(data, _DECLARATION_MAX), type=Declaration
-        ).sites
+        if len(content := zlib.decompressobj().decompress(data, bytes_max + 1)) > bytes_max:
+            return "its declaration is too large"
+        sites = msgspec.msgpack.decode(content, type=Declaration).sites
     except (zlib.error, msgspec.DecodeError, UnicodeDecodeError):
         return "its declaration is malformed"
     if not sites:

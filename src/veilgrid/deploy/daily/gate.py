@@ -25,7 +25,7 @@ from veilgrid.deploy.daily.ports import PlanningJob, PlanningPorts, PlanRequest
 from veilgrid.deploy.daily.prices import day_terms, inputs_topic, runs_of
 from veilgrid.deploy.daily.reporter import SourceReporter, open_quantities
 from veilgrid.deploy.daily.schedule import RETRY_S, Alarm, RunWindow
-from veilgrid.deploy.daily.store import load_record, save_record
+from veilgrid.deploy.daily.store import load_record, save_record, stored_groups
 from veilgrid.deploy.gate_closure import PlanningRun, ScheduleSettings, preceding_day_ahead_run
 from veilgrid.deploy.log.port import Log
 from veilgrid.deploy.log.records import Close, Submit, Topic
@@ -238,6 +238,12 @@ class Gate:
         """Store the inputs of a closed run; return them, and the reason if it is skipped."""
         state = self._log.state
         group = derive_group(state, run)
+        # The log does not know the plans from before its founding, but those who computed them do.
+        if not group.skip_reason and any(
+            sites != group.sites.keys() for sites in stored_groups(self._settings, run)
+        ):
+            reason = "the plan from before the upgrade had other members"
+            group = group._replace(skip_reason=f"{reason}, whose demand a re-plan would reveal")
         if group.skip_reason:  # The earlier plan stays, but the live signal keeps the new limit.
             daily_inputs = derive_daily_inputs(state, run, inputs, first_group(state, run) or group)
             self._settings.state.save(SKIPPED_INPUTS, daily_inputs, run.run_id)

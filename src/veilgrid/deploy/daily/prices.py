@@ -1,11 +1,13 @@
 """A day's prices and a run's network limit, as they follow from the log [deploy 5].
 
-A complete day of prices is decided on the topic ``prices``, possibly long after the plan. What a
-source gave for one run only, a limit or a part of the prices, is on topics of the kind ``limit``.
+Topics of the kind ``prices`` are permanent. They hold a complete day, which may be decided long
+after the plan, and the part that was known at the day-ahead gate closure. A limit, and the part of
+the prices that only a re-plan has got, are on short-lived topics of the kind ``limit``.
 Queries with ``at`` ignore what the log has decided after that position.
 """
 
 import math
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -30,9 +32,11 @@ PRICES: Final[tuple[Quantity, ...]] = ("buy", "sell")
 _ESTIMATE_DAYS: Final = 400
 _LIMIT_DAYS: Final = 2
 """Limits of earlier days that the log is sure to hold; each run passes the last one on."""
-_PRICE_MAX: Final = 1e9
+_PRICE_MIN, _PRICE_MAX = 1e-6, 1e9
+"""Per MWh. A smaller magnitude counts as zero, because it would overflow the ADMM penalties."""
 _PRICE_RATIO_MAX: Final = 50.0
 _TEXT_MAX: Final = 500
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class DayTerms(NamedTuple):
@@ -95,6 +99,8 @@ def inputs_topic(run: PlanningRun) -> Topic:
 
 def reading_topic(run: PlanningRun, quantity: Quantity) -> Topic:
     """Return the topic of a run's limit, or of the prices that it has got if they have gaps."""
+    if quantity != "limit" and not run.replan_from:  # A bill needs them months later.
+        return Topic("prices", run.day, f"partial {quantity}")
     return Topic("limit", run.day, f"{run.replan_from} {quantity}".strip())
 
 
@@ -113,8 +119,14 @@ def decode_reading(data: bytes | None, quantity: Quantity, horizon: Horizon) -> 
         or not all(value is None or low <= value <= high for value in reading.values)
     ):
         return Reading(problem="the source's values are malformed")
-    texts = [" ".join(text.split())[:_TEXT_MAX] for text in (reading.problem, *reading.notes[:4])]
-    return Reading(values=reading.values, problem=texts[0], notes=tuple(texts[1:]))
+    values = tuple(0.0 if value and abs(value) < _PRICE_MIN else value for value in reading.values)
+    problem, *notes = map(_printable, (reading.problem, *reading.notes[:4]))
+    return Reading(values=values, problem=problem, notes=tuple(notes))
+
+
+def _printable(text: str) -> str:
+    """Return a short line without control characters, since it goes into everybody's log."""
+    return " ".join(_CONTROL.sub(" ", text).split())[:_TEXT_MAX]
 
 
 def known_prices(

@@ -58,7 +58,7 @@ def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
     Raises
     ------
     ValueError
-        It is inconsistent, and would make the parties fail.
+        It is inconsistent, and would make the parties fail or accept a wrong proof.
     """
     try:
         arrays: dict[str, Any] = {
@@ -79,6 +79,8 @@ def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
             and (not site.range_mw or (variables and _RANGE_MW[0] <= site.range_mw <= _RANGE_MW[1]))
             and all(((arrays[name] >= 0) & (arrays[name] < n)).all() for name, n in bounds.items())
             and all(len(arrays[name]) == rows for name in ("is_equality", "has_lower", "has_upper"))
+            and (arrays["is_equality"] <= (arrays["has_lower"] & arrays["has_upper"])).all()
+            and (np.diff(arrays["curved"]) > 0).all()
             and all(
                 len(arrays[f"{p}rows"]) == len(arrays[f"{p}columns"]) for p in ("", "reactive_")
             )

@@ -121,8 +121,12 @@ class Source(
         needs_files = self.token_file or self.authority or self.client_secret_file
         if needs_files or not self.source.startswith(_URL_SCHEMES):
             return False
-        host = self.source.split("/")[2]
-        return host in _PUBLIC_HOSTS if self.public is None else self.public
+        return self.is_well_known if self.public is None else self.public
+
+    @property
+    def is_well_known(self) -> bool:
+        """True for the URL of a known price service that needs no login."""
+        return self.source.startswith(_URL_SCHEMES) and self.source.split("/")[2] in _PUBLIC_HOSTS
 
 
 class InputsFile(msgspec.Struct, frozen=True, kw_only=True):

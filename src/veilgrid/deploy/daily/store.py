@@ -60,7 +60,7 @@ def load_record(settings: Settings, run_id: str, kind: type[T]) -> T | None:
     """Return the stored operator inputs or complete daily inputs of a run; None if absent."""
     stored = settings.state.load(DAILY_INPUTS, _StoredDailyInputs, run_id)
     if issubclass(kind, OperatorInputs):
-        if stored is None:
+        if stored is None:  # Earlier releases stored them by themselves until the gate closed.
             return settings.state.load(OPERATOR_INPUTS, kind, run_id)
         return stored.inputs  # type: ignore[return-value, unused-ignore]
     return None if stored is None else stored.migrate()
@@ -70,6 +70,16 @@ def save_record(settings: Settings, run_id: str, record: OperatorInputs | DailyI
     """Store the operator inputs or the complete daily inputs of a run."""
     kind = OPERATOR_INPUTS if isinstance(record, OperatorInputs) else DAILY_INPUTS
     settings.state.save(kind, record, run_id)
+
+
+def stored_groups(settings: Settings, run: PlanningRun) -> Iterator[set[str]]:
+    """Yield the site processes of each earlier joint plan that is stored for a run's day."""
+    for run_id in settings.state.keys(DAILY_INPUTS):
+        if run_id.startswith(run.day) and run_id < run.run_id:
+            stored = load_record(settings, run_id, DailyInputs)
+            if stored is not None and not stored.no_joint_plan:
+                with contextlib.suppress(ConfigError):  # Such a run has never been computed.
+                    yield _site_keys(run_deployment(stored.inputs)).keys() - stored.excluded
 
 
 def latest_inputs(settings: Settings) -> Iterator[DailyInputs]:

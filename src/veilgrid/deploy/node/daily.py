@@ -35,7 +35,7 @@ from veilgrid.files import PRIVATE_FOLDER, make_folder
 from veilgrid.machine import Compute, Computed, Effect, Event, NodeId
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import run_guarded
-from veilgrid.runtime.link import RunIdentity
+from veilgrid.runtime.link import LinkLimits, RunIdentity
 from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import NodeProcess, until_fatal
 from veilgrid.runtime.posix import raise_file_limit, try_lock
@@ -43,6 +43,8 @@ from veilgrid.runtime.posix import raise_file_limit, try_lock
 _CHANNEL: Final = "services"
 _LINKS, _PORT = "service_links", "listening_port"
 _POLL_S: Final = 0.5
+_DIAL_BACK_S: Final = 5.0
+"""A party that has moved must call the others, who do not know its new address yet."""
 _STOP_S: Final = 15.0
 """The time that a planning run gets to stop; ``veilgrid up`` kills a process after 20 s."""
 _log = logging.getLogger("veilgrid.node")
@@ -237,6 +239,7 @@ class _LogDriver:
             signer=installed.signer(),
             build=lambda _: threads,
             on_decide=lambda _: None,
+            limits=LinkLimits(dial_back_s=_DIAL_BACK_S),
             channel=_CHANNEL,
             run=RunIdentity("the community's log", log_id(installed)[:16]),
         )

@@ -53,7 +53,7 @@ from veilgrid.errors import (
 from veilgrid.grid.horizon import Horizon
 from veilgrid.masked.messages import DayClosed, DayResult, StepEnded
 from veilgrid.pki import write_private
-from veilgrid.runtime.driver import run_guarded
+from veilgrid.runtime.driver import EXIT_BUG, run_guarded
 from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import until_fatal
 from veilgrid.scenario.folders import open_scenario
@@ -265,6 +265,11 @@ class Planner:
         except Exception:  # noqa: BLE001 - one response must not end all parties at once
             _log.exception("the %s source has caused an unexpected error", quantity)
             return Reading(problem="the response has caused an unexpected error")
+        if source.is_public and not source.is_well_known and not reading.values:
+            # The URL may lead into this host's own network, whose answers are not for the log.
+            self._log_once(logging.WARNING, f"the {quantity} source has failed: {reading.problem}")
+            problem = "the source has failed; the parties' own logs have the details"
+            return Reading(problem=problem, wait_s=reading.wait_s)
         return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
 
     def declare(
@@ -351,7 +356,11 @@ class Planner:
         else:
             inputs, excluded = daily_inputs.inputs, dict(daily_inputs.excluded)
             if all(entry.node != settings.node for entry in run_deployment(inputs).process):
-                reason = "it joined after gate closure and takes part from the next planning run on"
+                reason = (
+                    f"it is not a participant on {run.day}; a change counts from the first day "
+                    "that was not planned yet, because a re-plan with other members would reveal "
+                    "their demand"
+                )
                 notice = f"this process is not in the plan of {run.name}: {reason}"
                 _log.info("%s", notice)
                 self._registry.record_absence("waiting", notice)
@@ -390,6 +399,9 @@ class Planner:
         self.result = day.result
         if day.is_stopped:
             self.stop.set()
+        if code == EXIT_BUG and daily_inputs is not None and not is_rehearsal:
+            # All parties have the same inputs. Their exit would stop the log, signals and bills.
+            raise SetupError("planning has met a bug; trying again")
         return PlanResult(code, code not in (SetupError.exit_code, TransportError.exit_code))
 
     def _plan_alone(
