@@ -5,10 +5,12 @@ from unittest import mock
 import numpy as np
 import pytest
 
+from tests.support.controlled_days import PlannedDays
 from tests.support.faulty_street import count_false_alarms
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid import backtest
 from veilgrid.backtesting.faults import Audit, FaultyMeter
+from veilgrid.backtesting.operation import Operation
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.site.sensor_check import GridMeterCheck, Surroundings
 from veilgrid.errors import InputError
@@ -86,6 +88,26 @@ def test_a_liar_is_not_shielded_by_the_errors_that_it_causes_in_honest_offers() 
     assert not any(replaced_by_day([swung] * 3)), "without the liar, these are too many"
     assert replaced_by_day([swung | {0: 20.0}] * 3) == [[], [0], [0]]
     assert replaced_by_day([{0: 20.0, 1: 3.0}] * 3) == [[], [0], [0]]
+
+
+@pytest.mark.slow
+def test_only_the_liar_loses_weight_when_it_swings_large_batteries(tmp_path, monkeypatch) -> None:
+    """It claims 69 kW of import in one half of each interval, and as much export in the other."""
+    tables, offer = community_tables(days=4, homes=5, minutes=15), Operation._offer
+    ratings = ["charge_max_kw", "discharge_max_kw", "energy_max_kwh"]
+    tables["devices"].loc[tables["devices"].kind == "battery", ratings] = 10, 10, 15
+    days = PlannedDays(tmp_path, tables)
+    liar = days.period.members[0]
+
+    def swing(operation, bus, now_s):
+        kw = operation._connections_kw[liar] = 69.0
+        lie = np.full(OFFER_LENGTH, kw if now_s % 900 < 450 else -kw)
+        return lie if bus == liar else offer(operation, bus, now_s)
+
+    monkeypatch.setattr(Operation, "_offer", swing)
+    audit = days.run("typical")[0]._audit
+    assert audit.end_day(DAY, {}, 1)  # The readings arrive a day later.
+    assert list(audit.forecasts) == [liar]
 
 
 def test_a_backtest_names_each_fault_and_no_sound_home(tmp_path) -> None:

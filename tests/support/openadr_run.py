@@ -25,7 +25,6 @@ SETTLE_S, MINUTES, ABSORB_KW, RESPONSE_MAX_S = 100.0, 7, 8.0, 180.0
 def main(folder: Path) -> int:
     folder.mkdir(parents=True)
     run, event = LiveRun(folder, 18, "typical", "--flexibility", "1 EUR/kWh"), {}
-    config = run.dso / "nodes" / "operator.toml"
 
     def publish() -> None:
         before_kw = sum(np.mean(run.series[home][-30:]) for home in HOMES)
@@ -41,9 +40,9 @@ def main(folder: Path) -> int:
                 run.run((SETTLE_S + 80.0) / 60.0 + MINUTES)
             finally:
                 timer.cancel()
-            status = json.loads(veilgrid("flexibility", "show", config, "--json"))
-            print(veilgrid("flexibility", "request", config, "--import-max", 0, "--minutes", 5))
-            print(veilgrid("flexibility", "show", config), json.dumps(run.summary()["problems"]))
+            status = json.loads(veilgrid("flexibility", "show", run.dso, "--json"))
+            print(veilgrid("flexibility", "request", run.dso, "--import-max", 0, "--minutes", 5))
+            print(veilgrid("flexibility", "show", run.dso), json.dumps(run.summary()["problems"]))
     run.plot(folder / "live-run.png")
     seconds = np.array(run.series["time"]) - event["time_s"]
     is_met = np.sum([run.series[home] for home in HOMES], axis=0) >= event["limit_kw"]

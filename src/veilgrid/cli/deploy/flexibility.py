@@ -10,24 +10,26 @@ from zoneinfo import ZoneInfo
 import click
 import msgspec
 
-from veilgrid.cli.deploy.charter import JSON, SEED
-from veilgrid.control.flexibility.terms import Request, request_at
+from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED
+from veilgrid.control.flexibility.terms import LEAD_S, QUARTER_S, Request, request_at
+from veilgrid.deploy.log import folder as log_folder
 from veilgrid.deploy.log import outbox
-from veilgrid.deploy.log.folder import read_state
 from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.service.flexibility.requests import (
     VOID,
+    delivery_records,
     make_request,
+    settings_at,
     submission_of,
     timeline_at,
 )
 from veilgrid.deploy.service.flexibility.status import flexibility_status
-from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.errors import SetupError
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import Finding, InputError, SetupError
 
 _WAIT_S: Final = 15.0
 _NOT_OFFERED: Final = "the community offers no flexibility; its charter needs a table [flexibility]"
-_config = click.argument("config", metavar="CONFIG.toml", type=click.Path(path_type=Path))
 
 
 @click.group()
@@ -36,23 +38,32 @@ def flexibility() -> None:
 
 
 @flexibility.command()
-@_config
+@FOLDER
 @SEED
 @JSON
-def show(config: Path, as_json: bool) -> None:
+def show(folder: Path, as_json: bool) -> None:
     """Show the firm flexibility, the requests and their records.
 
-    CONFIG.toml is the file of a process. Only the operator's process gets the firm flexibility.
+    DIR is a host's folder. Only the operator's host gets the firm flexibility.
     """
-    settings, state = _open(config)
-    if (status := flexibility_status(settings.state, state, time.time())) is None:
+    host, now_s = Host.open(folder), time.time()
+    state = _read_log(host)[1]
+    if (status := flexibility_status(host.main.state, state, now_s)) is None:
         raise SetupError(_NOT_OFFERED)
     if as_json:
         click.echo(json.dumps(status))
         return
-    zone = ZoneInfo(settings.deployment.zone)
-    if (firm := status["firm"]) is None:
-        click.echo("This process has no current statement of firm flexibility.")
+    zone = ZoneInfo(state.zone)
+    if not status["settings"]["publish"]:
+        click.echo("No firm flexibility is stated, because the charter turns `publish` off.")
+    elif host.main.me.role != "operator":
+        click.echo("Only the operator's host gets the statement of firm flexibility.")
+    elif (firm := status["firm"]) is None:
+        due_s = now_s + -(now_s + LEAD_S) % QUARTER_S
+        click.echo(
+            f"There is no current statement of firm flexibility. The next is due at "
+            f"{_time(due_s, zone)}, if two thirds of the members are online and have a plan."
+        )
     else:
         click.echo(f"From {_time(firm['start_s'], zone)}, at {firm['confidence']:.1%} confidence:")
         for own in firm["durations"]:
@@ -69,7 +80,7 @@ def show(config: Path, as_json: bool) -> None:
 
 
 @flexibility.command()
-@_config
+@FOLDER
 @click.option(
     "--import-max",
     type=float,
@@ -91,12 +102,15 @@ def show(config: Path, as_json: bool) -> None:
 @click.option("--cancel", is_flag=True, help="End the requests of the next day, or of --minutes.")
 @SEED
 @JSON
-def request(config: Path, as_json: bool, **options: Any) -> None:
+def request(folder: Path, as_json: bool, **options: Any) -> None:
     """Request a temporary limit on the community's net exchange.
 
-    CONFIG.toml is the file of a running process that the charter names as a source of requests.
+    DIR is the folder of a running process that the charter names as a source of requests.
     """
-    settings, state = _open(config)
+    host = Host.open(folder)
+    state = _read_log(host)[1]
+    sources = offered.sources if (offered := settings_at(state, time.time())) else ()
+    settings = next((own for own in host.processes if own.node in sources), host.main)
     operation = submission_of(state, make_request(state, settings.node, time.time(), **options))
     key, deadline_s = outbox.post(settings, operation), time.monotonic() + _WAIT_S
     while (decided := state.decided(operation.topic)) is None:
@@ -108,7 +122,7 @@ def request(config: Path, as_json: bool, **options: Any) -> None:
                 f"check that {settings.node} and the parties are running"
             )
         time.sleep(0.25)
-        state = read_state(settings) or state
+        state = log_folder.read_state(settings) or state
     if decided == VOID:
         raise SetupError("the request had ended by the parties' clocks; check this host's clock")
     asked = msgspec.msgpack.decode(decided, type=Request)
@@ -118,19 +132,57 @@ def request(config: Path, as_json: bool, **options: Any) -> None:
         problem = f"only {minutes:g} minutes of it are within the charter's hours_per_day_max"
         click.echo(f"warning: {problem}", err=True)
     fields = msgspec.structs.asdict(asked)
-    text = f"Confirmed: {_describe(fields, ZoneInfo(settings.deployment.zone))}."
+    text = f"Confirmed: {_describe(fields, ZoneInfo(state.zone))}."
     click.echo(json.dumps(fields) if as_json else text)
 
 
-def _open(config: Path) -> tuple[Settings, LogState]:
-    settings = read_settings(config)
-    if (state := read_state(settings)) is None or not state.is_founded:
-        raise SetupError(f"{settings.node} has no copy of the community's log; start it first")
-    return settings, state
+@flexibility.command()
+@FOLDER
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@SEED
+@JSON
+def export(folder: Path, file: Path, as_json: bool) -> None:
+    """Write the community's log with the parties' signatures, as proof of the records.
+
+    FILE also holds the charter, the members' names and metering points, and their declarations.
+    """
+    settings = _read_log(Host.open(folder))[0]
+    data, log_id = log_folder.export(settings), log_folder.log_id(settings).hex()
+    try:
+        with file.open("xb") as output:
+            output.write(data)
+    except OSError as error:
+        problem = f"cannot be created ({error.strerror})"
+        raise InputError([Finding(str(file), problem, "name a new file")]) from None
+    text = f"Check it with: veilgrid flexibility verify {file} {log_id}"
+    click.echo(json.dumps({"file": str(file), "log_id": log_id}) if as_json else text)
+
+
+@flexibility.command()
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("log_id", type=bytes.fromhex)
+@SEED
+@JSON
+def verify(file: Path, log_id: bytes, as_json: bool) -> None:
+    """Check the parties' signatures on an exported log, and print the records that it proves.
+
+    LOG_ID identifies the community's log. Confirm it once with a party other than the sender.
+    """
+    state = log_folder.verify_export(file.read_bytes(), log_id)
+    records, zone = [record.to_dict() for record in delivery_records(state)], ZoneInfo(state.zone)
+    lines = [_describe_record(record, zone) for record in records] or ["It has no records."]
+    text = "\n".join(["The parties have signed this log.", *lines])
+    click.echo(json.dumps({"records": records}) if as_json else text)
+
+
+def _read_log(host: Host) -> tuple[Settings, LogState]:
+    if (informed := host.best_informed()) is None:
+        raise SetupError(f"{host.folder} has no copy of the community's log; start it first")
+    return informed
 
 
 def _time(time_s: float, zone: ZoneInfo) -> str:
-    return f"{datetime.fromtimestamp(time_s, zone):%Y-%m-%d %H:%M}"
+    return f"{datetime.fromtimestamp(time_s, zone):%Y-%m-%d %H:%M %Z}"
 
 
 def _describe_record(record: dict[str, Any], zone: ZoneInfo) -> str:
@@ -143,9 +195,9 @@ def _describe_record(record: dict[str, Any], zone: ZoneInfo) -> str:
 
 def _describe(fields: dict[str, Any], zone: ZoneInfo) -> str:
     limits = [
-        f"an {side} of at most {fields[f'{side}_max_kw']:g} kW"
-        for side in ("import", "export")
-        if fields[f"{side}_max_kw"] is not None
+        f"an {side} of at most {kw:g} kW" if kw >= 0 else f"an {other} of at least {-kw:g} kW"
+        for side, other in (("import", "export"), ("export", "import"))
+        if (kw := fields[f"{side}_max_kw"]) is not None
     ]
     span = f"from {_time(fields['start_s'], zone)} to {_time(fields['end_s'], zone)}"
     return f"{' and '.join(limits) or 'no limit'} {span}"

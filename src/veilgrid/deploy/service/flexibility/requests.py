@@ -214,6 +214,8 @@ def _timeline_on(state: LogState, day: str) -> list[Request]:
         settings = state.charter_on(start_day).deployment.flexibility
         return settings.hours_per_day_max if settings else 0.0
 
+    if not hours_on(day):
+        return []
     parts = build_timeline(confirmed_requests(state, add_days(day, -3)))
     return limit_hours(parts, state.day_at, hours_on)
 

@@ -1,0 +1,75 @@
+"""The commands of flexibility, on the log under real consensus."""
+
+import json
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from tests.support.log_world import LogWorld
+from veilgrid.cli.deploy import flexibility as commands
+from veilgrid.control.flexibility.settings import FlexibilitySettings
+from veilgrid.control.flexibility.terms import Request
+from veilgrid.deploy.log.records import Report
+from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.service.flexibility.requests import (
+    DeliveryRecord,
+    confirmation,
+    record_topic,
+)
+from veilgrid.errors import InputError, SetupError
+
+
+@pytest.fixture
+def street(tmp_path, monkeypatch):
+    """A community in whose folder the operator and party-1 run; party-1 is the source."""
+    community = LogWorld.founded(flexibility=FlexibilitySettings(sources=("party-1",)))
+    host = Host(tmp_path, (community.settings["operator"], community.settings["party-1"]))
+
+    def confirm(_seconds):
+        community.restart("party-1")  # It reads its outbox.
+        community.run(1)
+        for entry in (state := community.state()).topics_of("flex"):
+            for party in state.parties():
+                vote = confirmation(state, entry, community.clock())
+                community.log(party).submit(Report(entry.topic, vote))
+
+    clock = SimpleNamespace(time=community.clock, monotonic=community.clock, sleep=confirm)
+    monkeypatch.setattr(commands, "time", clock)
+    monkeypatch.setattr(Host, "open", lambda _folder: host)
+    return community
+
+
+def run(*arguments) -> str:
+    given = [*map(str, arguments)]
+    result = CliRunner().invoke(commands.flexibility, given, catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def test_a_hosts_folder_requests_as_its_source_and_shows_when_a_statement_is_due(street, tmp_path):
+    confirmed = run("request", tmp_path, "--export-max", -8, "--minutes", 15)
+    assert confirmed.startswith("Confirmed: an import of at least 8 kW from 2026-10-05 12:01 UTC")
+    shown = run("show", tmp_path)
+    assert "The next is due at 2026-10-05 12:12 UTC" in shown
+    assert confirmed.replace("Confirmed", "Requested") in shown
+
+
+def test_an_outsider_can_check_a_record_and_one_party_cannot_forge_it(street, tmp_path):
+    request = Request("command", street.clock() - 900, street.clock(), 16.0)
+    topic, record = record_topic(street.state(), request), DeliveryRecord(request, 4, 5, 15.0, 8.0)
+    true = msgspec.msgpack.encode(record)
+    false = msgspec.msgpack.encode(msgspec.structs.replace(record, shifted_kw=80.0))
+    for party, value in (("party-1", false), ("party-2", true), ("party-3", true)):
+        street.execute(party, Report(topic, value), 2)
+    log_id = json.loads(run("export", tmp_path, file := tmp_path / "proof", "--json"))["log_id"]
+    assert json.loads(run("verify", file, log_id, "--json"))["records"] == [record.to_dict()]
+    assert "4 of 5 site processes was 15 kW, and 2.0 kWh" in run("verify", file, log_id)
+    with pytest.raises(InputError, match="name a new file"):
+        run("export", tmp_path, file)
+    with pytest.raises(SetupError, match="another community"):
+        run("verify", file, "00" * 32)
+    file.write_bytes(file.read_bytes()[:-9])
+    with pytest.raises(SetupError, match="malformed"):
+        run("verify", file, log_id)
