@@ -6,6 +6,7 @@ import shutil
 import socket
 import ssl
 import tomllib
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -191,6 +192,28 @@ def test_channels_share_a_port_across_threads_and_keep_their_own_peers(tmp_path:
             assert member.endpoint.metrics.connections == 1
 
     real(main())
+
+
+def test_a_stranger_cannot_occupy_all_handshakes(tmp_path: Path) -> None:
+    async def main() -> None:
+        limits = LinkLimits(**FAST | {"handshakes_max": 4, "handshake_timeout_s": 600.0})
+        server = Node(B, tmp_path, peers=[peer(A)], limits=limits)
+        port = server.listen()
+        stranger = partial(asyncio.open_connection, "127.0.0.1", port, local_addr=("127.0.0.2", 0))
+        writers = [(await stranger())[1] for _ in range(5)]
+        await until(lambda: server.endpoint.metrics.refused == 1)
+        client = Node(A, tmp_path, peers=[peer(B, port)])
+        async with nodes(server, client):
+            client.say(B, 1)
+            await until(lambda: server.numbers == [1])
+        await hang_up(*writers)
+
+    real(main())
+
+
+def test_an_invalid_host_name_is_only_unreachable() -> None:
+    with pytest.raises(Unreachable):
+        real(handshake.open_socket(B, "..", 1, 1.0))
 
 
 def test_a_peer_is_followed_to_a_new_address(tmp_path: Path) -> None:

@@ -72,6 +72,10 @@ class LocalPort:
     def state(self) -> LogState:
         return self._log.state
 
+    @property
+    def replicas(self) -> tuple[str, ...]:
+        return self.state.parties()
+
     def submit(self, operation: Operation) -> None:
         key = digest(operation), self._log.clock() // 60
         if key[1] != self._results.get(key[0], (None, None))[0]:

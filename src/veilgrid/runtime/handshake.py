@@ -105,7 +105,7 @@ async def open_socket(node: str, host: str, port: int | None, timeout_s: float) 
     try:
         async with asyncio.timeout(timeout_s):
             await asyncio.get_running_loop().sock_connect(sock, (host, port))
-    except (OSError, TimeoutError) as error:
+    except (OSError, ValueError, TypeError) as error:  # The last two for an invalid name.
         sock.close()
         raise Unreachable(f"{node} at {host} port {port} ({type(error).__name__})") from None
     except asyncio.CancelledError:

@@ -12,6 +12,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -102,7 +103,7 @@ class Listener:
         self._certificate, self._context = self._load_certificate()
         self._channels: dict[str, Channel] = {}
         self._lock = threading.Lock()
-        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
+        self._handshakes: dict[asyncio.Task[None], tuple[socket.socket, str]] = {}
         self._limiter = AcceptLimiter(self._limits.accept_per_s, self._limits.accept_burst)
         self._outdated: set[str] = set()
         self._is_closed = False
@@ -167,9 +168,8 @@ class Listener:
                 self._loop.remove_reader(self._socket.fileno())
                 self._loop.call_later(_ACCEPT_PAUSE_S, self._start_accepting)
                 return
-            if (
-                not self._limiter.admits(address[0], time.monotonic())
-                or len(self._handshakes) >= self._limits.handshakes_max
+            if not (
+                self._limiter.admits(address[0], time.monotonic()) and self._make_room(address[0])
             ):
                 with self._lock:
                     for channel in self._channels.values():
@@ -177,12 +177,21 @@ class Listener:
                 sock.close()
                 continue
             task = self._loop.create_task(self._admit(sock, address[0]))
-            self._handshakes[task] = sock
+            self._handshakes[task] = sock, address[0]
             task.add_done_callback(self._end_handshake)
+
+    def _make_room(self, address: str) -> bool:
+        """Return whether a handshake may begin; it displaces one of an address that has more."""
+        if len(self._handshakes) < self._limits.handshakes_max:
+            return True
+        hosts = {task: own[1] for task, own in self._handshakes.items() if not task.cancelling()}
+        counts = Counter(hosts.values())
+        oldest = max(hosts, key=lambda task: counts[hosts[task]], default=None)
+        return oldest is not None and counts[hosts[oldest]] > counts[address] and oldest.cancel()
 
     def _end_handshake(self, task: "asyncio.Task[None]") -> None:
         """Close the plain socket, which is still open only if the task was cancelled early."""
-        self._handshakes.pop(task).close()
+        self._handshakes.pop(task)[0].close()
 
     async def _admit(self, sock: socket.socket, address: str) -> None:
         caller, node = f"a process at {address}", NodeId("")

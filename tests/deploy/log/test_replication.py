@@ -1,5 +1,6 @@
 """The log on real pBFT, with crashes, full disks, a corrupt party and changes of the parties."""
 
+import copy
 import random
 from collections import Counter
 
@@ -42,16 +43,20 @@ from veilgrid.ledger.pbft.messages import (
     EMPTY_BATCH_DIGEST,
     Batch,
     Checkpoint,
+    Commit,
+    FetchState,
     Lineage,
+    Prepare,
     PrePrepare,
     QuorumCertificate,
     ReplicaSignature,
     Request,
     SigningContext,
+    StatePart,
     batch_digest,
 )
 from veilgrid.ledger.pbft.wal_records import BatchCommitted, SnapshotStored
-from veilgrid.machine import Received, Send
+from veilgrid.machine import Received, Send, TimerFired
 from veilgrid.runtime.simulator import FaultModel
 
 DECLARATION = Submit(Topic("run", TOMORROW), b"devices")
@@ -190,6 +195,113 @@ def test_a_primary_cannot_keep_a_member_out() -> None:
     assert community.execute("anna", DECLARATION, 30) == ACCEPTED
 
 
+def signed_request(community: LogWorld, sender: str, operation, client: str = "") -> Request:
+    """Return a process's next request."""
+    signer, log = signer_of(sender), community.log("party-2")
+    client = client or signer.verify_key.hex()
+    number = log._core.service.last_number(client) + 1
+    fields = client, number, (encode_entry(Entry(int(community.clock()), operation)),)
+    return Request(*fields, SigningContext(log.log_id).sign(signer, "request", *fields))
+
+
+def signed_proposal(community: LogWorld, sequence: int, batch: Batch) -> PrePrepare:
+    """Return a proposal of the first primary."""
+    signing, statement = (
+        SigningContext(community.log("anna").log_id),
+        (0, sequence, batch_digest(batch)),
+    )
+    return PrePrepare(
+        *statement, signing.sign(signer_of("party-1"), "pre-prepare", *statement), batch
+    )
+
+
+def test_a_primary_cannot_hold_a_member_back_by_ordering_one_request_before_each_timeout() -> None:
+    """With a dozen members, the last one's declaration would miss the gate closure."""
+    community, senders = LogWorld.founded(), ("operator", "site-1", "ben", "anna")
+    community.world.crash("party-1")
+    requests = [signed_request(community, sender, DECLARATION) for sender in senders]
+    backups, first = community.state().parties()[1:], community.log("party-2")._core.head.sequence
+    for sender, request in zip(senders, requests, strict=True):
+        for party in backups:
+            community.world.post(party, Received(sender, Consensus(request)))
+        community.run(0.01)
+    for sequence, request in enumerate(requests[:-1], first + 1):
+        community.run(4.5)
+        proposal = signed_proposal(community, sequence, Batch((request,)))
+        for party in backups:
+            community.world.post(party, Received("party-1", Consensus(proposal)))
+    assert is_declared(community, "party-2")
+
+
+def test_a_party_keeps_no_padded_message_of_another() -> None:
+    community = LogWorld.founded()
+    log, signing = community.log("party-2"), SigningContext(community.log("anna").log_id)
+    sequence, name = log._core.head.sequence + 1, signer_of("party-1").verify_key.hex() + " " * 9
+    padded = Batch((signed_request(community, "party-1", limit(1), name),))
+    statement = 0, sequence, bytes(300_000)
+    vote = Commit(*statement, "party-1", signing.sign(signer_of("party-1"), "commit", *statement))
+    for message in (signed_proposal(community, sequence, padded), vote):
+        log.on_message("party-1", Consensus(message))
+    slot = log._core.window.slot(sequence)
+    assert (slot.proposal, slot.commits) == (None, {})
+
+
+def test_a_primary_that_is_restored_from_a_backup_does_not_contradict_itself() -> None:
+    community = LogWorld.founded()
+    backup = copy.deepcopy(community.settings["party-1"].disk.files)
+    fill(community, 2)
+    community.settings["party-1"].disk.files = backup
+    post(community.settings["party-1"], limit(9))
+    community.restart("party-1")
+    community.run(10)
+    assert community.state().topic(limit(9).topic).submissions
+    assert community.agree()
+    assert not any(community.log(node).warning for node in community.settings), "nobody is accused"
+
+
+def test_a_party_commits_no_second_batch_for_a_corrupt_primary_and_a_restored_party() -> None:
+    """party-2 has missed the votes on a batch, and has executed it by its certificate alone."""
+    community = LogWorld.founded()
+    community.world.crash("party-2")
+    fill(community, 1)
+    community.restart("party-2")
+    community.run(5)
+    log, signing = community.log("party-2"), SigningContext(community.log("anna").log_id)
+    assert community.agree()
+    rival = signed_proposal(community, log._core.head.sequence, EMPTY_BATCH)
+    statement = rival.view, rival.sequence, rival.digest
+    signature = signing.sign(signer_of("party-3"), "prepare", *statement)
+    effects = log.on_message("party-1", Consensus(rival))
+    effects += log.on_message(
+        "party-3", Consensus(Prepare(*statement, "party-3", signature, rival.signature))
+    )
+    sent = [getattr(e.message, "message", None) for e in effects if isinstance(e, Send)]
+    assert not any(isinstance(message, Commit) for message in sent)
+
+
+def test_a_corrupt_party_cannot_keep_another_from_downloading_a_snapshot() -> None:
+    """It sends the next part of an endless snapshot whenever the other asks anybody."""
+    community = LogWorld.founded()
+    community.world.crash("party-4")
+    fill(community)
+    lineage = community.log("party-2")._core.lineage
+    replica = type(community.log("party-2")._core)(
+        "party-4", community.log("party-2")._core.genesis, signer_of("party-4"), ()
+    )
+    replica.handle(Received("party-2", lineage))
+    replica.transfer.peer = 2  # The next one is party-1.
+    for _ in range(20):
+        for send in replica.handle(TimerFired("status")):
+            if isinstance(send, Send) and isinstance(request := send.message, FetchState):
+                replica.handle(
+                    Received("party-1", StatePart(request.sequence, request.part, 99, b""))
+                )
+                if send.to != "party-1":
+                    for part in community.log(send.to)._core.handle(Received("party-4", request)):
+                        replica.handle(Received(send.to, part.message))
+    assert replica.head.stable == CHECKPOINT_INTERVAL
+
+
 def test_a_replayed_or_forged_operation_changes_nothing() -> None:
     community, requests = LogWorld.founded(), []
 
@@ -300,6 +412,9 @@ def test_an_export_proves_its_state_to_whoever_knows_the_log() -> None:
     ):
         with pytest.raises(SetupError, match="the copy of the log"):
             folder.verify_export(damaged, expected)
+    stored = extension_of((wal := folder.open_wal(community.settings["anna"])).records).snapshot
+    padded = replace(stored, snapshot=b"\x94" + stored.snapshot[1:] + b"\xa3pad")
+    assert Follower(wal.genesis).extend(Extension(padded)) == [stored]
     with pytest.raises(SetupError, match="another community"):
         folder.install(LogWorld.founded(3).settings["anna"], data)
 
@@ -346,6 +461,30 @@ def test_a_party_hands_over_to_its_successor(party_count: int) -> None:
     assert community.execute("ben", DECLARATION, 60) == ACCEPTED
     assert community.agree()
     assert not community.state().topic(limit(1).topic).submissions
+
+
+def test_a_handover_completes_after_an_outage_and_the_old_parties_order_nothing_beyond_it() -> None:
+    """Nobody ran on the day of the change, and the votes on the last checkpoint come late."""
+    community = LogWorld.founded(3, spare=["party-9"], notice_days=1)
+    successor = entry("party-9", "party", port=7009)
+    community.approve(charter_change(community.state(), without=["party-3"], adding=[successor]))
+    new_host(community, successor)
+    for node in ("operator", "site-1", "anna"):
+        community.world.crash(node)
+    boundary = 3 * CHECKPOINT_INTERVAL
+
+    def delay(_sender, send):
+        vote = getattr(send.message, "message", None)
+        return [] if isinstance(vote, Checkpoint) and vote.summary.sequence == boundary else [send]
+
+    community.tamper = delay
+    community.skip_days(3)
+    declaration = Submit(Topic("run", community.state().next_open_day), b"devices")
+    assert community.execute("ben", declaration) is None
+    assert community.log("party-2")._core.head.sequence == boundary
+    community.tamper = lambda _sender, send: [send]
+    assert community.execute("ben", declaration, 180) == ACCEPTED
+    assert community.log("ben").replicas == ("party-1", "party-2", "party-9")
 
 
 def test_the_parties_replace_an_operator_whose_host_is_lost_with_its_party() -> None:

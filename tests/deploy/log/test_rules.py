@@ -1,5 +1,7 @@
 """The rules of the log's state, without consensus."""
 
+import zlib
+
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -16,8 +18,13 @@ from tests.support.log_world import (
     join,
     street,
 )
-from veilgrid.deploy.log.application import MEMBER_BYTES_MAX, PROPOSAL_DAYS, apply
-from veilgrid.deploy.log.execution import LogApplication, first_configuration
+from veilgrid.deploy.log.application import HOST_BYTES_MAX, MEMBER_BYTES_MAX, PROPOSAL_DAYS, apply
+from veilgrid.deploy.log.execution import (
+    Execution,
+    LogApplication,
+    encode_entry,
+    first_configuration,
+)
 from veilgrid.deploy.log.follower import is_extension
 from veilgrid.deploy.log.records import (
     Approve,
@@ -41,6 +48,7 @@ from veilgrid.deploy.log.records import (
     quorum,
 )
 from veilgrid.deploy.log.view import LogState, add_days
+from veilgrid.ledger.pbft.messages import Batch, Request
 from veilgrid.ledger.pbft.service import Context
 
 RUN = Topic("run", TOMORROW)
@@ -148,6 +156,7 @@ def test_a_charter_names_no_file_outside_the_folder_and_drops_no_members_bus() -
     change = charter_change(log.state)
     for fields, rejection in (
         ({"files": {"../keys": b""}}, Rejection.INVALID_CHARTER),
+        ({"files": {"public//etc/x": b""}}, Rejection.INVALID_CHARTER),
         ({"settings": b"{"}, Rejection.INVALID_CHARTER),
         ({"buses": ("grid", "ben")}, Rejection.BUS_TAKEN),
     ):
@@ -193,6 +202,14 @@ def test_the_operator_alone_admits_by_default_but_replaces_no_key() -> None:
     assert log.state.processes()["anna"].verify_key != key
     log.each(["party-2"], Propose(ReplaceKey("anna", key)))
     assert log.state.processes()["anna"].verify_key == key
+
+
+def test_a_party_that_copies_the_founding_record_cannot_take_it_from_the_operator() -> None:
+    state, found = LogState(Log().state.founders), Found(Charter.of(street(), BUSES, {}), ())
+    other = replace(found, members=(join("anna"),))
+    for sender, change in (("party-1", found), ("operator", found), ("party-1", other)):
+        state, _ = apply(state, sender, Entry(int(START_S), Propose(change)))
+    assert state.proposals[digest(found)].proposer == "operator"
 
 
 def test_a_new_operator_does_not_inherit_the_approvals_of_the_old_one() -> None:
@@ -254,9 +271,9 @@ def test_the_state_is_bounded_against_a_member_and_over_the_years() -> None:
     log = Log()
     empty = len(msgspec.msgpack.encode(log.state))
     for day in range(60):
-        for slot in range(25):
-            topic = Topic("activation", add_days(TODAY, -day), str(slot))
-            log.state, rejection = apply(log.state, "anna", Entry(0, Submit(topic, bytes(4000))))
+        for slot in range(4):
+            topic = Topic("bill", add_days(TODAY, -day), str(slot))
+            log.state, rejection = apply(log.state, "anna", Entry(0, Submit(topic, bytes(64_000))))
         assert rejection is Rejection.TOO_MANY
     assert len(msgspec.msgpack.encode(log.state)) < empty + MEMBER_BYTES_MAX
     log.each(["ben"], Submit(RUN, b"others are not affected"))
@@ -267,8 +284,74 @@ def test_the_state_is_bounded_against_a_member_and_over_the_years() -> None:
     assert len(msgspec.msgpack.encode(log.state)) < empty + 100
 
 
+def test_the_state_is_bounded_against_the_operator() -> None:
+    log = Log()
+    empty = len(msgspec.msgpack.encode(log.state))
+    for day in range(140):
+        log.execute("operator", Submit(Topic("bill", add_days(TODAY, -day)), bytes(64_000)))
+    assert len(msgspec.msgpack.encode(log.state)) < empty + HOST_BYTES_MAX
+    change = charter_change(log.state)
+    for name, rejection in (("a", None), ("b", Rejection.TOO_MANY)):
+        large = replace(change.charter, files={name: bytes(5_000_000)})
+        assert log.execute("operator", Propose(replace(change, charter=large))) is rejection
+    for number in range(3 * len(BUSES)):
+        log.each(["operator"], Propose(join(f"ghost-{number}", "cara")))
+        log.each(["operator"], Propose(Remove(f"ghost-{number}")))
+    assert log.execute("operator", Propose(join("cara"))) is Rejection.TOO_MANY
+    assert log.execute("ghost-0", Submit(Topic("bill", TODAY), b"")) is Rejection.NOT_ALLOWED
+
+
+def execute_request(sender: str, operations: list[bytes], state: LogState) -> Execution:
+    service = Execution.begin(first_configuration(street().process))
+    service.state = state
+    service.execute(1, Batch((Request(join(sender).verify_key, 1, tuple(operations), b""),)))
+    return service
+
+
+def test_a_request_does_not_expand_beyond_its_limit() -> None:
+    state, large = Log().state, encode_entry(Entry(0, Submit(RUN, bytes(2_000_000))))
+    for sender, count, is_decoded in (
+        ("anna", 1, False),
+        ("party-1", 1, True),
+        ("party-1", 2, False),
+    ):
+        (client,) = execute_request(sender, [large] * count, state).clients.values()
+        assert any(client.results[0][1]) == is_decoded
+
+
+@pytest.mark.parametrize("sender", ["anna", "party-1"])
+def test_the_result_of_an_operation_does_not_depend_on_the_depth_of_the_stack(sender: str) -> None:
+    """A value that is nested just deeply enough is skipped by one caller, and fails in another."""
+    state = Log().state
+    if sender == "anna":
+        entry_bytes = msgspec.msgpack.encode(Entry(0, Leave()))
+        data = zlib.compress(b"\x83\xa1x" + b"\x91" * 700 + b"\x00" + entry_bytes[1:])
+    else:
+        change = charter_change(state)
+        settings = b'{"x":' + b"[" * 700 + b"]" * 700 + b"," + change.charter.settings[1:]
+        change = replace(change, charter=replace(change.charter, settings=settings))
+        data = encode_entry(Entry(int(START_S), Propose(change)))
+
+    def execute(depth: int) -> LogState:
+        return execute(depth - 1) if depth else execute_request(sender, [data], state).state
+
+    assert [execute(400), execute(0)] == [state, state]
+
+
+def test_an_operation_that_raises_an_exception_is_rejected(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The name of this time zone makes its library import a module that is not a package."""
+    found = Found(Charter.of(street(zone="__init__/x"), BUSES, {}), ())
+    genesis = LogApplication(first_configuration(street().process)).genesis()
+    service = execute_request("party-1", [encode_entry(Entry(0, Propose(found)))], genesis)
+    assert service.state == genesis
+    assert "an operation of party-1 has raised TypeError" in caplog.text
+
+
 @pytest.mark.parametrize("data", [b"", b"\xff" * 9, b"x\x9c\x03\x00\x00\x00\x00\x01"])
 def test_undecodable_operations_change_nothing(data: bytes) -> None:
     application, state = LogApplication(first_configuration(street().process)), Log().state
     assert application.apply(state, Context("party-1", 1, 1, b""), data) == (state, b"")
+    assert execute_request("party-1", [data], state).state == state
     assert application.decode(application.encode(state)) == state

@@ -3,6 +3,7 @@
 import hashlib
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from veilgrid.deploy.log.changes import enact, end_membership, is_day
@@ -32,6 +33,8 @@ PROPOSAL_DAYS: Final = 60
 """A change that has not been approved within this time is dropped."""
 MEMBER_BYTES_MAX: Final = 2_000_000
 """The room that one member's submissions may take in the state, which every process stores."""
+HOST_BYTES_MAX: Final = 8_000_000
+"""The room for any other process's submissions, and again for the charters that it proposes."""
 _TOPIC_OVERHEAD_BYTES: Final = 400
 _PROPOSALS_MAX: Final = 256
 _CHARTER_PROPOSALS_MAX: Final = 4
@@ -91,7 +94,7 @@ def _execute(state: LogState, sender: str, role: str, operation: Operation) -> L
         case Propose() | Approve() | Withdraw() if role not in ("operator", "party"):
             return Rejection.NOT_ALLOWED
         case Propose(change):
-            return _propose(state, sender, change)
+            return _propose(state, sender, role, change)
         case Approve(key):
             return _approve(state, sender, key)
         case Withdraw(key):
@@ -103,7 +106,7 @@ def _execute(state: LogState, sender: str, role: str, operation: Operation) -> L
     return state if role == "party" else Rejection.NOT_ALLOWED
 
 
-def _propose(state: LogState, sender: str, change: Change) -> LogState | Rejection:
+def _propose(state: LogState, sender: str, role: str, change: Change) -> LogState | Rejection:
     if (key := digest(change)) not in state.proposals:
         if isinstance(result := enact(state, change, ()), Rejection):
             return result
@@ -111,13 +114,20 @@ def _propose(state: LogState, sender: str, change: Change) -> LogState | Rejecti
         own = [name for name, item in proposals.items() if item.proposer == sender]
         if isinstance(change, Found):  # A corrected founding record replaces the sender's last one.
             proposals = {name: item for name, item in proposals.items() if name not in own}
-        charter_count = sum(isinstance(state.proposals[name].change, ChangeCharter) for name in own)
-        is_charter = isinstance(change, ChangeCharter)
-        if len(own) >= _PROPOSALS_MAX or (is_charter and charter_count >= _CHARTER_PROPOSALS_MAX):
+        changes = (change, *(state.proposals[name].change for name in own))
+        charters = [item for item in changes if isinstance(item, ChangeCharter)]
+        if (
+            len(changes) > _PROPOSALS_MAX
+            or len(charters) > _CHARTER_PROPOSALS_MAX
+            or len(msgspec.msgpack.encode(charters)) > HOST_BYTES_MAX
+        ):
             return Rejection.TOO_MANY
         state = replace(
             state, proposals=proposals | {key: Proposal(change, sender, state.today, ())}
         )
+    elif isinstance(change, Found) and role == "operator":  # A party may have copied its record.
+        proposal = replace(state.proposals[key], proposer=sender)
+        state = replace(state, proposals=state.proposals | {key: proposal})
     return _approve(state, sender, key)
 
 
@@ -171,6 +181,9 @@ def _check_topic(state: LogState, sender: str, topic: Topic) -> Rejection | None
         return Rejection.NOT_FOUNDED
     if not is_day(topic.day) or len(topic.slot) > _SLOT_LENGTH_MAX:
         return Rejection.MALFORMED
+    member = state.members.get(sender)
+    if member and member.first_day == member.end_day != "":  # It was removed before it began.
+        return Rejection.NOT_ALLOWED
     rules, today = TOPIC_RULES[topic.kind], state.today
     # A rehearsal plans one day after the other, ahead of the clock.
     latest = max(today, state.planned_day) if topic.kind in _PLANNING_KINDS else today
@@ -179,7 +192,7 @@ def _check_topic(state: LogState, sender: str, topic: Topic) -> Rejection | None
     if topic.kind == "run":
         if topic.slot not in ("", *state.charter_on(topic.day).deployment.replans):
             return Rejection.OUT_OF_RANGE
-        if sender in state.members and not state.members[sender].includes(topic.day):
+        if member and not member.includes(topic.day):
             return Rejection.NOT_ALLOWED
     prefix = Topic(topic.kind, topic.day).key
     others = [t for key, t in state.topics.items() if key.startswith(prefix) and key != topic.key]
@@ -196,10 +209,10 @@ def _submit(
         return state if topic.submissions[sender] == payload else Rejection.REPEATED
     if topic.is_closed:
         return Rejection.CLOSED
-    if sender in state.members:
-        own = [t.submissions[sender] for t in state.topics.values() if sender in t.submissions]
-        if sum(len(data) + _TOPIC_OVERHEAD_BYTES for data in (*own, payload)) > MEMBER_BYTES_MAX:
-            return Rejection.TOO_MANY
+    own = [t.submissions[sender] for t in state.topics.values() if sender in t.submissions]
+    bytes_max = MEMBER_BYTES_MAX if sender in state.members else HOST_BYTES_MAX
+    if sum(len(data) + _TOPIC_OVERHEAD_BYTES for data in (*own, payload)) > bytes_max:
+        return Rejection.TOO_MANY
     submissions = topic.submissions | {sender: payload}
     positions = topic.submitted_at | {sender: state.position}
     return _with_topic(state, replace(topic, submissions=submissions, submitted_at=positions))

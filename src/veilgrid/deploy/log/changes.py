@@ -3,7 +3,6 @@
 import math
 import re
 from datetime import date
-from pathlib import PurePosixPath
 from typing import Final
 
 import msgspec
@@ -33,6 +32,12 @@ _KEY: Final = re.compile(r"[0-9a-f]{64}")
 _HOST: Final = re.compile(r"[A-Za-z0-9._:-]{1,253}")
 _TEXT_MAX: Final = 200
 _START_DAYS_MAX: Final = 400
+_ADMISSIONS_PER_BUS_MAX: Final = 3
+"""The limit on joins from one day on. The log forgets no member, so it must not take any number."""
+_BUSES_MAX: Final = 5000
+_SETTINGS_BYTES_MAX: Final = 500_000
+_BRACKETS_MAX: Final = 500
+"""It bounds the nesting of the settings, so that decoding them exhausts no process's stack."""
 
 
 def enact(state: LogState, change: Change, approvers: tuple[str, ...]) -> LogState | Rejection:
@@ -74,6 +79,8 @@ def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogSta
     charter = change.charter
     if not _is_well_formed(charter) or any(check_schedule(charter.deployment, "")):
         return Rejection.INVALID_CHARTER
+    if len(change.members) + len(change.former) > _BUSES_MAX:
+        return Rejection.TOO_MANY
     named = [(p.node, p.role, p.verify_key) for p in (charter.operator, *charter.parties)]
     if sorted(named) != sorted(state.founders):
         return Rejection.PARTY_CHANGE
@@ -187,6 +194,9 @@ def _join(
     days = [day for day in days if set(join.buses) <= set(state.charter_on(day).buses) - taken]
     if not days:
         return Rejection.BUS_TAKEN
+    starts = [d for m in state.members.values() for d in (m.first_day, *(g[1] for g in m.gaps))]
+    if starts.count(days[0]) >= _ADMISSIONS_PER_BUS_MAX * len(state.charter_on(days[0]).buses):
+        return Rejection.TOO_MANY
     member = Membership(join, days[0], approvers)
     if former:  # It returns, and its account continues.
         member = replace(former, end_day="", gaps=(*former.gaps, (former.end_day, days[0])))
@@ -220,11 +230,17 @@ def _names_and_keys(state: LogState) -> tuple[set[str], set[str]]:
 
 
 def _is_well_formed(charter: Charter) -> bool:
+    if (
+        len(charter.settings) > _SETTINGS_BYTES_MAX
+        or sum(map(charter.settings.count, (b"[", b"{"))) > _BRACKETS_MAX
+        or len(charter.buses) > _BUSES_MAX
+    ):
+        return False
     try:
         deployment = charter.deployment
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except (msgspec.DecodeError, UnicodeDecodeError):
         return False
-    entries, paths = deployment.process, [PurePosixPath(name) for name in charter.files]
+    entries = deployment.process
     organisations = {entry.organisation or entry.node for entry in charter.parties}
     return (
         deployment.scheme == "sealed"
@@ -234,7 +250,7 @@ def _is_well_formed(charter: Charter) -> bool:
         and all((entry.role == "site") == is_run_by_operator(entry.node) for entry in entries)
         and len({entry.verify_key for entry in entries}) == len(entries)
         and len(set(charter.buses)) == len(charter.buses)
-        and all(path.parts and not path.is_absolute() and ".." not in path.parts for path in paths)
+        and all({"", ".", ".."}.isdisjoint(name.split("/")) for name in charter.files)
     )
 
 

@@ -12,7 +12,7 @@ from veilgrid.deploy.log.outbox import Answer, Posted, is_too_large, waiting
 from veilgrid.deploy.log.records import OPERATION_BYTES_MAX, Entry, Operation, Rejection, digest
 from veilgrid.deploy.log.replica import OPERATIONS_MAX
 from veilgrid.deploy.state import LOG_ANSWERS, LOG_OUTBOX, StateStore
-from veilgrid.ledger.pbft.messages import Request, SigningContext
+from veilgrid.ledger.pbft.messages import Request, SigningContext, encode
 from veilgrid.signature import SupportsSigning
 
 _RESEND_S: Final = (2.0, 120.0)
@@ -101,9 +101,11 @@ class LogClient:
 
     def _sign(self, service: Execution, now_s: float) -> Request:
         number, operations = service.last_number(self._name) + 1, list[bytes]()
+        longest = 0
         for key, operation in list(self._queue.items())[:OPERATIONS_MAX]:
-            encoded = encode_entry(Entry(int(now_s), operation))
-            if operations and len(encoded) + sum(map(len, operations)) > OPERATION_BYTES_MAX:
+            encoded = encode_entry(entry := Entry(int(now_s), operation))
+            longest = max(longest, len(encoded), len(encode(entry)))
+            if operations and longest > OPERATION_BYTES_MAX // (len(operations) + 1):
                 break
             if key in self._posted:
                 self._store.save(LOG_OUTBOX, Posted(operation, number), key)

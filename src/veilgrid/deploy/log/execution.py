@@ -4,6 +4,7 @@ A pBFT client is named by its signing key. A request's signature can therefore b
 the state, and the state at its execution decides whose key that is.
 """
 
+import logging
 import zlib
 from typing import Any, Final
 
@@ -11,7 +12,14 @@ import msgspec
 
 from veilgrid.deploy.deployment_file import ProcessEntry
 from veilgrid.deploy.log.application import apply
-from veilgrid.deploy.log.records import Entry, Operation, Rejection, corrupt_max, digest
+from veilgrid.deploy.log.records import (
+    OPERATION_BYTES_MAX,
+    Entry,
+    Operation,
+    Rejection,
+    corrupt_max,
+    digest,
+)
 from veilgrid.deploy.log.view import LogState
 from veilgrid.ledger.pbft.messages import Configuration, Member, Request, encode
 from veilgrid.ledger.pbft.service import Context, Reconfiguration, Service
@@ -19,9 +27,10 @@ from veilgrid.ledger.pbft.service import Context, Reconfiguration, Service
 CHECKPOINT_INTERVAL: Final = 32
 WINDOW_LENGTH: Final = 64
 ENTRY_BYTES_MAX: Final = 8_000_000
-"""The size limit of an operation before it is compressed."""
+"""The size limit of a proposal before it is compressed. It has a request of its own."""
 _RECEIPT_DIGEST_LENGTH: Final = 16
 _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
+_log = logging.getLogger("veilgrid.node")
 
 
 def first_configuration(processes: tuple[ProcessEntry, ...]) -> Configuration:
@@ -64,10 +73,17 @@ class LogApplication:
     def apply(self, state: Any, context: Context, operation: bytes) -> tuple[LogState, bytes]:
         """Return the next state, and a receipt: the operation's digest and any rejection."""
         try:
-            entry = _decode_entry(zlib.decompressobj().decompress(operation, ENTRY_BYTES_MAX))
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, zlib.error):
+            entry = _decode_entry(operation)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return state, b""
-        state, rejection = apply(state, context.client, entry)
+        try:
+            state, rejection = apply(state, context.client, entry)
+        except (MemoryError, OSError):  # These concern one host, which must not decide alone.
+            raise
+        except Exception as error:  # noqa: BLE001 - it would stop every process for good
+            name = type(error).__name__
+            _log.error("an operation of %s has raised %s, and is rejected", context.client, name)
+            rejection = Rejection.MALFORMED
         prefix = digest(entry.operation)[:_RECEIPT_DIGEST_LENGTH]
         return state, prefix + (rejection.name.encode() if rejection else b"")
 
@@ -103,7 +119,8 @@ class Execution(Service):
     def _apply(self, request: Request, operation: bytes) -> bytes:
         sender = self.senders().get(request.client, "")
         context = Context(sender, self.sequence, self.state.position, self.batch_chain_digest)
-        self.state, receipt = self.application.apply(self.state, context, operation)
+        entry = self._decompress(sender, len(request.operations), operation)
+        self.state, receipt = self.application.apply(self.state, context, entry)
         if self.state.is_founded and self.reconfiguration is None:
             parties = self.state.charter_on(self.state.today).parties
             if _members(parties, "party") != self.configuration.replicas:
@@ -113,6 +130,16 @@ class Execution(Service):
                     intervals * self.checkpoint_interval,
                 )
         return receipt
+
+    def _decompress(self, sender: str, count: int, operation: bytes) -> bytes:
+        """Return one of a request's operations, which share one limit; empty if it is invalid."""
+        bytes_max = OPERATION_BYTES_MAX // count
+        if count == 1 and sender not in self.state.members:
+            bytes_max = ENTRY_BYTES_MAX
+        try:
+            return zlib.decompressobj().decompress(operation, bytes_max)
+        except zlib.error:
+            return b""
 
 
 def _members(processes: tuple[ProcessEntry, ...], role: str) -> tuple[Member, ...]:

@@ -64,8 +64,8 @@ class Follower:
             The extension is certified, but it does not continue this copy.
         """
         records: list[SnapshotStored | BatchCommitted] = []
-        if extension.snapshot is not None and self._install(extension.snapshot):
-            records.append(extension.snapshot)
+        if extension.snapshot is not None and (stable := self._install(extension.snapshot)):
+            records.append(stable)
         for record in extension.batches:
             if record.proof.sequence > self.service.sequence:
                 if not self._execute(record):
@@ -112,16 +112,18 @@ class Follower:
             return version is not None and version.metadata.configuration == configuration
         return own in (self._genesis, *(step[1] for step in lineage.reconfigurations))
 
-    def _install(self, stored: SnapshotStored) -> bool:
+    def _install(self, stored: SnapshotStored) -> SnapshotStored | None:
         summary = stored.lineage.stable.summary
         if summary.sequence <= self.service.sequence or not self._is_certified(stored.lineage):
-            return False
+            return None
         if not isinstance(service := self.service.restore(stored.snapshot, summary), Execution):
-            return False
+            return None
         if not is_extension(self.service.state, service.state):
             raise ForkError
-        self.service, self._stable, self._versions = service, stored, {}
-        return True
+        # The certificate does not cover what a sender may have appended to the encoding.
+        self._stable = SnapshotStored(stored.lineage, service.snapshot(service.current_version()))
+        self.service, self._versions = service, {}
+        return self._stable
 
     def _stabilise(self, lineage: Lineage) -> SnapshotStored | None:
         summary = lineage.stable.summary

@@ -21,7 +21,19 @@ from veilgrid.deploy.log.replica import LogReplica
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import StateError
-from veilgrid.ledger.pbft.messages import Accusation, Diverged, Reply, Request, Status, encode
+from veilgrid.ledger.pbft.messages import (
+    Accusation,
+    Diverged,
+    FetchedBatch,
+    Lineage,
+    NewView,
+    PrePrepare,
+    Reply,
+    Request,
+    StatePart,
+    Status,
+    encode,
+)
 from veilgrid.ledger.pbft.wal_records import CheckpointStable, SnapshotStored
 from veilgrid.machine import (
     START,
@@ -41,6 +53,9 @@ _STATUS: Final = "status"
 _BUSY_S: Final = (1.0, 60.0)
 _SETTLE_S: Final = 10.0
 _STALLED_S: Final = 60.0
+_VOTE_BYTES_MAX: Final = 200_000
+_MESSAGE_BYTES_MAX: Final = 1_500_000
+"""The limit of the messages that carry a batch, a part of a snapshot, or the votes of a quorum."""
 
 
 class LogHost:
@@ -89,6 +104,13 @@ class LogHost:
             needed = self._core.service.configuration.quorum
             return f"the community's log does not advance; it needs {needed} running parties"
         return self._accusation
+
+    @property
+    def replicas(self) -> tuple[str, ...]:
+        """The parties that order the log; former ones do so until they have handed it over."""
+        core = self._core
+        configuration = core.configuration if isinstance(core, LogReplica) else None
+        return tuple(own.node for own in (configuration or core.service.configuration).replicas)
 
     def submit(self, operation: Operation) -> None:
         """Queue an operation."""
@@ -208,9 +230,11 @@ class LogHost:
         if isinstance(core, Follower) or core.head == self._announced:
             return []
         self._announced = core.head
-        self._status_s, self._status_wait_s = self._clock(), _SETTLE_S
-        replicas = {replica.node for replica in core.configuration.replicas}
-        return [Send(peer, core.head) for peer in sorted(self._peers - replicas)]
+        self._status_s, self._status_wait_s = (
+            self._clock(),
+            _BUSY_S[0] if core.is_busy else _SETTLE_S,
+        )
+        return [Send(peer, core.head) for peer in sorted(self._peers.difference(self.replicas))]
 
     def _send_due(self, now_s: float) -> list[Effect]:
         core, connected = self._core, set(self._connected())
@@ -244,8 +268,7 @@ class LogHost:
 
     def _parties(self) -> list[NodeId]:
         """Return the replicas, and the parties that will be."""
-        service = self._core.service
-        names = [replica.node for replica in service.configuration.replicas]
+        service, names = self._core.service, list(self.replicas)
         names += [
             entry.node for item in service.state.charters[-1:] for entry in item.charter.parties
         ]
@@ -263,16 +286,21 @@ class LogHost:
         else:
             event = _STATUS
         effects = replica.handle(TimerFired(event))
+        if not replica.has_caught_up:
+            query = Head(replica.head.sequence, replica.head.stable, is_query=True)
+            effects += [Send(NodeId(other), query) for other in self.replicas if other != self._me]
         wait_s = min(max(1.5 * self._status_wait_s, _BUSY_S[0]), _BUSY_S[1])
         self._status_s, self._status_wait_s = now_s, wait_s if replica.is_busy else IDLE_S
         return effects
 
     def _serve(self, replica: LogReplica, sender: NodeId, message: Any) -> list[Effect]:
         now_s, own = self._clock(), replica.head
-        is_replica = any(sender == other.node for other in replica.configuration.replicas)
+        is_replica = sender in self.replicas
         match message:
-            case Head(sequence, stable) if (sequence, stable) < (own.sequence, own.stable):
-                return [Send(sender, own)]
+            case Head(sequence, stable, is_query):
+                effects = replica.on_head(sender, message) if is_replica else []
+                is_ahead = (sequence, stable) < (own.sequence, own.stable)
+                return [Send(sender, own), *effects] if is_query or is_ahead else effects
             case Fetch(head) if self._served_bytes.left(sender, now_s) > 0:
                 extension = replica.extension(head)
                 self._served_bytes.spend(sender, len(encode(extension)) + 1000, now_s)
@@ -285,6 +313,11 @@ class LogHost:
                 self._requests.spend(sender, 1 + sum(map(len, request.operations)) / 1e5, now_s)
                 return replica.handle(Received(NodeId(request.client), request))
             case Consensus(inner) if is_replica and not isinstance(inner, Request):
+                is_large = isinstance(
+                    inner, PrePrepare | FetchedBatch | StatePart | NewView | Lineage
+                )
+                if len(encode(inner)) > (_MESSAGE_BYTES_MAX if is_large else _VOTE_BYTES_MAX):
+                    return []
                 if isinstance(inner, Status) and inner.executed > replica.head.sequence:
                     self._status_wait_s = min(self._status_wait_s, _BUSY_S[0])
                 return replica.handle(Received(sender, inner))

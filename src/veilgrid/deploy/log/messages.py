@@ -13,10 +13,14 @@ class Consensus(msgspec.Struct, frozen=True, tag="LogConsensus"):
 
 
 class Head(msgspec.Struct, frozen=True, tag="LogHead"):
-    """The sequence numbers of a process's last batch and last certified checkpoint."""
+    """The sequence numbers of a process's last batch and last certified checkpoint.
+
+    A party answers with its own if that is later, or if ``is_query`` is set.
+    """
 
     sequence: int
     stable: int
+    is_query: bool = False
 
 
 class Fetch(msgspec.Struct, frozen=True, tag="LogFetch"):

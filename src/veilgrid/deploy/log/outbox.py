@@ -6,7 +6,14 @@ The process signs and submits them when it runs. Whoever can write that folder h
 import msgspec
 
 from veilgrid.deploy.log.execution import ENTRY_BYTES_MAX, encode_entry
-from veilgrid.deploy.log.records import OPERATION_BYTES_MAX, Entry, Operation, Rejection, digest
+from veilgrid.deploy.log.records import (
+    OPERATION_BYTES_MAX,
+    Entry,
+    Operation,
+    Propose,
+    Rejection,
+    digest,
+)
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import LOG_ANSWERS, LOG_OUTBOX, StateStore
 from veilgrid.errors import SetupError
@@ -30,8 +37,9 @@ class Answer(msgspec.Struct, frozen=True):
 def is_too_large(operation: Operation) -> bool:
     """Return whether no request can carry an operation."""
     entry = Entry(0, operation)
+    bytes_max = ENTRY_BYTES_MAX if isinstance(operation, Propose) else OPERATION_BYTES_MAX
     return (
-        len(msgspec.msgpack.encode(entry)) > ENTRY_BYTES_MAX - _MARGIN_BYTES
+        len(msgspec.msgpack.encode(entry)) > bytes_max - _MARGIN_BYTES
         or len(encode_entry(entry)) > OPERATION_BYTES_MAX - _MARGIN_BYTES
     )
 

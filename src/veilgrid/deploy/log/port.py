@@ -14,6 +14,11 @@ class Log(Protocol):
         """The latest verified state, which is replaced whenever the log advances."""
         ...
 
+    @property
+    def replicas(self) -> tuple[str, ...]:
+        """The parties that order the log; former ones do so until they have handed it over."""
+        ...
+
     def submit(self, operation: Operation) -> None:
         """Have an operation signed and sent until it is executed, or until the process ends.
 

@@ -14,10 +14,16 @@ import msgspec
 from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
 
 OPERATION_BYTES_MAX: Final = 1_000_000
+LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
+"""The keys of ``deployment.toml`` that describe the files of one host, and are no rules."""
 
 
-class _Value(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The base of all values in the log."""
+class _Value(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The base of all values in the log.
+
+    Unknown fields are rejected: whether a deeply nested one can be skipped depends on the depth of
+    the caller's stack, so one process would accept an operation that another rejects.
+    """
 
 
 class Charter(_Value, frozen=True):
@@ -197,7 +203,7 @@ TOPIC_RULES: Final[dict[TopicKind, TopicRules]] = {
     "terms": TopicRules((), 140, 0, 3, 950_000),
     "bill": TopicRules(("site", "operator"), 140, 0, 3, 64_000),
     "flex": TopicRules(("operator", "party"), 200, 7, 24, 4_000),
-    "activation": TopicRules(("site", "operator", "party"), 200, 7, 24, 4_000, is_permanent=True),
+    "activation": TopicRules((), 200, 7, 24, 4_000, is_permanent=True),
 }
 
 
@@ -251,7 +257,7 @@ class Rejection(StrEnum):
     METER_TAKEN = "the metering point belongs to another member"
     UNKNOWN_NODE = "there is no such member or process"
     UNKNOWN_PROPOSAL = "no such change is pending"
-    TOO_MANY = "the sender has too many pending changes or topics"
+    TOO_MANY = "there are too many pending changes, topics or admissions for one day"
     OUT_OF_RANGE = "the topic is too old, too far ahead or not in the schedule"
     CLOSED = "the topic is closed"
     REPEATED = "the sender has submitted something else to this topic"

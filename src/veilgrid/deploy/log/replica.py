@@ -13,6 +13,7 @@ from veilgrid.ledger.pbft.messages import (
     Configuration,
     Lineage,
     Request,
+    StatePart,
 )
 from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.ledger.pbft.service import SYSTEM_PREFIX
@@ -31,6 +32,7 @@ from veilgrid.signature import KEY_LENGTH, SupportsSigning
 
 OPERATIONS_MAX: Final = 64
 """The number of operations in one request."""
+_SNAPSHOT_PARTS_MAX: Final = 512
 _SETTINGS: Final = ReplicaSettings(
     checkpoint_interval=CHECKPOINT_INTERVAL,
     window_length=WINDOW_LENGTH,
@@ -48,6 +50,8 @@ class LogReplica(Replica):
         self, me: NodeId, genesis: Configuration, signer: SupportsSigning, records: Sequence[Any]
     ) -> None:
         execution = Execution.begin(genesis)
+        self._peer_sequences: dict[str, int] = {}
+        self._timed_together: set[tuple[str, int]] = set()
         super().__init__(me, genesis, signer, execution.application, settings=_SETTINGS)
         self.service = execution
         self._recent = deque[BatchCommitted](maxlen=WINDOW_LENGTH + CHECKPOINT_INTERVAL)
@@ -67,10 +71,27 @@ class LogReplica(Replica):
         executed = self.service.sequence
         return (
             self._oldest_pending() is not None
+            or not self.has_caught_up
             or self.transfer.sequence > executed
             or any(sequence > executed for sequence in self.window.slots)
             or any(sequence > self.window.low for sequence in self.state_versions)
         )
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether it has executed all that a quorum had when this process started.
+
+        It proposes nothing before, since it may have been restored from a backup.
+        """
+        reached = sum(own <= self.service.sequence for own in self._peer_sequences.values())
+        return reached >= self.configuration.quorum - 1
+
+    def on_head(self, replica: str, head: Head) -> list[Effect]:
+        """Record the progress of another replica."""
+        if self.has_caught_up:
+            return []
+        self._peer_sequences.setdefault(replica, head.sequence)
+        return self._process_pending()
 
     def is_new(self, request: Request) -> bool:
         """Return whether a request is its client's next, and not pending yet."""
@@ -112,6 +133,27 @@ class LogReplica(Replica):
             self._cached_snapshot = low, self.service.snapshot(self.state_versions[low])
         return SnapshotStored(lineage, self._cached_snapshot[1])
 
+    def _propose(self) -> list[Effect]:
+        return super()._propose() if self.has_caught_up else []
+
+    def _oldest_pending(self) -> tuple[str, int] | None:
+        """Keep timing until all requests have been executed that were pending at the start.
+
+        With a timeout for each in turn, a primary could hold the last one back past a deadline.
+        """
+        is_waiting = not self._timed_together.isdisjoint(self._pending_requests)
+        return (self._timed_request if is_waiting else None) or super()._oldest_pending()
+
+    def _update_view_timer(self) -> list[Effect]:
+        timed, effects = self._timed_request, super()._update_view_timer()
+        if self._timed_request != timed:
+            self._timed_together = set(self._pending_requests)
+        return effects
+
+    def _on_state_part(self, sender: NodeId, part: StatePart) -> list[Effect]:
+        is_bounded = part.part_count <= _SNAPSHOT_PARTS_MAX
+        return super()._on_state_part(sender, part) if is_bounded else []
+
     def _is_valid_request(self, request: Request) -> bool:
         operations, client = request.operations, request.client
         try:
@@ -120,6 +162,7 @@ class LogReplica(Replica):
             return False
         return (
             len(key) == KEY_LENGTH
+            and key.hex() == client
             and 1 <= len(operations) <= OPERATIONS_MAX
             and sum(map(len, operations)) <= OPERATION_BYTES_MAX
             and not any(operation.startswith(SYSTEM_PREFIX) for operation in operations)

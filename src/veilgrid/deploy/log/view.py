@@ -180,7 +180,7 @@ class LogState(_Part, frozen=True):
         """Return the settings and all processes of a day, as a membership file would list them."""
         charter = self.charter_on(day)
         members = [member.entry(at) for member in self.members_on(day)]
-        entries = [self._moved(entry, at) for entry in charter.deployment.process]
+        entries = [self.moved(entry, at) for entry in charter.deployment.process]
         hosts = [entry for entry in entries if entry.role == "site"]
         taken = {bus for entry in members for bus in entry.buses}
         for index, host in enumerate(hosts):
@@ -215,7 +215,7 @@ class LogState(_Part, frozen=True):
                     entries += charter.deployment.process
         for item in self.upcoming_charters(self.today):
             entries += item.charter.deployment.process
-        return {entry.node: self._moved(entry) for entry in entries}
+        return {entry.node: self.moved(entry) for entry in entries}
 
     def parties(self) -> tuple[str, ...]:
         """Return the parties whose votes count today."""
@@ -257,7 +257,8 @@ class LogState(_Part, frozen=True):
             names[operator.node] = operator.organisation
         return len({names[node] for node in proposal.approvers if node in names}), needed
 
-    def _moved(self, entry: ProcessEntry, at: int | None = None) -> ProcessEntry:
+    def moved(self, entry: ProcessEntry, at: int | None = None) -> ProcessEntry:
+        """Return a process of a charter with its latest address."""
         for position, move in reversed(self.moves):
             if move.node == entry.node and (at is None or position <= at):
                 return replace(entry, host=move.host, port=move.port)

@@ -72,6 +72,7 @@ class Directory:
     def refresh(self) -> None:
         """Follow the log, and read the daily inputs that have been stored since the last call."""
         state = self._log.state if self._log and self._log.state.is_founded else None
+        replicas = self._log.replicas if self._log else ()
         run_ids = self.settings.state.keys(DAILY_INPUTS)
         runs = {run_id: self._runs.get(run_id) or self._read(run_id) for run_id in run_ids}
         if self.entries and state is self._state and runs == self._runs:
@@ -85,9 +86,11 @@ class Directory:
         else:
             self.settings = settings_on(self.installed, state, state.today)
             processes, current = self.settings.deployment.process, state.processes()
-            # Yesterday's parties may still have to hand the log over.
+            # Former parties may still have to hand the log over, or to prove that they have.
+            former = (state.moved(p) for item in state.charters for p in item.charter.parties)
             yesterday = state.deployment_on(add_days(state.today, -1)).process
-            self._readers = state.candidates() | {p.node: p for p in yesterday if p.role == "party"}
+            self._readers = state.candidates() | {p.node: p for p in former if p.node in replicas}
+            self._readers |= {p.node: p for p in yesterday if p.role == "party"}
         self.entries = {entry.node: entry for entry in (*processes, *sites)} | current
         self.operator = next(NodeId(entry.node) for entry in processes if entry.role == "operator")
         self.parties = tuple(NodeId(entry.node) for entry in processes if entry.role == "party")

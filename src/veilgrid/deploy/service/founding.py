@@ -11,6 +11,7 @@ import msgspec
 
 from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
 from veilgrid.deploy.log.records import (
+    LOCAL_KEYS,
     Approve,
     Charter,
     Found,
@@ -30,30 +31,44 @@ from veilgrid.scenario.folders import open_scenario
 
 _FOUNDING: Final = "first_charter"
 _CONTRACT_TABLES: Final = (MEMBERS_FILE, SHARES_FILE)
-_LOCAL_KEYS: Final = ("process", "run", "scenario", "register", "register_sha256")
 _CLOCK_GAP_MAX_S: Final = 86_400 + 3600
 
 
+def installed_files(settings: Settings) -> dict[str, bytes]:
+    """Return a host's files as a charter holds them. Only the operator has all of them.
+
+    Raises
+    ------
+    VeilgridError
+        A file cannot be read or is invalid.
+    """
+    files = _read_files(settings, (*_CONTRACT_TABLES, PUBLIC_PARAMETERS_FILE))
+    if settings.me.role == "operator":
+        folder = settings.deployment_path.parent
+        public = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files()
+        files |= {f"{PUBLIC_SCENARIO_FOLDER}/{name}": data for name, data in public.items()}
+        files[INPUTS_FILE] = charter_inputs(read_inputs_file(folder / INPUTS_FILE))
+    return files
+
+
 def founding_record(settings: Settings) -> Found:
-    """Return the founding record that follows from the operator's folder.
+    """Return the founding record that follows from a host's folder; the operator's is complete.
 
     Raises
     ------
     VeilgridError
         A file is missing or invalid.
     """
-    folder, deployment = settings.deployment_path.parent, settings.deployment
-    public = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files()
-    files = {f"{PUBLIC_SCENARIO_FOLDER}/{name}": content for name, content in public.items()}
-    files[PUBLIC_PARAMETERS_FILE] = settings.read_public_parameters()
-    files[INPUTS_FILE] = charter_inputs(read_inputs_file(folder / INPUTS_FILE))
+    deployment, files = settings.deployment, installed_files(settings)
+    if settings.me.role == "operator":
+        files[PUBLIC_PARAMETERS_FILE] = settings.read_public_parameters()
     sites = [entry for entry in deployment.process if entry.role == "site"]
     buses = tuple(bus for entry in sites for bus in entry.buses)
     keys = {entry.verify_key for entry in deployment.process}
     former = [entry for entry in _known_members(settings) if entry.verify_key not in keys]
     names = {entry.node for entry in sites}
     return Found(
-        Charter.of(deployment, buses, files | _contract_tables(settings)),
+        Charter.of(deployment, buses, files),
         tuple(_join(entry) for entry in sites if not is_run_by_operator(entry.node)),
         tuple({e.node: _join(e) for e in former if e.node not in names}.values()),
     )
@@ -71,7 +86,9 @@ def disagreement(settings: Settings, found: Found) -> str:
             differences.append(f"the entry of {entry.node}")
         elif is_run_by_operator(entry.node) and (not other or other.verify_key != entry.verify_key):
             differences.append(f"the key of {entry.node}")
-    tables = _contract_tables(settings)
+    added = entries.keys() - {entry.node for entry in own.process}
+    differences += [f"the entry of {n}" for n in sorted(added) if entries[n].role != "site"]
+    tables = _read_files(settings, _CONTRACT_TABLES)
     differences += [n for n in _CONTRACT_TABLES if tables.get(n) != charter.files.get(n)]
     parameters = hashlib.sha256(charter.files.get(PUBLIC_PARAMETERS_FILE, b"")).hexdigest()
     if parameters != charter.deployment.public_parameters_sha256:
@@ -124,7 +141,8 @@ class Founding(Service):
     def _propose(self, state: LogState) -> str:
         log = self._context.log
         self._proposal = proposal = self._proposal or Propose(founding_record(self._settings))
-        if all(item.change != proposal.change for item in state.proposals.values()):
+        own = (item for item in state.proposals.values() if item.proposer == self._settings.node)
+        if all(item.change != proposal.change for item in own):
             log.submit(proposal)
         rejection = log.rejection(proposal)
         return f"the log rejects the files of this folder: {rejection}" if rejection else ""
@@ -161,11 +179,11 @@ def _join(entry: ProcessEntry) -> Join:
 
 def _shared_settings(deployment: DeploymentFile) -> dict[str, object]:
     settings: dict[str, object] = msgspec.to_builtins(deployment)
-    return {key: value for key, value in settings.items() if key not in _LOCAL_KEYS}
+    return {key: value for key, value in settings.items() if key not in (*LOCAL_KEYS, "process")}
 
 
-def _contract_tables(settings: Settings) -> dict[str, bytes]:
-    paths = [settings.deployment_path.with_name(name) for name in _CONTRACT_TABLES]
+def _read_files(settings: Settings, names: tuple[str, ...]) -> dict[str, bytes]:
+    paths = [settings.deployment_path.with_name(name) for name in names]
     try:
         return {path.name: path.read_bytes() for path in paths if path.exists()}
     except OSError as error:

@@ -273,7 +273,9 @@ class NormalCase(Checkpointing):
         proposal = slot.proposal
         if proposal is not None and proposal.view == self.views.view and self._is_active:
             certificate = slot.build_prepared_certificate(self.configuration.backups_needed)
-            if certificate is not None and not slot.is_committing:
+            # A replica that has lost its journal can help to prepare a second batch for a slot.
+            decided = slot.commit_certificate or proposal
+            if certificate and not slot.is_committing and decided.digest == proposal.digest:
                 slot.prepared = certificate
                 effects.append(Persist(BatchPrepared(certificate)))
                 effects += self._broadcast(self._sign_commit(slot))

@@ -106,6 +106,8 @@ class ReplicaState(ABC):
 
     @property
     def _high_watermark(self) -> int:
+        if self.service.configuration.number != self.configuration.number:
+            return self.service.sequence  # The boundary is executed; the next batch is not theirs.
         high = self.window.low + self.window.length
         change = self.service.reconfiguration
         return min(high, change.boundary) if change else high

@@ -119,11 +119,12 @@ class StateTransfer(ViewChangeProtocol):
         part = snapshot_part(request.sequence, self._cached_snapshot[1], request.part)
         return [Send(sender, part)] if part is not None else []
 
-    def _on_state_part(self, part: StatePart) -> list[Effect]:
-        result = self.transfer.add_part(part)
-        if result is None:
+    def _on_state_part(self, sender: NodeId, part: StatePart) -> list[Effect]:
+        if self.transfer.target is None:
             return []
         peer = self._peers[self.transfer.peer % len(self._peers)]
+        if sender != peer or (result := self.transfer.add_part(part)) is None:
+            return []
         if isinstance(result, FetchState):
             return [Send(peer, result)]
         lineage = self.transfer.target

@@ -18,6 +18,7 @@ from veilgrid.ledger.pbft.messages import (
 )
 
 _VOTES_PER_REPLICA_MAX: Final = 8
+_TICKS_PER_ATTEMPT: Final = 4
 
 
 @dataclass(slots=True)
@@ -84,12 +85,16 @@ class SnapshotDownload:
         this replica.
     has_progressed
         Whether a part has arrived since the last timer tick.
+    ticks
+        The timer ticks since this peer was chosen. Each peer gets more than the one before, so a
+        corrupt one cannot keep the download for ever, and a slow honest one finishes in the end.
     """
 
     target: Lineage | None = None
     parts: list[bytes] = field(default_factory=list)
     peer: int = 0
     has_progressed: bool = False
+    ticks: int = 0
 
     @property
     def sequence(self) -> int:
@@ -107,8 +112,9 @@ class SnapshotDownload:
         """Repeat the request, to the same peer if it responds and otherwise to the next."""
         if self.target is None:
             return None
-        if not self.has_progressed:
-            self.peer, self.parts = self.peer + 1, []
+        self.ticks += 1
+        if not self.has_progressed or self.ticks > _TICKS_PER_ATTEMPT * (self.peer + 1):
+            self.peer, self.parts, self.ticks = self.peer + 1, [], 0
         self.has_progressed = False
         return FetchState(self.sequence, len(self.parts))
 

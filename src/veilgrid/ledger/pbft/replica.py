@@ -128,7 +128,7 @@ class Replica(StateTransfer):
             case FetchState() if sender in self._keys:
                 return self._on_fetch_state(sender, message)
             case StatePart():
-                return self._on_state_part(message)
+                return self._on_state_part(sender, message)
         return []
 
     def _recover(self, record: Any) -> None:
