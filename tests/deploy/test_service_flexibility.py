@@ -175,6 +175,19 @@ def test_the_statement_on_shares_is_that_of_the_cleartext_program(absent):
     assert street.status()["firm"] is None
 
 
+def test_a_member_with_invalid_inputs_stops_neither_the_statement_nor_the_record(monkeypatch):
+    street = Street(publish=True)
+    emil = street.machines["emil"].services["flexibility"]
+    share = emil._share
+    monkeypatch.setattr(emil, "_share", lambda slot, values: share(slot, values + 2**40))
+    street.now_s += 480
+    street.request(import_max=16.0, minutes=5)
+    street.run(330)
+    (record,), firm = street.status()["records"], street.status()["firm"]
+    assert (record["member_count"], record["group_size"], firm["member_count"]) == (4, 5, 4)
+    assert firm["durations"][0]["baseline_kw"] == 15.0
+
+
 @pytest.mark.parametrize(("publish", "absent"), [(False, []), (True, ["dora", "emil"])])
 def test_nothing_is_stated_without_the_setting_or_the_quorum(publish, absent):
     street = Street(publish=publish)
