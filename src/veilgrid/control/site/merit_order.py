@@ -27,6 +27,7 @@ from veilgrid.control.site.messages import ControlDay
 from veilgrid.control.site.role import clip
 from veilgrid.control.terms import TIE_BREAK
 from veilgrid.grid.network import Floats
+from veilgrid.kernels import Kernel
 
 INDIFFERENCE: Final = 0.005
 """A store that would lose less than this fraction of the price level charges as planned."""
@@ -162,20 +163,17 @@ class MeritOrder:
         for group in store.groups:
             is_charge = group == store.charge
             gain = store.charge_gain[t] if is_charge else -store.discharge_gain[t]
-            # The margin of one unit of power at each price, for each section between two levels.
-            margins = marginal * gain - model.linear[group, t]
-            margins = margins - (prices if is_charge else -prices)[:, np.newaxis]
+            # The margin of one unit of power before its price, in each section between two levels.
+            worth = marginal * gain - model.linear[group, t]
             if is_charge:
-                level = np.where(margins > 0.0, grid[1:], -_UNBOUNDED).max(axis=1)
-                is_close = margins > -INDIFFERENCE * self._scale
-                indifferent = np.where(is_close, grid[1:], -_UNBOUNDED).max(axis=1)
-                level = np.maximum(level, np.minimum(indifferent, planned))
+                level = _CHARGE_LEVELS(worth, prices, grid, INDIFFERENCE * self._scale, planned)
             else:
-                level = np.where(margins > 0.0, grid[:-1], _UNBOUNDED).min(axis=1)
+                level = _DISCHARGE_LEVELS(worth, prices, grid)
             fixed[group], quadratic = 0.0, model.quadratic[group, t]
             if not (quadratic or is_damped):
                 levels[group], self._rates[group] = day.base_kw * level, 1.0 / gain
                 continue
+            margins = worth - (prices if is_charge else -prices)[:, np.newaxis]
             idle = energy if store.has_window else store.retention[t] * energy + store.source[t]
             power = (level - idle) / gain
             if quadratic:
@@ -278,3 +276,30 @@ def _section(value: StoreValue, t: int, energy: float) -> int:
     """Return between which two levels an energy lies."""
     above = int(np.searchsorted(value.levels[t], energy))
     return min(max(above - 1, 0), value.marginal.shape[1] - 1)
+
+
+def _charge_levels(
+    worth: Floats, prices: Floats, grid: Floats, indifference: float, planned: float
+) -> Floats:
+    """Return the level at each price up to which charging pays, or is planned and nearly pays."""
+    levels = np.full(len(prices), -_UNBOUNDED)
+    for column in range(len(prices)):
+        for section in range(len(worth)):
+            margin, level = worth[section] - prices[column], grid[section + 1]
+            if margin > -indifference:
+                levels[column] = max(levels[column], level if margin > 0.0 else min(level, planned))
+    return levels
+
+
+def _discharge_levels(worth: Floats, prices: Floats, grid: Floats) -> Floats:
+    """Return the lowest level at each price down to which discharging pays."""
+    levels = np.full(len(prices), _UNBOUNDED)
+    for column in range(len(prices)):
+        for section in range(len(worth)):
+            if worth[section] + prices[column] > 0.0:
+                levels[column] = min(levels[column], grid[section])
+    return levels
+
+
+_CHARGE_LEVELS = Kernel(_charge_levels, is_small=lambda *_: True, interpreted_calls=500)
+_DISCHARGE_LEVELS = Kernel(_discharge_levels, is_small=lambda *_: True, interpreted_calls=500)
