@@ -17,7 +17,7 @@ from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
 
-PAGE = (Path(__file__).parents[2] / "docs" / "member.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "member-data.md").read_text()
 LOAD = "time,home-2\n00:00,0.3\n07:00,0.8\n18:00,1.5\n22:00,0.4\n"
 DAY = "2099-06-02"
 
@@ -48,7 +48,7 @@ def submit() -> tuple[float, list[str]]:
 
 
 def test_the_worked_example_of_the_manual(data: Path) -> None:
-    section = PAGE.partition("### A worked example")[2].partition("###")[0]
+    section = PAGE.partition("## A worked example")[2].partition("##")[0]
     for path, table in re.findall(r"`(\S+)`:\n\n```csv\n(.*?)```", section, re.DOTALL):
         Path(path).write_text(table)
     commands = re.findall(r"^    veilgrid (.*)$", section, re.MULTILINE)

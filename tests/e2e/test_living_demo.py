@@ -27,6 +27,7 @@ def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
                         readings[measured["time"]] = measured["grid_kw"]
                 assert len(set(readings.values())) == 3, readings
                 assert (member["status"], member["problems"]) == ("converged", [])
+                assert member["home"]["cars"][0]["is_plugged"]
                 operator = client.get("api/operator").json()
                 assert (operator["is_planned"], operator["problems"]) == (True, [])
                 assert {client.get(page).status_code for page in ("member", "operator")} == {200}

@@ -54,6 +54,8 @@ def capture_demo(user: User, out: Path) -> None:
             user.wait(lambda: "login" not in user.browser.current_url)
             for language, name in (("en", "member-page"), ("de", "member-page-de")):
                 user.browser.get(f"{url}member?lang={language}")
+                # A household's own page does not have the dashboard's menu.
+                user.browser.execute_script("document.querySelector('nav').remove()")
                 save(out / f"{name}.png", capture(user, PHONE))
             user.browser.get(f"{url}operator")
             save(out / "operator-page.png", capture(user, DESKTOP))
@@ -64,6 +66,9 @@ def capture_demo(user: User, out: Path) -> None:
 def capture_joining(user: User, out: Path) -> None:
     mock, member, steps = HomeAssistantMock(Clock(time.time())), Householder(user, user.folder), []
     battery = {"stat_energy_from": "sensor.discharged", "stat_energy_to": "sensor.charged"}
+    hours = range(int(time.time() // 3600) - 14 * 24, int(time.time() // 3600))
+    for name, kwh in (("in", 0.5), ("discharged", 0.1), ("charged", 0.1)):
+        mock.statistics[f"sensor.{name}"] = [{"start": 3.6e6 * h, "change": kwh} for h in hours]
     battery |= {"power_config": {"stat_rate_inverted": "sensor.charging"}}
     mock.sources = [
         {"type": "grid", "stat_energy_from": "sensor.in", "stat_rate": "sensor.grid"},

@@ -218,7 +218,7 @@ def test_a_member_sees_live_set_points_while_they_are_fresh(community):
         ("local", 4.9),
         ("live", 0.8),
     ]
-    assert "Producing 4.9 kW Controls itself (planned: producing 5.4 kW)." in text
+    assert "Expected: producing 4.9 kW Controls itself (planned: producing 5.4 kW)." in text
     assert "Discharging 0.8 kW Adjusted by live control (planned: idle)." in text
     assert "what your devices were told or expected to do at 13:19:55" in text
     assert not show(community.anna, "member?day=2026-06-19")[0]["live_at"]
@@ -311,6 +311,15 @@ def test_a_failed_replan_keeps_the_earlier_plan(community):
     view, text = show(community.anna, "member", NOW_S + 3 * DAY_S)
     assert view["plan"] is None
     assert "Your devices are under their own control" in text
+
+
+def test_a_member_sees_the_warnings_of_its_bill(community):
+    path = community.anna / "plans/bills/2026-05/bill.json"
+    warning = {"where": "the statement", "problem": "differs from <your> readings", "advice": ""}
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"remarks": [warning]}))
+    (page,) = get(dashboard(community.anna), "/member")
+    assert "differs from &lt;your&gt; readings" in page.text
+    assert "Your statements (1 warning)" in without_markup(page.text)
 
 
 def test_a_correction_is_listed_with_the_statement_that_it_replaces(community):

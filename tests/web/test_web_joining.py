@@ -63,7 +63,9 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
         return text(pages[-1], status)
 
     assert "Paste the whole token" in step(422, action="preview", invitation=invitation[:-20])
-    parties = step(action="preview", invitation=f"{invitation[:70]}\r\n{invitation[70:]}")
+    wrapped = f"{invitation[:70]}\r\n{invitation[70:]}"
+    assert "Join" in step(action="preview", invitation=wrapped)
+    parties = step(action="preview", invitation=f"veilgrid join h --invitation {wrapped} --up\nBye")
     for party in community.state().charters[0].charter.parties:
         assert party.verify_key[:32] in parties
     assert "2 organisations have to approve" in parties
@@ -108,6 +110,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
 def check_second_approval(community, member: Browser) -> None:
     community.start("home-2")
     assert "Your membership awaits approval" in text(member.get("/member"))
+    assert 'value="home-2"' not in dashboard(community.dso).get("/administration").text
     party = dashboard(community.home / "coop")
     waiting = party.get("/")
     assert member.get("/api/member").json()["home"]["key"] in text(waiting)
@@ -159,6 +162,11 @@ def test_meter_files_are_checked_and_never_replaced(community):
     assert "stored already" in upload("june.csv", rows.format(2), 200)
     assert "Give a correction another name" in upload("june.csv", rows.format(3), 422)
     assert ".upload" not in upload("july.csv", "no readings\n", 422)
+    assert "but member_power_max_kw is" in upload("wh.csv", rows.format(20_000), 422)
+    stranger = upload("other.csv", rows.replace("home-1", "nobody").format(2), 200)
+    assert "No bus is named" in stranger
+    assert "3.0 kWh drawn" in stranger
+    (folder / "other.csv").unlink()
     upload(".hidden.csv", rows.format(2), 422)
     assert {path.name: path.read_text() for path in folder.iterdir()} == {
         "june.csv": rows.format(2)

@@ -1,5 +1,6 @@
 """What a member sets on its page happens in a simulated home, under the real site controller."""
 
+import re
 import shutil
 from dataclasses import replace
 from datetime import date, datetime, timedelta
@@ -16,6 +17,7 @@ from veilgrid.backtesting.household import Household
 from veilgrid.control.clearing import BUY_POSITION, SELL_POSITION
 from veilgrid.control.site.messages import GRID, Command
 from veilgrid.deploy.devices.readings import Sample
+from veilgrid.deploy.devices.wishes import load_wishes
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.setpoint_file import SetpointFile
@@ -172,6 +174,21 @@ def test_a_reserve_is_kept_although_the_inverter_knows_nothing_of_it(folder, pos
     cellar = next(device for device in view["home"]["devices"] if device["name"] == "cellar")
     assert cellar["soc_percent"] == pytest.approx(10 * house.cellar.energy, abs=1.5)
     assert view["measured"]["grid_kw"] == view["home"]["grid_kw"] is not None
+
+
+def test_the_page_keeps_the_clock_of_the_plans_if_the_gate_closes_in_another_zone(folder):
+    house, file = House(folder), folder / "deployment.toml"
+    (tables := house.settings.owner_folder / "scenario.toml").write_text(
+        re.sub(r"(?m)^time_zone.*\n", "", tables.read_text()) + f'time_zone = "{ZONE}"\n'
+    )
+    assert f'zone = "{ZONE}"' in file.read_text()
+    file.write_text(file.read_text().replace(f'zone = "{ZONE}"', 'zone = "UTC"'))
+    house.set("departure", device="car", kwh="20", time="07:00")
+    assert load_wishes(house.settings)["home-2"].departures["car"].time_s == at(31)
+    view = house.browser.get("/api/member").json()
+    assert (view["now"][11:13], view["home"]["cars"][0]["departure"]) == ("18", "07:00")
+    assert view["home"]["load_kw"] >= 0.0
+    assert "is to charge to 100" in house.set("reserve", device="cellar", percent="100")
 
 
 def test_a_change_needs_the_login_and_the_key_of_the_page(folder):

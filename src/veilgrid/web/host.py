@@ -17,6 +17,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
+from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.gate_closure import current_run, next_run
 from veilgrid.deploy.log.folder import read_state
 from veilgrid.deploy.log.view import LogState
@@ -24,6 +25,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.scenario import Scenario
 
 BILLS_FOLDER: Final = "bills"
 _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
@@ -133,6 +135,13 @@ class HostFiles:
     def now(self) -> datetime:
         """The current time in the deployment's time zone."""
         return datetime.fromtimestamp(self.now_s, ZoneInfo(self.processes[0].deployment.zone))
+
+    def now_in(self, scenario: Scenario | None) -> datetime:
+        """Return the current time on the clock of the plans, whose zone a scenario may set."""
+        if scenario is None:
+            return self.now
+        day, zone = self.now.date().isoformat(), self.processes[0].deployment.zone
+        return self.now.astimezone(horizon_on(scenario.horizon, day, zone).zone)
 
     def with_role(self, role: str) -> list[Settings]:
         """Return the local processes that have a role."""

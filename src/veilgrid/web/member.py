@@ -142,6 +142,8 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     url, terms_url
         The statement's path without the extension ``.html``, ``.csv`` or ``.json``, and the path of
         the period's prices and fees.
+    warnings
+        What this host has noticed about the bill, such as a difference from its own readings.
     """
 
     number: str
@@ -156,6 +158,7 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     is_estimated: bool
     url: str
     terms_url: str
+    warnings: list[str]
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -250,8 +253,7 @@ def member_view(
     process = process_by_site[site]
     scenario = read_own_scenario(host, process)
     plan_paths, results = plan_files(process), host.result_files(process)
-    zone = host.now.tzinfo if scenario is None else scenario.horizon.zone
-    now, days = host.now.astimezone(zone), sorted(plan_paths.keys() | results.keys())
+    now, days = host.now_in(scenario), sorted(plan_paths.keys() | results.keys())
     today = (
         _current_day(host, plan_paths, now.date().isoformat())
         if process.deployment.gate_closure_time
@@ -275,7 +277,7 @@ def member_view(
     live = live if live and live.is_current(host.now_s) else None
     site_day, live_s = _with_live_setpoints(live, site_day)
     notices = list(report.notices) if live else []
-    connector, connected = connector_state(host, process, site)
+    connector, connected = connector_state(host, process, site, now.tzinfo)
     notices += connector.problems if connector else []
     problems = status.service_problems if status and status.answers else []
     is_fresh = live is not None and host.now_s - report.time_s <= READING_AGE_MAX_S
@@ -304,10 +306,10 @@ def member_view(
             process.deployment, billing_terms, is_operator_host=bool(host.with_role("operator"))
         ),
         next_run=host.next_run(),
-        live_at=_iso_time(live_s, zone) if live_s else "",
+        live_at=_iso_time(live_s, now.tzinfo) if live_s else "",
         measured=None
         if report.grid_kw is None
-        else Measured(report.grid_kw, _iso_time(report.time_s, zone)),
+        else Measured(report.grid_kw, _iso_time(report.time_s, now.tzinfo)),
         home=home,
         notices=notices,
         # "answers" says whether the process responds, and "seen" is the time of its last response.
@@ -523,4 +525,5 @@ def _entry(
         is_estimated=bool(statement.missing or statement.totals.estimated_intervals),
         url=f"{url}/statements/{statement.file_stem}",
         terms_url=f"{url}/terms.json",
+        warnings=[str(warning) for warning in closed.bill.remarks],
     )

@@ -1,7 +1,7 @@
 """The first screen of the member's page: measurements, advice, and the state of its controls."""
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, tzinfo
 from typing import Final, Literal
 
 import msgspec
@@ -138,7 +138,7 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def connector_state(
-    host: HostFiles, process: Settings, site: str
+    host: HostFiles, process: Settings, site: str, zone: tzinfo | None
 ) -> tuple[ConnectorState | None, SiteReport | None]:
     """Return the state of a site's connector, and its readings, which precede the first plan."""
     connection = host.try_read(process.state.path(CONNECTION), lambda _: load_connection(process))
@@ -146,7 +146,7 @@ def connector_state(
         return None, None
     report = load_report(process)
     commands = [
-        SentCommand(_local(host, r.time_s).isoformat(), r.device, r.command, r.was_sent)
+        SentCommand(_local(r.time_s, zone).isoformat(), r.device, r.command, r.was_sent)
         for r in reversed(report.commands[-_LISTED_COMMANDS:] if report else ())
     ]
     report = report if report and report.is_current(host.now_s) else None
@@ -185,7 +185,7 @@ def home_view(
         can_control=bool(process.deployment.service_offset),
         is_paused=wishes.is_paused,
         cars=[
-            _car(host, car, own.horizon, wishes, report.readings.get(car.name, {}))
+            _car(host.now_in(own), car, own.horizon, wishes, report.readings.get(car.name, {}))
             for car in devices
             if own and isinstance(car, ElectricVehicleCharger) and car.charge_max_mw
         ],
@@ -248,14 +248,15 @@ def _load_kw(supplies_kw: Sequence[float | None]) -> float | None:
 
 
 def _car(
-    host: HostFiles,
+    now: datetime,
     car: ElectricVehicleCharger,
     horizon: Horizon,
     wishes: Wishes,
     values: dict[str, float],
 ) -> Car:
-    wish = wishes.open_departures(host.now_s).get(car.name)
-    departure = _local(host, wish.time_s) if wish else horizon.local_time(car.window_end)
+    now_s, zone = now.timestamp(), now.tzinfo
+    wish = wishes.open_departures(now_s).get(car.name)
+    departure = _local(wish.time_s, zone) if wish else horizon.local_time(car.window_end)
     until_s = wishes.charge_until_s.get(car.name, 0.0)
     is_plugged = bool(values["plugged_in"]) if "plugged_in" in values else None
     return Car(
@@ -266,9 +267,9 @@ def _car(
         rate_kw=1e3 * car.charge_max_mw * car.charge_efficiency,
         charged_kwh=None if is_plugged is False else values.get("kwh"),
         is_plugged=is_plugged,
-        charging_until=f"{_local(host, until_s):%H:%M}" if until_s > host.now_s else "",
+        charging_until=f"{_local(until_s, zone):%H:%M}" if until_s > now_s else "",
     )
 
 
-def _local(host: HostFiles, time_s: float) -> datetime:
-    return datetime.fromtimestamp(int(time_s), host.now.tzinfo)
+def _local(time_s: float, zone: tzinfo | None) -> datetime:
+    return datetime.fromtimestamp(int(time_s), zone)

@@ -188,7 +188,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     if operator is None:
         raise NotFound("operator")
     scenario, files = _network_scenario(host, operator), host.result_files(operator)
-    now = host.now if scenario is None else host.now.astimezone(scenario.horizon.zone)
+    now = host.now_in(scenario)
     today = now.date().isoformat() if operator.deployment.gate_closure_time else ""
     day = day or today
     if day not in (today, *files):

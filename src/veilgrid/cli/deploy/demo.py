@@ -49,9 +49,9 @@ _HOST = "127.0.0.1"
 def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
     """Run a simulated community on this computer, and serve its pages until Ctrl-C.
 
-    Four parties, an operator and eight homes of the bundled street run their production code on an
-    accelerated clock. The network and the households are simulated, and plans are computed in the
-    clear. Everything is kept in a temporary folder, which is deleted at the end.
+    Four parties, an operator and eight of the bundled street's 13 homes run their production code
+    on an accelerated clock. The network and the households are simulated, and plans are computed in
+    the clear. Everything is kept in a temporary folder, which is deleted at the end.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, lambda *_: signal.raise_signal(signal.SIGTERM))

@@ -244,6 +244,7 @@ def _present_stay(
     zone = ZoneInfo(settings.deployment.zone)
     run = PlanningRun(0.0, str(datetime.fromtimestamp(now_s, zone).date()))
     scenario = read_day(settings, settings.owner_folder, run, None)
+    zone = ZoneInfo(scenario.horizon.time_zone or settings.deployment.zone)
     for car in scenario.devices:
         if car.name == name and isinstance(car, ElectricVehicleCharger):
             if charge_until_s:  # The plan leaves evcc no time to wait.

@@ -142,7 +142,9 @@ def add_devices(
             cells["energy_max_kwh"] = f"{device.capacity_kwh:g}"
         else:
             path = settings.owner_folder / _AVAILABLE_TABLE
-            table = _typical_day(name, solar_kw, ZoneInfo(settings.deployment.zone))
+            horizon = open_member_data(settings.owner_folder, settings.me.buses).horizon
+            zone = ZoneInfo(horizon.time_zone or settings.deployment.zone)
+            table = _typical_day(name, solar_kw, zone)
             write_file(path, table, mode=PRIVATE_FILE, overwrite=False)
         try:
             add_device(settings.owner_folder, cells)

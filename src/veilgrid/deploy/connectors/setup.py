@@ -150,7 +150,7 @@ def connect_evcc(settings: Settings, request: SetupRequest) -> SetupResult:
         problem = "is planned without generation until a day of readings has been recorded"
         warnings.append(Finding(NEW_NAMES["pv"], problem))
     if unused := state.loadpoints.keys() - {device.loadpoint for device in devices.values()}:
-        advice = "add a car with `veilgrid member add-device`, and repeat this command"
+        advice = "add a car on your page, or with `veilgrid member add-device` before this command"
         numbers = ", ".join(map(str, sorted(unused)))
         warnings.append(Finding(f"loadpoint {numbers}", "counts as part of the load", advice))
     add_devices(settings, connection.bus, new, {})

@@ -89,7 +89,7 @@ def forecast_site(
         warnings.append(
             f"{format_names(names)}: the meter history of the last {HISTORY_DAYS} days is "
             "shorter than one day, so the plan uses the typical day instead of a forecast "
-            "(see `veilgrid help member`)"
+            "(see `veilgrid help member-data`)"
         )
     if not with_history:
         return SiteForecast(scenario, {}, warnings)

@@ -8,6 +8,7 @@ been read of the scenario so far.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from veilgrid.errors import Interpretation
 from veilgrid.grid.devices import Battery, Device, FlexibleLoad, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -185,6 +186,5 @@ def _report_cut_window(
         rule = "it runs in the larger part" if is_on_off else "each part takes its share"
         problem = f"the horizon cuts the daily window of {device.name}: {rule}"
         problem += "" if is_on_off else " of the energy"
-        diagnostics.add_warning(
-            location, problem, "a horizon that starts outside the window plans it as a whole"
-        )
+        advice = "a horizon that starts outside the window plans it as a whole"
+        diagnostics.warnings.append(Interpretation(location, problem, advice))

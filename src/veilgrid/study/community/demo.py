@@ -10,7 +10,7 @@ from typing import Final
 
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.deploy.service.billing.bills import BillRenderer
-from veilgrid.deploy.service.setpoint_file import SetpointFile
+from veilgrid.deploy.service.setpoint_file import SetpointFile, SiteReport
 from veilgrid.errors import invariant
 from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.network import BusId
@@ -34,6 +34,7 @@ _CAR: Final = ElectricVehicleCharger(
 )
 """The first home's car, which is plugged in from noon until 07:00."""
 _HOME_COUNT: Final = 8
+_STARTING: Final = "The demo is starting. The first time, it compiles code for about half a minute."
 
 
 class _Stopped(BaseException):
@@ -63,6 +64,9 @@ class Demo:
         self.community = Community(folder, recording, seed, setup)
         self.shown_s = self.community.now_s()
         self._files: dict[str, SetpointFile] = {}
+        for process in self.community.members():
+            file = self._files[process.node] = SetpointFile(process.settings)
+            file.update({}, process.clock(), {process.bus: SiteReport(notices=(_STARTING,))})
 
     def run(self, speed: float, stopped: threading.Event) -> None:
         """Advance ``speed`` times as fast as real time, or as fast as this computer can."""
@@ -84,6 +88,8 @@ class Demo:
             self.community.processes[NodeId(node)].status,
             self.community.planner.planned,
         )
+        warnings = dict(status.warnings)
+        warnings.pop("forecast", None)  # The simulated planner makes the forecasts.
         return {
             "node": node,
             "state": "ended" if planned else "starting",
@@ -92,7 +98,7 @@ class Demo:
             "days_ended": len(planned),
             "days_failed": 0,
             "service_failures": dict(status.failures),
-            "service_warnings": dict(status.warnings),
+            "service_warnings": warnings,
         }
 
     def tick(self) -> None:
@@ -111,7 +117,5 @@ class Demo:
         invariant(not community.violations, f"no process fails: {community.violations}")
 
     def _publish(self, process: Process, controller: SparseController) -> None:
-        if process.node not in self._files:
-            self._files[process.node] = SetpointFile(process.settings)
         file = self._files[process.node]
         file.update(controller.setpoints(), process.clock(), controller.site_reports())

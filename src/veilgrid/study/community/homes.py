@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import date, timedelta
 from typing import Final, cast
 
@@ -13,7 +14,7 @@ from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.site.messages import GRID, Command, Mode, Reading
 from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.devices.readings import Sample
-from veilgrid.forecast.rolling import expand_sessions, relax_unreachable, slice_scenario
+from veilgrid.forecast.rolling import has_window, relax_unreachable, slice_scenario, whole_sessions
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.study.community.recording import Recording
@@ -132,8 +133,16 @@ class Homes:
     def _begin_day(self, stored_mwh: Mapping[str, float]) -> None:
         scenario = self._recording.day(self._day)
         count, base_mva = scenario.horizon.interval_count, scenario.network.base_mva
-        carried = slice_scenario(scenario, 0, count, stored_mwh, splits_sessions=True)
-        sessions = relax_unreachable(expand_sessions(carried, 0, count))[0]
+        stays = [
+            stay
+            for device in scenario.devices
+            for stay in (
+                whole_sessions(device, scenario.horizon) if has_window(device) else [device]
+            )
+        ]
+        whole = replace(scenario, devices=tuple(stays))
+        carried = slice_scenario(whole, 0, count, stored_mwh, splits_sessions=True)
+        sessions = relax_unreachable(carried)[0]
         self._end_s = scenario.horizon.local_time(count).timestamp()
         for site in sessions.day().sites:
             if (home := self.by_bus.get(str(site.name))) is not None:

@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
+import numpy as np
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import FormData, UploadFile
 from starlette.exceptions import HTTPException
@@ -15,6 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.deploy.log.records import Join
 from veilgrid.deploy.members.descriptions import pending_changes, upcoming_changes
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
@@ -26,7 +28,7 @@ from veilgrid.scenario.meters.files import is_meter_file
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
-from veilgrid.tables.reader import Diagnostics
+from veilgrid.tables.reader import Diagnostics, format_names
 from veilgrid.web.forms.login import (
     check_form_key,
     findings_of,
@@ -54,12 +56,17 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
     host = Host.open(files.folder)
     log, operator = files.log_state(host.main) or host.state(), files.with_role("operator")
     folder = files.folder / METER_FILES_FOLDER
+    changes = (proposal.change for proposal in log.proposals.values())
+    joining = {bus for change in changes if isinstance(change, Join) for bus in change.buses}
     defaults = {
         "community": files.processes[0].deployment.name,
         "pending": pending_changes(log),
         "upcoming": upcoming_changes(log, files.now.date().isoformat()),
         "own_nodes": [process.me.node for process in files.processes],
-        "vacant_buses": vacant_buses(log) if operator else [],
+        "vacant_buses": [bus for bus in vacant_buses(log) if bus not in joining]
+        if operator
+        else [],
+        "hosted_buses": files.processes[0].deployment.hosted_members,
         "meter_files": sorted(path.name for path in folder.glob("[!.]*")) if operator else [],
         "flexibility": operator and flexibility_status(operator[0].state, log, files.now_s),
         "time_text": lambda s: f"{datetime.fromtimestamp(s, files.now.tzinfo):%Y-%m-%d %H:%M}",
@@ -119,14 +126,14 @@ def _store_all(request: Request, uploads: Sequence[tuple[str, bytes]]) -> Respon
         name = PurePosixPath(path.replace("\\", "/")).name
         try:
             with state_of(request).change_lock:
-                messages.append(_store(files, name, content))
+                messages += _store(files, name, content)
         except VeilgridError as error:
             problems += [Finding(name, "is not stored"), *findings_of(error)[:5]]
     status = 422 if problems else 200
     return administration_page(request, status, problems=problems, messages=messages)
 
 
-def _store(files: HostFiles, name: str, content: bytes) -> str:
+def _store(files: HostFiles, name: str, content: bytes) -> list[str]:
     """Read a file as billing would, and then link it into place, which never replaces a file."""
     if name[:1] in ".~" or not name.isprintable() or len(name.encode()) > _NAME_LENGTH_MAX:
         raise InputError([Finding("its name", "is hidden, too long or damaged", "rename it")])
@@ -139,28 +146,47 @@ def _store(files: HostFiles, name: str, content: bytes) -> str:
         write_file(staged, content, mode=PRIVATE_FILE)
         if (folder / SETTINGS_FILE).is_file():  # It says how the files beside it are read.
             shutil.copy(folder / SETTINGS_FILE, staged.parent)
-        meter_count = _count_meters(staged, files.processes[0].deployment)
+        meter_count, details = _check_meters(staged, files.processes[0].deployment)
         os.link(staged, folder / name)
     except FileExistsError:
         if (folder / name).is_file() and (folder / name).read_bytes() == content:
-            return f"{name} is stored already."
+            return [f"{name} is stored already."]
         advice = "give a correction another name"
         raise InputError([Finding("A file of that name", "has other content", advice)]) from None
     except OSError as error:
         raise SetupError(f"{METER_FILES_FOLDER} cannot be written ({error.strerror})") from None
     finally:
         shutil.rmtree(staged.parent, ignore_errors=True)
-    return f"{name} is stored, with {meter_count} meter{'s' * (meter_count != 1)}."
+    return [f"{name} is stored, with {meter_count} meter{'s' * (meter_count != 1)}.", *details]
 
 
-def _count_meters(path: Path, deployment: DeploymentFile) -> int:
+def _check_meters(path: Path, deployment: DeploymentFile) -> tuple[int, list[str]]:
+    """Return the number of a file's meters, and lines with what was read and what is doubtful.
+
+    Raises
+    ------
+    InputError
+        The file is invalid, or has a member's reading with which no bill could be computed.
+    """
     buses = tuple(bus for entry in deployment.process for bus in entry.buses)
     options = MeterOptions(zone=deployment.zone, names=buses, allows_gaps=True)
+    diagnostics, prefix = Diagnostics(), f"{path.parent}/"
     try:
-        data = read_meters(path, options, Diagnostics())
+        data = read_meters(path, options, diagnostics)
     except InputError as error:
-        prefix = f"{path.parent}/"
         raise InputError(
             [Finding(f.where.replace(prefix, ""), f.problem, f.advice) for f in error.findings]
         ) from None
-    return len(data.meters)
+    known = {meter.name: meter for bus in buses if (meter := data.find(bus))}
+    for name, meter in known.items():
+        power_kw = np.nan_to_num([meter.import_kwh, meter.export_kwh]).max() / data.horizon.hours
+        if power_kw > (limit_kw := deployment.member_power_max_kw):
+            problem = f"has {power_kw:g} kW, but member_power_max_kw is {limit_kw:g}"
+            raise InputError([Finding(f"the meter {name}", problem, "check the unit of the file")])
+    lines = [*data.describe(), *(str(w).replace(prefix, "") for w in diagnostics.warnings)]
+    if others := [name for name in data.meters if name not in known]:
+        lines.append(
+            f"No bus is named {format_names(others)}. Such a meter is billed only if members.csv "
+            "assigns it to a member."
+        )
+    return len(data.meters), lines

@@ -4,6 +4,7 @@ The step follows from the member's folder, so the page can be left and opened ag
 stays the place where a member changes its devices.
 """
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
@@ -27,7 +28,7 @@ from veilgrid.deploy.connectors.member_devices import (
 from veilgrid.deploy.devices.readings import GRID
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.members.descriptions import fingerprint
-from veilgrid.deploy.members.invitations import decode_invitation
+from veilgrid.deploy.members.invitations import MemberInvitation, decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation, preview_invitation
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import Settings
@@ -39,6 +40,7 @@ from veilgrid.web.rendering import Home, form_key, host_state, render_page, stat
 
 _PICK: Final = "pick:"
 _RATING_MAX: Final = 1e6
+_INVITATION_LINES_MAX: Final = 50
 _MAIN_ROLES: Final = {
     "battery": ("setpoint", "normal"),
     "ev_charger": ("power", "plugged", "energy", "setpoint", "on", "off", "normal"),
@@ -104,7 +106,7 @@ def _site(request: Request) -> Settings:
 def _join(request: Request, home: Home, form: FormData) -> Response:
     if text_of(form, "action") != "join" or home.invitation is None:
         home.invitation = None
-        invitation = decode_invitation("".join(text_of(form, "invitation").split()))
+        invitation = _find_invitation(text_of(form, "invitation"))
         preview, home.invitation = preview_invitation(invitation), invitation
         return _render(request, "parties", preview=preview, fingerprint=fingerprint)
     if text_of(form, "community") != home.invitation.operator_key.hex():
@@ -114,6 +116,15 @@ def _join(request: Request, home: Home, form: FormData) -> Response:
     state_of(request).monitor, home.invitation = ProcessMonitor(home.folder), None
     home.joined.set()
     return RedirectResponse("join", 303)
+
+
+def _find_invitation(text: str) -> MemberInvitation:
+    """Read an invitation out of a command or a message, in which its line may be wrapped."""
+    words = text[max(text.find("vg1_"), 0) :].split()[:_INVITATION_LINES_MAX]
+    for count in range(1, len(words)):
+        with contextlib.suppress(InputError):
+            return decode_invitation("".join(words[:count]))
+    return decode_invitation("".join(words))
 
 
 def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:

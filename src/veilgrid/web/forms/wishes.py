@@ -14,7 +14,7 @@ from veilgrid.deploy.devices.wishes import Departure, Wishes, load_wishes, save_
 from veilgrid.deploy.state import StateError
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.web.forms.login import findings_of, number_of, text_of
-from veilgrid.web.member import MemberView, member_view
+from veilgrid.web.member import MemberView, member_view, read_own_scenario
 from veilgrid.web.member_home import Car
 from veilgrid.web.rendering import host_state, render_page
 
@@ -36,7 +36,8 @@ def change_wishes(request: Request, form: FormData) -> Response:
             if text_of(form, "action") != "resume":
                 raise
             stored = {bus: Wishes(is_paused=True) for bus in process.me.buses}
-        wishes = _changed(stored.get(view.site, Wishes()), form, view, host.now)
+        now = host.now_in(read_own_scenario(host, process))
+        wishes = _changed(stored.get(view.site, Wishes()), form, view, now)
         save_wishes(process, stored | {view.site: wishes})
     except VeilgridError as error:
         return member_page(request, view, 422, problems=findings_of(error))
