@@ -81,9 +81,9 @@ class User:
         screenshot = self.browser.execute_cdp_cmd("Page.captureScreenshot", options)
         (self.folder / "page.png").write_bytes(base64.b64decode(screenshot["data"]))
 
-    def follow(self, text: str) -> None:
+    def follow(self, text: str, predicate: str = "") -> None:
         """Click the link or button with this text, and wait for the next page."""
-        condition = f"[normalize-space()='{text}']"
+        condition = f"[normalize-space()='{text}']{predicate}"
         element = self.browser.find_element(By.XPATH, f"//a{condition} | //button{condition}")
         page = self.browser.find_element(By.TAG_NAME, "html")
         element.click()
@@ -149,6 +149,14 @@ class Householder:
         self.user.check_page()
         return self.user.field("content").text
 
+    def add_car(self, arrival: str, departure: str) -> None:
+        self.user.browser.find_element(By.XPATH, "//summary[.='I have an electric car']").click()
+        for name, time in (("arrival", arrival), ("departure", departure)):
+            # What has to be typed into a time field depends on the browser's locale.
+            script = "arguments[0].value = arguments[1]"
+            self.user.browser.execute_script(script, self.user.field(name), time)
+        self.user.follow("Add the car")
+
     def add_battery(self) -> None:
         """Finish the setup without control, and store the plans of today and tomorrow."""
         self._enter("battery_kw", "5")
@@ -161,14 +169,21 @@ class Householder:
 
     def set_reserve(self, percent: int) -> None:
         self._enter("reserve-1", str(percent))
-        self.user.follow("Set")
+        self.user.follow("Set", "[@value='reserve']")
 
-    def allow_control(self, setpoint: Sequence[str], normal: Sequence[str]) -> None:
+    def set_target(self, kwh: int) -> None:
+        self._enter("kwh-1", str(kwh))
+        self.user.follow("Set", "[@value='departure']")
+
+    def allow_control(
+        self, setpoint: Sequence[str], normal: Sequence[str], **car: Sequence[str]
+    ) -> None:
         self.user.follow("Set up devices")
-        for role, picks in (("setpoint", setpoint), ("normal", normal)):
+        roles = {"battery.setpoint": setpoint, "battery.normal": normal}
+        for role, picks in (roles | {f"car.{role}": picks for role, picks in car.items()}).items():
             for number, pick in enumerate(picks, 1):
                 assert f'<option value="{pick}">' in self.user.browser.page_source
-                self._enter(f"battery.{role}-{number}", pick)
+                self._enter(f"{role}-{number}", pick)
         self.user.field("control").click()
         self.user.follow("Finish")
         self.user.check_page()

@@ -1,4 +1,4 @@
-"""Try the connector against a real Home Assistant with a template battery, in about six minutes.
+"""Try the connector against a real Home Assistant with a template battery and charger.
 
     python -m tests.support.real_home_assistant FOLDER
 
@@ -22,9 +22,11 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.parse import urlencode
+from zoneinfo import ZoneInfo
 
 from tests.support.browser import Householder, User, chromium
 from tests.support.community import veilgrid
+from tests.support.connected_home import ZONE
 from veilgrid.deploy.connectors.connection import Connection
 from veilgrid.deploy.connectors.home_assistant.client import Client
 from veilgrid.deploy.http_client import fetch, tls_context
@@ -41,8 +43,19 @@ input_select:
   battery_mode: {options: [Auto, Manual]}
 input_number:
   battery_setpoint: {min: -5000, max: 5000, step: 10, unit_of_measurement: W}
+  charger_current: {min: 6, max: 16, step: 1, initial: 16, unit_of_measurement: A}
+input_boolean:
+  charger: {initial: true}
 template:
+  - binary_sensor:
+      - {name: car plugged, device_class: plug, state: "on"}
   - sensor:
+      - name: charger power
+        unit_of_measurement: W
+        device_class: power
+        state: >-
+          {{ 690 * states('input_number.charger_current') | float(0)
+             if is_state('input_boolean.charger', 'on') else 0 }}
       - name: battery charging
         unit_of_measurement: W
         device_class: power
@@ -54,7 +67,9 @@ template:
         unit_of_measurement: W
         device_class: power
         state_class: measurement
-        state: "{{ 800 + states('sensor.battery_charging') | float(0) }}"
+        state: >-
+          {{ 800 + states('sensor.battery_charging') | float(0)
+             + states('sensor.charger_power') | float(0) }}
       - {name: solar power, unit_of_measurement: W, device_class: power, state: "0"}
       - {name: battery level, unit_of_measurement: "%", device_class: battery, state: "80"}
       - {name: grid in, unit_of_measurement: kWh, device_class: energy, state: "1"}
@@ -85,6 +100,15 @@ SOURCES = [
 MODE = "input_select.battery_mode"
 SETPOINT = ("input_number.battery_setpoint", f"{MODE}:Manual")
 NORMAL = (f"{MODE}:Auto", "input_number.battery_setpoint:0")
+CHARGER, CURRENT = "input_boolean.charger", "input_number.charger_current"
+CAR = {
+    "power": ["sensor.charger_power"],
+    "plugged": ["binary_sensor.car_plugged"],
+    "setpoint": [CURRENT],
+    "on": [f"{CHARGER}:on"],
+    "off": [f"{CHARGER}:off"],
+    "normal": [f"{CURRENT}:16", f"{CHARGER}:on"],
+}
 
 
 def install(folder: Path, python: str) -> None:
@@ -192,7 +216,10 @@ class Trial:
         )
 
     def is_charging(self) -> bool:
-        return self.state(MODE) == "Manual" and float(self.state("sensor.grid_power")) > 1000
+        return self.state(MODE) == "Manual" and float(self.state("sensor.battery_charging")) > 200
+
+    def is_car_stopped(self) -> bool:
+        return self.state(CHARGER) == "off"
 
     def carry_out(self) -> None:
         hass_log = self.run / "home-assistant.log"
@@ -206,21 +233,29 @@ class Trial:
             assert "is not set up" in member.connect(URL, self.token)
             self.seed()
             assert "336 hours of history are loaded" in member.connect(URL, self.token)
+            hour = datetime.now(ZoneInfo(ZONE)).hour
+            member.add_car(f"{(hour - 1) % 24:02}:00", f"{(hour + 6) % 24:02}:00")
             member.add_battery()
+            member.set_target(0)  # Left to itself, the charger would run.
             member.set_reserve(100)
             wait_for("a command is previewed", lambda: member.sees("(not sent)"), 300)
-            assert self.state(MODE) == "Auto"
+            assert (self.state(MODE), self.state(CHARGER)) == ("Auto", "on")
 
-            member.allow_control(SETPOINT, NORMAL)
+            member.allow_control(SETPOINT, NORMAL, **CAR)
             wait_for("the first command is at the battery", self.is_charging, 300)
+            wait_for("the charger is stopped", self.is_car_stopped, 300)
             first_start.close()
             stack.enter_context(running(self.hass, hass_log))
             self.await_start()
             time.sleep(10.0)  # The watchdog ends the restored command when Home Assistant starts.
             wait_for("the battery is commanded after a restart", self.is_charging, 400)
+            wait_for("the charger is stopped after a restart", self.is_car_stopped, 400)
 
             site.kill()
+            killed_s = time.monotonic()
             wait_for("the watchdog acts after a kill", lambda: self.state(MODE) == "Auto", 300)
+            left_s = killed_s + 300 - time.monotonic()
+            wait_for("so does the charger's", lambda: not self.is_car_stopped(), left_s)
             lease = "input_number.veilgrid_lease_home_2_battery"
             wait_for("the lease has ended", lambda: float(self.state(lease)) == 0.0, 30)
             assert float(self.state("input_number.battery_setpoint")) == 0.0
