@@ -159,6 +159,9 @@ model: $(READY)  ## check the model of attempts and agreement among four parties
 browser:  ## install Chromium from Debian, for the test of the dashboard (needs root)
 	apt-get install --yes --no-install-recommends chromium chromium-driver
 
+screenshots: $(READY)  ## take the manual's pictures of the pages from `veilgrid demo` and `veilgrid home` (needs Chromium)
+	$(BIN)/python -m tests.support.screenshots docs/img
+
 scenarios: $(READY)  ## regenerate the bundled SimBench scenarios
 	$(BIN)/python tools/cut_simbench.py
 

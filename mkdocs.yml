@@ -26,6 +26,7 @@ nav:
   - For householders:
       - Joining a community: docs/member.md
       - Home Assistant and evcc: docs/home-assistant.md
+      - Tables and forecasts: docs/member-data.md
       - Other devices: docs/devices.md
       - Who sees what: docs/privacy.md
   - For operators:
